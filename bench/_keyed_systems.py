@@ -111,6 +111,22 @@ def of_checkout(way: Way, checkout: Path) -> Way:
     return way._replace(title=f"{way.title} of {checkout}", environment=environment)
 
 
+async def settled_table(hosts: str, service: str, instances: int) -> Directory:
+    """Return the table of a service once its keys have stopped moving between so many instances."""
+    async with synod.Cell(hosts) as cell, asyncio.timeout(TABLE_S):
+        directory = Directory(cell, service)
+        await directory.start()
+        while True:
+            before = directory.table
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(directory.changed(), SETTLED_S)
+            owners = set(directory.table.owners)
+            if directory.table is before and None not in owners and len(owners) == instances:
+                break
+        await directory.stop()
+    return directory
+
+
 class Instances(Peer):
     """The instances of one way, each on a port of its own.
 
@@ -152,17 +168,7 @@ class Instances(Peer):
         if self.way.app != "service":
             return
         assert self.servers is not None
-        async with synod.Cell(self.servers.hosts) as cell, asyncio.timeout(TABLE_S):
-            self._table = directory = Directory(cell, self.directory.name)
-            await directory.start()
-            while True:
-                before = directory.table
-                with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(directory.changed(), SETTLED_S)
-                owners = set(directory.table.owners)
-                if directory.table is before and None not in owners and len(owners) == self.replicas:
-                    break
-            await directory.stop()
+        self._table = directory = await settled_table(self.servers.hosts, self.directory.name, self.replicas)
         if self.way.environment and TLS in self.way.environment:
             assert all(instance.certificate for instance in directory.instances.values()), "they must use TLS"
 

@@ -54,7 +54,7 @@ class Setup(NamedTuple):
         return f"postgresql://postgres@{self.store}/postgres"
 
 
-def _api(add: Add) -> FastAPI:
+def counter_api(add: Add) -> FastAPI:
     api = FastAPI()
 
     @api.post("/items/{sku}/add")
@@ -65,7 +65,7 @@ def _api(add: Add) -> FastAPI:
 
 
 def _service(setup: Setup, add: Add, **options: Any) -> synod.Service:  # noqa: ANN401 -- any option of Service
-    return synod.Service(setup.name, _api(add), key="/items/{sku}", cell=setup.cell, **options)
+    return synod.Service(setup.name, counter_api(add), key="/items/{sku}", cell=setup.cell, **options)
 
 
 async def in_dict(setup: Setup) -> object:
@@ -110,16 +110,20 @@ async def slow(_setup: Setup) -> object:
         counts[sku] += 1
         return counts[sku]
 
-    return _api(add)
+    return counter_api(add)
 
 
-async def _pool_with_table(setup: Setup) -> Any:  # noqa: ANN401 -- asyncpg has no annotations
+async def postgres_pool(setup: Setup) -> Any:  # noqa: ANN401 -- asyncpg has no annotations
     import asyncpg
 
     async def no_reset(_connection: object) -> None:
         """Save the round trip with which asyncpg resets a connection after each use."""
 
-    pool = await asyncpg.create_pool(setup.postgres_url, min_size=POOL_SIZE, max_size=POOL_SIZE, reset=no_reset)
+    return await asyncpg.create_pool(setup.postgres_url, min_size=POOL_SIZE, max_size=POOL_SIZE, reset=no_reset)
+
+
+async def _pool_with_table(setup: Setup) -> Any:  # noqa: ANN401 -- asyncpg has no annotations
+    pool = await postgres_pool(setup)
     await pool.execute(f"CREATE TABLE {setup.name} (sku TEXT PRIMARY KEY, count INT)")
     return pool
 
@@ -131,7 +135,7 @@ async def upsert(setup: Setup) -> object:
     async def add(sku: str) -> int:
         return await pool.fetchval(statement, sku)
 
-    return _service(setup, add) if setup.cell else _api(add)
+    return _service(setup, add) if setup.cell else counter_api(add)
 
 
 async def fenced(setup: Setup) -> object:
@@ -161,7 +165,7 @@ async def redis(setup: Setup) -> object:
         await client.set(f"{setup.name}:{sku}", json.dumps(item))
         return item["count"]
 
-    return _service(setup, get_and_set) if setup.cell else _api(increment)
+    return _service(setup, get_and_set) if setup.cell else counter_api(increment)
 
 
 async def pysyncobj(setup: Setup) -> object:
@@ -193,7 +197,7 @@ async def pysyncobj(setup: Setup) -> object:
             raise RuntimeError(f"PySyncObj failed with reason {error}")
         return count
 
-    return _api(add)
+    return counter_api(add)
 
 
 async def restate(_setup: Setup) -> object:

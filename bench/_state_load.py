@@ -10,7 +10,7 @@ import time
 import urllib.request
 from array import array
 from collections import Counter, deque
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator, Sequence
 from typing import Final
 
 from ._load import RECEIVE_BYTES, connect, drive
@@ -20,7 +20,7 @@ from .peers import ANSWER_S, Peer, fetched
 
 CALLERS: Final = 64
 
-_REQUEST: Final = b"POST /items/%d/%b HTTP/1.1\r\nhost: bench\r\ncontent-length: 0\r\n%b\r\n"
+_REQUEST: Final = b"POST %b HTTP/1.1\r\nhost: bench\r\ncontent-length: 0\r\n%b\r\n"
 
 
 class Ledger:
@@ -34,9 +34,9 @@ class Ledger:
 
     def __init__(self, keys: int) -> None:
         self.keys = keys
-        self.sent: Counter[int] = Counter()
-        self.acknowledged: Counter[int] = Counter()
-        self.reported: dict[int, bytes] = {}
+        self.sent: Counter[Hashable] = Counter()
+        self.acknowledged: Counter[Hashable] = Counter()
+        self.reported: dict[Hashable, bytes] = {}
 
     def check(self, key: int) -> None:
         """Check the latest response for a key, to which no other write was in flight.
@@ -64,21 +64,25 @@ class Caller:
 
     def __init__(self, port: int, ledger: Ledger, *, is_idempotent: bool = False, route: str = "add") -> None:
         self.sock = connect(port)
-        self._ledger = ledger
+        self.ledger = ledger
         self._is_idempotent = is_idempotent
         self._route = route.encode()
-        self._in_flight: deque[tuple[int, float]] = deque()
+        self._in_flight: deque[tuple[Hashable, float]] = deque()
         self._received = b""
 
     def next(self) -> bytes:
-        return self.request(random.randrange(self._ledger.keys))
+        return self.request(random.randrange(self.ledger.keys))
 
     def request(self, key: int) -> bytes:
         """Return a write to a key, and count it as in flight."""
-        self._ledger.sent[key] += 1
+        return self.post(key, b"/items/%d/%b" % (key, self._route))
+
+    def post(self, key: Hashable, target: bytes) -> bytes:
+        """Return a request, and count it as in flight under a key of the ledger."""
+        self.ledger.sent[key] += 1
         self._in_flight.append((key, time.perf_counter()))
         header = b"idempotency-key: %b\r\n" % secrets.token_hex(16).encode() if self._is_idempotent else b""
-        return _REQUEST % (key, self._route, header)
+        return _REQUEST % (target, header)
 
     def take(self, data: bytes, now: float, latencies: array[float]) -> int:
         """Take received data, and return the number of complete responses. Only status 200 counts as a write."""
@@ -87,8 +91,8 @@ class Caller:
         while (head := ANSWER.match(self._received)) and len(self._received) >= (end := head.end() + int(head[2])):
             key, sent_at = self._in_flight.popleft()
             if head[1] == b"200":
-                self._ledger.acknowledged[key] += 1
-                self._ledger.reported[key] = self._received[head.end() : end]
+                self.ledger.acknowledged[key] += 1
+                self.ledger.reported[key] = self._received[head.end() : end]
                 latencies.append(now - sent_at)
             self._received = self._received[end:]
             done += 1
@@ -134,6 +138,13 @@ def audit(front: Peer, ledger: Ledger) -> None:
     Raises:
         RuntimeError: a counter is wrong, or could not be written.
     """
+    write_each_key(front, ledger)
+    for key in range(ledger.keys):
+        ledger.check(key)
+
+
+def write_each_key(front: Peer, ledger: Ledger) -> None:
+    """Put a new response for each key into `ledger.reported`, or raise `RuntimeError`."""
     ledger.reported.clear()
     with callers_of(front, ledger) as callers:
         for key in range(ledger.keys):
@@ -143,7 +154,6 @@ def audit(front: Peer, ledger: Ledger) -> None:
     for key in range(ledger.keys):
         if key not in ledger.reported:
             raise RuntimeError(f"{front.name} rejected a write to key {key}: {front.processes.output(0)}")
-        ledger.check(key)
 
 
 def check_deduplication(front: Peer) -> None:
@@ -159,14 +169,23 @@ def check_deduplication(front: Peer) -> None:
 
 
 def measure(front: Peer, ledger: Ledger, *, is_idempotent: bool, warm_s: float, measure_s: float) -> dict[str, float]:
+    """Connect the callers of the counter, and measure one turn."""
+    with callers_of(front, ledger, is_idempotent=is_idempotent) as callers:
+        return measure_callers(front, ledger, callers, warm_s=warm_s, measure_s=measure_s)
+
+
+def measure_callers(
+    front: Peer, ledger: Ledger, callers: Sequence[Caller], *, warm_s: float, measure_s: float
+) -> dict[str, float]:
     """Load an application for one turn, and return its figures; none if no write was acknowledged in the measured time.
 
     The CPU time per write is that of the whole turn, from the first request to the last response. A part of a short turn
     would include the work for many writes that are acknowledged outside of that part.
     """
-    with callers_of(front, ledger, is_idempotent=is_idempotent) as callers:
-        before_s, acknowledged_before = cpu_s_of(front), ledger.acknowledged.total()
-        run = drive(callers, 1, warm_s, measure_s, cost=lambda: sum(cpu_s_of(front)))
+    before_s, acknowledged_before = cpu_s_of(front), ledger.acknowledged.total()
+    run = drive(callers, 1, warm_s, measure_s, cost=lambda: sum(cpu_s_of(front)))
+    for caller in callers:
+        caller.finish()
     if not run.latencies:
         return {}
     writes = ledger.acknowledged.total() - acknowledged_before

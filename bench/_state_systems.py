@@ -181,7 +181,7 @@ class Restate(Peer):
 
 
 class Instance(Peer):
-    """One instance of the counter.
+    """One instance of the counter, or several.
 
     Args:
         directory: an empty one, its own. Its name is that of the service, and of the table.
@@ -189,6 +189,7 @@ class Instance(Peer):
         cell: None for an application that is not a `Service`.
         store: None if the cell or the instance's memory is the store.
         environment: more variables for the instance.
+        count: how many instances, each on a port of its own.
     """
 
     def __init__(
@@ -199,23 +200,26 @@ class Instance(Peer):
         cell: Peer | None = None,
         store: Peer | None = None,
         environment: Mapping[str, str] | None = None,
+        count: int = 1,
     ) -> None:
-        super().__init__(directory, 1)
+        super().__init__(directory, count)
         self.name = directory.name
-        self.ports = free_ports(1)
+        self.ports = free_ports(count)
         hosts = {"cell": cell.hosts if cell else "", "store": store.hosts if store else ""}
-        self.processes.add(app_command(app, self.name, self.ports[0], **hosts), environment)
+        for port in self.ports:
+            self.processes.add(app_command(app, self.name, port, **hosts), environment)
         self.servers = [server for server in (cell, store) if server is not None]
 
     def begin(self) -> None:
-        self.processes.start(0)
+        for number in range(self.replicas):
+            self.processes.start(number)
 
     def serving(self) -> bool:
-        return accepts_writes(self.ports[0])
+        return all(map(accepts_writes, self.ports))
 
 
 def cpu_s_of(front: Peer) -> tuple[float, float]:
-    """Return the CPU seconds of the instance that handles the writes, and of all other processes that take part."""
-    systems = [front, *front.servers] if isinstance(front, Instance) else [front]
-    instance, *others = (tree_cpu_s(one.pid) for system in systems for one in system.processes.running if one)
-    return instance, sum(others)
+    """Return the CPU seconds of the instances that handle the writes, and of all other processes that take part."""
+    systems, count = ([front, *front.servers], front.replicas) if isinstance(front, Instance) else ([front], 1)
+    seconds = [tree_cpu_s(one.pid) for system in systems for one in system.processes.running if one]
+    return sum(seconds[:count]), sum(seconds[count:])

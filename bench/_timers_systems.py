@@ -80,12 +80,12 @@ def check_pending(front: SynodCalls | RestateCalls, expected: int, *, uncertain:
 
 
 @contextlib.contextmanager
-def patient_cell(directory: Path) -> Iterator[tuple[SynodCell, dict[str, str]]]:
+def patient_cell(directory: Path, replicas: int = 3) -> Iterator[tuple[SynodCell, dict[str, str]]]:
     """Run a cell, and yield it with the environment for its clients.
 
     The session timeout is 30 s and the election timeout 2 s, so that saturated cores cause no failover.
     """
-    with SynodCell(directory / "cell", settings={"timing.election_timeout_ms": 2_000}) as cell:
+    with SynodCell(directory / "cell", replicas, settings={"timing.election_timeout_ms": 2_000}) as cell:
         yield cell, {"SYNOD_SESSION_TIMEOUT_MS": "30000"}
 
 

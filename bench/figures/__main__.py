@@ -10,7 +10,7 @@ from synod.tools.torment import why_no_namespaces
 
 from . import __doc__ as description
 from ._pages import publish
-from ._parts import PARTS, is_compiled, measure, measure_isolated
+from ._parts import ANY_BUILD, PARTS, is_compiled, measure, measure_isolated
 from ._results import RESULTS
 
 
@@ -35,7 +35,7 @@ def main() -> None:
     parts = options.parts or list(PARTS)
     if unknown := set(parts) - set(PARTS):
         parser.error(f"there is no part {min(unknown)!r}; choose from {', '.join(PARTS)}")
-    if not (options.smoke or is_compiled()):
+    if not (options.smoke or is_compiled() or set(parts) <= ANY_BUILD):
         parser.error("the figures are for the compiled build: use `make figures`, or .venv-compiled/bin/python")
     if options.here:
         for part in parts:

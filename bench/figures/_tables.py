@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from bench._state_report import CELL
 from bench._timers_cost import ROUTES
 
-from . import _cell, _requests
+from . import _cell, _requests, _transfers
 from ._results import Part
 from ._services import IDEMPOTENT, STORES
 
@@ -31,6 +31,7 @@ def tables(parts: Mapping[str, Part]) -> dict[str, Table]:
         "popular key": _relative(
             parts["popular"], "One key, 64 callers", {"rate": "Writes per second", "p99_ms": "p99, ms"}
         ),
+        "transfers": _transactions(parts["transfers"]),
         **_timers(parts["timers"]),
         "requests": _process_request(parts["requests"]),
         "balancing": _relative(parts["balancing"], "Policy", {"mean_ms": "Mean latency, ms", "p95_ms": "p95, ms"}),
@@ -150,6 +151,23 @@ def _relative(part: Part, head: str, columns: Mapping[str, str]) -> Table:
         for case in part.cases
     ]
     return [[head, columns[first], "Relative to the first row", columns[second]], *rows]
+
+
+def _transactions(part: Part) -> Table:
+    rows = [
+        [
+            load,
+            bank,
+            part.median(f"{load}: {bank}"),
+            part.ratio(f"{load}: {bank}", f"{load}: {_transfers.SQL}"),
+            part.median(f"{load}: {bank}", "p99_ms"),
+            part.ratio(f"{load}: {bank}", f"{_transfers.ONE_KEY}: {_transfers.IN_CELL}", "cpu_us"),
+        ]
+        for load, banks in _transfers.LOADS.items()
+        for bank in banks
+    ]
+    build = "With compiled replicas" if part.conditions["is_compiled"] else "With pure-Python replicas"
+    return [[build, "Application", "Requests per second", "Relative to SQL", "p99, ms", "Relative CPU time"], *rows]
 
 
 def _timers(timers: Part) -> dict[str, Table]:

@@ -71,6 +71,7 @@ def test_a_failed_part_does_not_stop_the_others(monkeypatch):
     "part",
     [
         pytest.param("popular", marks=pytest.mark.requires("postgres")),
+        pytest.param("transfers", marks=pytest.mark.requires("postgres")),
         pytest.param("balancing", marks=pytest.mark.requires("haproxy")),
     ],
 )
