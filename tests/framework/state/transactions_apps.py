@@ -4,6 +4,8 @@ The routes are `/items/{sku}/async` and `/items/{sku}/def`. With `?stream=1`, th
 """
 
 import asyncio
+import contextlib
+import sys
 from typing import Annotated, Any
 
 import django.http
@@ -149,11 +151,22 @@ def in_litestar(shop):
     def blocking(options: NamedDependency[Any]) -> litestar.Response:
         return respond(shop.body(options))
 
+    @contextlib.contextmanager
+    def connect():
+        """Leave the session open if it is the garbage collector that ends the dependency."""
+        session = shop.connect()
+        try:
+            yield session
+        finally:
+            if not isinstance(sys.exception(), GeneratorExit):
+                session.close()
+
     def first() -> Any:
-        yield from shop.dependency()
+        with connect() as session:
+            yield session
 
     async def second() -> Any:
-        with shop.connect() as session:
+        with connect() as session:
             yield session
 
     shop.not_found = NotFoundException()

@@ -3,14 +3,14 @@
     framework   without its patch
     ----------  ---------------------------------------------------------------------------------------------------
     Django      `request_finished` is not sent, so database connections and uploaded files stay open
-    Litestar    only the first dependency is closed, and `before_send` hooks, which close sessions, are not called
+    Litestar    the garbage collector must close most dependencies, and no `before_send` hook closes its session
     Flask       `call_on_close` callbacks run for the attempt that was rolled back
 
 Django and Litestar get an error response instead of the exception. `SavingResponse` drops that response, as it does when a
 handler swallows a restart. The patches change nothing for a request that does not restart.
 """
 
-# ruff: noqa: ANN401 -- classes and objects of the frameworks
+# ruff: noqa: ANN401, SLF001 -- classes and objects of the frameworks
 
 from __future__ import annotations
 
