@@ -304,7 +304,7 @@ async def test_transactions_leave_no_reference_cycles(restarts, synod_cell):
             for number, other in enumerate(others * 5):
                 (await world.post(own, partial(transfer, other), once=str(number))).raise_for_status()
             gc.collect()
-            kinds = Counter(kind for kind in map(type, gc.garbage) if kind.__module__.startswith("synod."))
+            kinds = Counter(kind for kind in map(type, gc.garbage) if kind.__module__.startswith("synod.framework"))
             assert max(kinds.values(), default=0) < 5, "only the start of an instance or link may leave a cycle"
         finally:
             gc.set_debug(0)

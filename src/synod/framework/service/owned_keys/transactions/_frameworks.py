@@ -18,7 +18,7 @@ import contextlib
 import functools
 import importlib
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, Final
 
 from synod.system.libraries import require, require_fields, unsupported
@@ -48,13 +48,12 @@ def _is_restart(error: BaseException | None) -> bool:
     return isinstance(error, Restart) or (isinstance(error, BaseExceptionGroup) and error.subgroup(Restart) is not None)
 
 
-@contextlib.contextmanager
-def _suppress_restart() -> Iterator[None]:
-    try:
-        yield
-    except BaseException as error:
-        if not _is_restart(error):
-            raise
+class _SuppressRestart:
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        return _is_restart(error)
 
 
 def _dropped_django_response(request: Any) -> Any:
@@ -69,13 +68,13 @@ def _finish_django_view(handler: Any) -> None:
 
     @functools.wraps(respond)
     def get_response(self: object, request: object) -> Any:
-        with _suppress_restart():
+        with _SuppressRestart():
             return respond(self, request)
         return _dropped_django_response(request)
 
     @functools.wraps(respond_async)
     async def get_response_async(self: object, request: object) -> Any:
-        with _suppress_restart():
+        with _SuppressRestart():
             return await respond_async(self, request)
         return _dropped_django_response(request)
 
@@ -89,7 +88,7 @@ def _finish_django_stream(handler: Any) -> None:
 
     @functools.wraps(send)
     async def send_response(*args: Any, **kwargs: Any) -> None:
-        with _suppress_restart():
+        with _SuppressRestart():
             await send(*args, **kwargs)
 
     handler.send_response = send_response
@@ -107,7 +106,7 @@ def _finish_litestar(route: Any) -> None:
 
     @functools.wraps(respond)
     async def get_response(*args: Any, **kwargs: Any) -> Any:
-        with _suppress_restart():
+        with _SuppressRestart():
             return await respond(*args, **kwargs)
         return sys.modules["litestar.response.base"].ASGIResponse(status_code=_DROPPED_STATUS)
 
