@@ -16,6 +16,7 @@ from synod.framework.service.owned_keys.saving._decision import Facts, decide
         (500, "has_failed", "REPLACE", "REPLACE"),
         (500, "has_saved", "DISCARD_AND_STORE", "DISCARD"),
         (402, "has_changed_others", "DISCARD_AND_STORE", "DISCARD"),
+        (402, "is_transaction_result", "DISCARD_AND_STORE", "DISCARD"),
         (429, "has_changed_others", "DISCARD", "DISCARD"),
         (500, "has_changed_others", "DISCARD", "DISCARD"),
         (400, "has_changes", "DISCARD", "DISCARD"),

@@ -200,7 +200,7 @@ async def test_the_options_of_a_function_apply_in_a_transaction():
         await asyncio.Event().wait()
 
     async def handler(node):
-        with pytest.raises(synod.NotApplied, match=r"0\.05 s"):
+        with pytest.raises(synod.NotApplied, match=r"within 0\.05 s"):
             await node.hurry("b", world.plan(hangs))
         with pytest.raises(synod.NotApplied, match="in use"):
             await node.add_if_free("b")
@@ -255,6 +255,53 @@ async def test_a_write_through_transport_is_not_repeated_by_a_restart(synod_cell
     synod_cell.restart_transactions()
     async with shop(), running() as world:
         assert (await world.post("a", handler)).json() == {"stock": 1}
+
+
+async def test_a_delayed_attempt_cannot_apply_a_request_that_was_rejected(state):
+    async def pay(node):
+        if await node.add("b", -1) < 0:
+            raise HTTPException(402)
+
+    async with running(state=state) as world:
+        assert (await world.post("a", pay, once="one")).status_code == 402
+        await world.first.add("b", 5)
+        assert [(await world.post("a", pay, once=once)).status_code for once in ("one", "two")] == [402, 200]
+
+
+async def test_a_handler_does_not_keep_a_pooled_connection_from_the_holder_of_its_key():
+    pool, has_key, has_connection = asyncio.Semaphore(), asyncio.Event(), asyncio.Event()
+
+    async def key_first(_):
+        has_key.set(), await has_connection.wait()
+        async with asyncio.timeout(10), pool:
+            bump()
+
+    async def connection_first(node):
+        async with pool:
+            has_connection.set(), await has_key.wait(), await node.add("b")
+
+    async with running() as world:
+        await asyncio.gather(world.post("b", key_first), world.post("a", connection_first))
+        assert await world.values("b") == [2]
+
+
+async def test_a_call_from_a_thread_pool_joins():
+    async def handler(node):
+        await asyncio.get_running_loop().run_in_executor(None, lambda: asyncio.run(node.add("b")))
+        raise HTTPException(402)
+
+    async with running() as world:
+        assert ((await world.post("a", handler)).status_code, await world.values("b")) == (402, [0])
+
+
+async def test_changing_a_copy_is_reported(caplog):
+    async def handler(node):
+        await node.app.state_of("/k/b")
+        (await node.app.state_of("/k/c"))["n"] = 1
+
+    async with running() as world:
+        await world.post("a", handler)
+    assert "state_of('/k/c'). That is a copy" in caplog.text
 
 
 async def with_late_commit(world, state, monkeypatch, handler, meanwhile):

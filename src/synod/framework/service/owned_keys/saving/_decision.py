@@ -8,6 +8,7 @@
     500, after an error of synod                        discarded    nothing; synod's own response replaces it
     400 or above, after `Run.save`                      discarded    the response *
     4xx, after a keyed function's separate change **    discarded    the response *
+    4xx of a transaction that has read state **         discarded    the response, if it is small enough
     any other                                           discarded    nothing
 
     *  For a stream, only that it began. A successful stream is saved again before its last byte.
@@ -15,6 +16,7 @@
 
 A redirect is not stored so that the client can follow it with the same `Idempotency-Key`. A handler that rejects a request
 may have undone its calls, as with a refund. If it ran again, it would take the stored result of the debit for a payment.
+A transaction's rejection is final because a delayed attempt could otherwise succeed after the client was told no.
 After a server error, the retry has to run to finish the request.
 """
 
@@ -66,6 +68,10 @@ class Facts(Protocol):
     def has_changed_others(self) -> bool:
         """Whether a function that it awaited has committed a change separately."""
 
+    @property
+    def is_transaction_result(self) -> bool:
+        """Whether its response can be stored, and comes from a transaction that has read state."""
+
 
 def decide(status: int, facts: Facts, *, has_idempotency_key: bool) -> Decision:
     """Apply the table."""
@@ -74,8 +80,8 @@ def decide(status: int, facts: Facts, *, has_idempotency_key: bool) -> Decision:
     if status == 500 and facts.has_failed:
         return Decision.REPLACE
     is_rejection = status < 500 and status not in _TRY_LATER
-    is_final = has_idempotency_key and (facts.has_saved or (is_rejection and facts.has_changed_others))
-    return Decision.DISCARD_AND_STORE if is_final else Decision.DISCARD
+    is_final = facts.has_saved or (is_rejection and (facts.has_changed_others or facts.is_transaction_result))
+    return Decision.DISCARD_AND_STORE if has_idempotency_key and is_final else Decision.DISCARD
 
 
 def _may_run_again(status: int, facts: Facts) -> bool:

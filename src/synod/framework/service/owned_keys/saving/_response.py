@@ -14,7 +14,7 @@ import sys
 from functools import partial
 from typing import Final
 
-from synod.base import OutcomeUnknown, SynodError
+from synod.base import OutcomeUnknown, QuotaExceeded, SynodError
 from synod.framework.service.asgi import App, Message, Send, layer_with
 from synod.framework.service.owned_keys.hosting import on_loop
 from synod.framework.service.owned_keys.retries import (
@@ -65,6 +65,7 @@ class SavingResponse:
         "is_begun",
         "is_call",
         "is_saved",
+        "is_transaction_result",
         "pipelined",
         "run",
         "state",
@@ -90,6 +91,7 @@ class SavingResponse:
         self.transaction = transaction
         self.status = 0
         self.is_call = calls is not None and run is not None and run.is_call
+        self.is_transaction_result = False
         self.is_begun = False
         """Whether a part of the response has been passed on."""
         self.is_aborted = False
@@ -178,6 +180,8 @@ class SavingResponse:
             self.note_unhandled(sys.exception())
         elif status < 400 and transaction is not None:
             await transaction.seal()
+        elif transaction is not None and is_whole and (transaction.is_joined or self.state.is_used):
+            self.is_transaction_result = sum([len(part.get("body", b"")) for part in held]) <= BODY_BYTES_MAX
         if self.pipelined is not None and is_whole:
             self.pipelined.defer()
         match decision := decide(status, self, has_idempotency_key=self._fingerprint is not None):
@@ -241,6 +245,8 @@ class SavingResponse:
         try:
             await self.state.save(self._record_of(whole), with_changes=False)
         except SynodError as error:
+            if self.is_transaction_result and not isinstance(error, QuotaExceeded):  # another attempt may succeed
+                raise
             _log.info("a retry will not get this request's response: %s", error)
 
     async def _pass_on(self, message: Message, *, is_last: bool) -> None:

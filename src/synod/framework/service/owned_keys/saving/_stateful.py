@@ -294,6 +294,8 @@ class StatefulApp:
         """Call the application, and turn a failed save into the service's own response, whatever the framework did."""
         state, run, transaction = response.state, response.run, response.transaction
         streams = None if run is None else run.streams
+        if transaction is not None and transaction.restarts:
+            await transaction.take_higher_keys()
         try:
             with state:
                 entered = None if transaction is None else transaction.enter(state)

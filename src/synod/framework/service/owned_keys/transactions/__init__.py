@@ -23,6 +23,7 @@ from ._frameworks import adapt_frameworks
 from ._lending import LEND_PATH, LoanRequest, lend
 from ._restart import Restart, forced_restarts
 from ._savepoint import OwnKey, Savepoint, current_savepoint
+from ._thread_pools import adapt_thread_pools
 from ._transaction import TRANSACTION_IN_SCOPE, Transaction
 
 __all__ = [
@@ -35,6 +36,7 @@ __all__ = [
     "Savepoint",
     "Transaction",
     "adapt_frameworks",
+    "adapt_thread_pools",
     "current_savepoint",
     "forced_restarts",
     "lend",

@@ -1,8 +1,11 @@
 """The keys that one attempt of a transaction has borrowed, and the order that rules out a deadlock.
 
 A transaction waits only for a key that sorts after all keys that it holds, so no cycle can form. If another key is busy,
-the transaction gives up all keys, including its own, and restarts. The next attempt takes the keys that it knows in order.
-Each restart learns a key, so contention restarts a transfer between two keys at most once.
+the transaction gives up all keys, including its own, and restarts. The next attempt takes the keys that it knows in order,
+before its handler runs. Each restart learns a key, so contention restarts a transfer between two keys at most once.
+
+A running handler may also hold a thread or a pooled connection, which the holder of the key is waiting for. These have no
+order. So a handler waits only briefly even for a higher key, and does any longer wait after a restart, when it holds neither.
 """
 
 from __future__ import annotations
@@ -19,10 +22,18 @@ from ._borrowing import Borrower, Borrowing, LenderLost
 LENDERS_MAX: Final = 3
 """How many owners of a key are asked, if each of them is lost before it responds."""
 
+PATIENCE_S: Final = 0.1
+"""How long a handler that can restart waits for a key. That is enough for a queue of some dozen commits."""
+
 _WITHOUT_WAITING: Final = Keyed("", "refuse", 0.0)
 
+_WITHOUT_RESTART: Final = (
+    "This may be a deadlock, because a handler cannot restart after Run.save(), synod.fenced or a write to another "
+    'service, or with busy="replace". Await all keyed functions first, or use send().'
+)
 
-class OutOfOrder(Exception):
+
+class MustNotWait(Exception):
     """A key is busy, and waiting for it could cause a deadlock."""
 
 
@@ -50,39 +61,45 @@ class HeldKeys:
         self._chain = chain
         self._hold_s = run_s + WAIT_S + EXTENSION_S
         self._held: dict[str, Borrowing] = {}
+        self._unavailable: dict[str, NotApplied] = {}
 
-    async def take_lower_keys(self) -> None:
-        """Borrow the known keys that sort before the write's own key, which it must not hold yet."""
+    async def take_known(self, *, is_own_key_held: bool) -> None:
+        """Borrow the known keys that sort before the write's own key, or, once that is held, those after it."""
         for key, keyed in sorted(self.known.items()):
-            if key < self._own_key:
-                await self._take(key, keyed)
+            if (key > self._own_key) == is_own_key_held:
+                try:
+                    await self._take(key, keyed)
+                except NotApplied as error:  # the handler may catch it, or may not need the key this time
+                    self._unavailable[key] = error
 
     async def use(self, key: str, keyed: Keyed, *, may_restart: bool) -> Loan:
         """Hold a key until `release`.
 
         Raises:
-            OutOfOrder: the transaction must restart.
+            MustNotWait: the transaction must restart.
             NotApplied: the key did not become free.
         """
-        if keyed.busy == "wait":  # the other options never wait for a key's holder to finish its work
-            self.known[key] = keyed
-        for lower in sorted(self.known.keys() - self._held.keys()):
-            if lower < key:
-                await self._take_in_order(lower, self.known[lower], may_restart=may_restart)
+        if key in self._unavailable:
+            raise self._unavailable.pop(key)
         if key not in self._held:
-            await self._take_in_order(key, keyed, may_restart=may_restart)
+            if keyed.busy == "wait":
+                await self._take_in_order(key, keyed, may_restart=may_restart)
+            else:  # this never waits for the key's holder to finish its work
+                await self._take(key, keyed)
         loan = self.used[key] = self._held[key].granted.result()
         return loan
 
     async def _take_in_order(self, key: str, keyed: Keyed, *, may_restart: bool) -> None:
-        may_wait = key > max([self._own_key, *self._held]) or keyed.busy != "wait" or not may_restart
+        is_in_order = key > max([self._own_key, *self._held])
+        self.known[key] = keyed
+        if may_restart:
+            keyed = Keyed("", "wait", min(keyed.wait_s, PATIENCE_S)) if is_in_order else _WITHOUT_WAITING
         try:
-            await self._take(key, keyed if may_wait else _WITHOUT_WAITING)
-        except NotApplied:
-            if not may_wait:
-                raise OutOfOrder from None
-            self.known.pop(key, None)  # the handler may continue without it
-            raise
+            await self._take(key, keyed)
+        except NotApplied as error:
+            if may_restart:
+                raise MustNotWait from None
+            raise (error if is_in_order else NotApplied(f"{error} {_WITHOUT_RESTART}")) from None
 
     async def _take(self, key: str, keyed: Keyed, lenders_left: int = LENDERS_MAX) -> None:
         borrowing = self._held[key] = self._borrower.borrow(key, keyed, self._chain, self._hold_s)

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from contextvars import Context
 from typing import Final, NamedTuple
 
-from synod.base import SynodError
+from synod.base import NotApplied, SynodError
 from synod.framework.service.asgi import Problem, Receive, Scope, Send
 from synod.framework.service.peers import FUNCTIONS_PREFIX, SETTLED, InstanceMonitor
 from synod.framework.service.routes import Keyed
@@ -76,7 +76,8 @@ async def lend(
     try:
         loan = await load(run)
     except SynodError as error:
-        raise Problem(503, cause_of(error), retry_after_s=1) from None
+        is_key_lost = type(error) is NotApplied  # the borrower then asks the next owner, as after a broken link
+        raise Problem(503, cause_of(error), applied=is_key_lost, retry_after_s=1) from None
     turn, is_settled = run.turn, False
     assert turn is not None
     turn.is_answered = True  # the borrower responds before the loan ends, which must not cause a 409 with busy="refuse"

@@ -39,7 +39,8 @@ from synod.framework.state import (
 )
 
 from ._borrowing import Borrower
-from ._held_keys import HeldKeys, OutOfOrder
+from ._copies import Copy
+from ._held_keys import HeldKeys, MustNotWait
 from ._restart import Reason, Restart, forced_restarts
 from ._savepoint import CURRENT, Savepoint
 
@@ -82,7 +83,8 @@ class Transaction:
     _key_state: KeyState | None = None
     _root: Savepoint | None = None
     _keys: HeldKeys | None = None
-    _restarts: tuple[Reason, ...] = ()
+    restarts: tuple[Reason, ...] = ()
+    _copies: tuple[Copy, ...] = ()
     _is_committed: bool | None = None
     _may_have_saved = False
     _is_settled = True
@@ -136,7 +138,7 @@ class Transaction:
                     self._entry = await self._entry.detached()
                     self.check_open()
                 loan = await keys.use(key, keyed, may_restart=self._may_restart)
-            except OutOfOrder:
+            except MustNotWait:
                 self.check_open()
                 self._restart("contention")
             except NotApplied as error:
@@ -147,6 +149,10 @@ class Transaction:
 
     def _new_keys(self, known: dict[str, Keyed]) -> HeldKeys:
         return HeldKeys(self._borrower, self._key, self._chain, self._keyed.run_s, known)
+
+    def note_copy(self, key: str, value: object) -> None:
+        """Remember a result of `state_of`, to warn if the handler changes it."""
+        self._copies += (Copy(key, value),)
 
     def idempotency_key_for(self, function: str, key: str) -> str | None:
         """Return `Run.idempotency_key` for the next call of a function. It is the same in every attempt."""
@@ -190,7 +196,7 @@ class Transaction:
     @property
     def _may_restart(self) -> bool:
         is_replacing = self._keyed.busy == "replace"  # a second attempt would cancel a newer request
-        return not self.has_effects and not is_replacing and len(self._restarts) < KEYS_MAX
+        return not self.has_effects and not is_replacing and len(self.restarts) < KEYS_MAX
 
     def _restart(self, reason: Reason) -> NoReturn:
         self.restart_reason = reason
@@ -199,24 +205,29 @@ class Transaction:
 
     def _restart_for_test(self) -> None:
         uses_state = self.is_joined or not is_creation_key(self._key)
-        if uses_state and "test" not in self._restarts and self._is_committed is None and self._may_restart:
+        if uses_state and "test" not in self.restarts and self._is_committed is None and self._may_restart:
             self._restart("test")
 
     async def next_attempt(self) -> Transaction:
-        """Return the attempt after a restart, with the keys that precede its own. Raise `NotApplied` if one stays busy."""
+        """Return the attempt after a restart, with the keys that precede its own."""
         assert self.restart_reason is not None
         measure("transaction.restarts", service=self.run.service, reason=self.restart_reason)
         later = Transaction(self._borrower, self._key, self._keyed, self._chain)
-        later._restarts = (*self._restarts, self.restart_reason)
+        later.restarts = (*self.restarts, self.restart_reason)
         later._keys = self._new_keys({**self._keys.known} if self._keys else {})
         if self.restart_reason == "conflict":
-            await asyncio.sleep(_CONFLICT_PAUSE_S * later._restarts.count("conflict"))
+            await asyncio.sleep(_CONFLICT_PAUSE_S * later.restarts.count("conflict"))
         try:
-            await later._keys.take_lower_keys()
+            await later._keys.take_known(is_own_key_held=False)
         except BaseException:
             later.close()
             raise
         return later
+
+    async def take_higher_keys(self) -> None:
+        """Borrow the other keys of the earlier attempts, now that the write holds its own."""
+        if self._keys is not None:
+            await self._keys.take_known(is_own_key_held=True)
 
     # -- the commit -----------------------------------------------------------------------------------
 
@@ -239,6 +250,8 @@ class Transaction:
         if forced_restarts:
             self._restart_for_test()
         self.is_sealed = True
+        for copy in self._copies:
+            copy.warn_if_changed(self.run.service)
 
     async def reject(self) -> None:
         """Roll back for an error response. The response depends on what the handler has read, so check the loans."""
@@ -301,7 +314,7 @@ class Transaction:
                 await entry.save(state, response, calls, borrowed=borrowed)
         except NotApplied as error:
             self._may_have_saved, self._is_settled = had_saved, True
-            is_curable = isinstance(error, Conflict) and self._restarts.count("conflict") < CONFLICTS_MAX
+            is_curable = isinstance(error, Conflict) and self.restarts.count("conflict") < CONFLICTS_MAX
             if is_curable and self._is_committed is None and self._may_restart:
                 self._restart("conflict")
             raise

@@ -19,7 +19,6 @@ import sys
 from asyncio import AbstractEventLoop, CancelledError
 from functools import partial
 
-from synod.base import NotApplied
 from synod.framework.service.asgi import LEFT, UPLOAD_S, App, BodyRejected, Problem, Receive, Scope, Send, Upload
 from synod.framework.service.owned_keys.hosting import (
     FirstIterationHook,
@@ -188,10 +187,7 @@ async def _next_attempt(transaction: Transaction, turn: KeyTurn) -> Transaction:
         why = turn.why or "its handler wrote elsewhere after the rollback"
         what = f"the transaction was rolled back, and was not restarted: {why}."
         raise Problem(503, what, applied=transaction.has_effects, retry_after_s=1)
-    try:
-        return await transaction.next_attempt()
-    except NotApplied as busy:
-        raise Problem(503, str(busy), retry_after_s=1) from None
+    return await transaction.next_attempt()
 
 
 def _waits_for_itself(key: str) -> Problem:

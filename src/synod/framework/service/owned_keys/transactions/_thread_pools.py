@@ -1,0 +1,43 @@
+"""Keeps the work that a transaction submits to a thread pool inside that transaction.
+
+`run_in_executor` and `ThreadPoolExecutor.submit` pass no context on, so a keyed function would commit alone there. Only
+synod's own context variables are passed on, because those of a framework may stand for a connection of one thread.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextvars import copy_context
+from typing import Any, Final
+
+from ._savepoint import CURRENT
+
+_VARIABLES: Final = frozenset({"synod_run", "synod_state", "synod_calls", CURRENT.name})
+
+
+@functools.cache
+def adapt_thread_pools() -> None:
+    """Patch the standard library's pool, once for the whole process. Nothing changes outside a transaction."""
+    submit: Callable[..., Future[Any]] = ThreadPoolExecutor.submit
+
+    @functools.wraps(submit)
+    def submit_joined(
+        pool: ThreadPoolExecutor, work: Callable[..., Any], /, *args: object, **kwargs: object
+    ) -> Future[Any]:
+        if CURRENT.get() is None:
+            return submit(pool, work, *args, **kwargs)
+        values = [(variable, value) for variable, value in copy_context().items() if variable.name in _VARIABLES]
+
+        def joined() -> object:
+            tokens = [variable.set(value) for variable, value in values]
+            try:
+                return work(*args, **kwargs)
+            finally:
+                for token in tokens:
+                    token.var.reset(token)
+
+        return submit(pool, joined)
+
+    ThreadPoolExecutor.submit = submit_joined  # type: ignore[method-assign, assignment]  # executors have no hook
