@@ -28,8 +28,6 @@ import struct
 from collections import Counter
 from collections.abc import Awaitable, Callable
 
-from synod.framework.service.owned_keys.transactions import _transaction
-
 import synod
 from framework.state.simulated_bank import DRAIN_S, KEY, _use_one_bucket_per_shard
 from framework.state.simulated_service import Instances, repeatable_writes, until_no_call_is_stored
@@ -37,6 +35,7 @@ from framework.state.simulated_world import INSTANCES, _text
 from framework.state.state_history import EMPTY, Attempt, Request
 from framework.state.transaction_history import Transaction, violation_in
 from synod.client import Unavailable
+from synod.framework.service.owned_keys.transactions import _transaction
 from synod.framework.service.peers import Broken, PeerClient
 from synod.framework.state._cell_store import CellStore
 from synod.sim import Outcome, Plan, Simulation, run
