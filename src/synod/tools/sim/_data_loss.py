@@ -33,7 +33,8 @@ class DataLoss:
 
     def damaged(self, configuration: Configuration) -> int:
         """How many of these members have a disk that lost something."""
-        return sum(self._world.machines[member.id].hurt for member in configuration.members)
+        machines = self._world.machines  # a leader may know a member whose machine is not installed yet
+        return sum(machines[member.id].hurt for member in configuration.members if member.id in machines)
 
     def may_hit(self, machine: Machine) -> bool:
         """Whether a disk may lose something: only those of a minority, and the same ones for the whole run.
