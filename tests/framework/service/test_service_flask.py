@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import logging
 import sqlite3
 import threading
@@ -185,12 +186,12 @@ async def test_a_stream_frees_its_thread_when_its_request_ends(api, serve, how):
     def stream(sku):
         synod.state()["count"] = object() if how == "save" else 10
         try:
-            yield from ["part"] * 20_000
+            yield from itertools.repeat("part")
         except GeneratorExit:
             ends.append("closed")
 
     async def send(message):
-        sent.append(message)
+        sent.append({**message, "body": b""})
 
     client = await serve(api, wsgi_threads=1)
     scope = {"type": "http", "http_version": "1.1", "method": "POST", "path": "/items/a/stream", "headers": []}

@@ -57,15 +57,15 @@ def _routes_in(patterns: Iterable[Any], prefix: Route, *, is_readable: bool) -> 
             if hasattr(entry, "url_patterns"):
                 yield from _routes_in(entry.url_patterns, found, is_readable=bool(extended))
             elif extended:
-                yield from _methods(entry.callback, found)
-            elif any(options_of(route.mark) for route in _methods(entry.callback, found)):
+                yield from django_methods(entry.callback, found)
+            elif any(options_of(route.mark) for route in django_methods(entry.callback, found)):
                 raise UserError(
                     f"cannot derive a key from the URL pattern {str(entry.pattern)!r} of {entry.lookup_str}. Use "
                     "django.urls.path for it, or remove the decorator and declare its key with `keys=`."
                 )
 
 
-def _methods(view: Any, route: Route) -> Iterator[Route]:  # noqa: ANN401 -- a view function with attributes
+def django_methods(view: Any, route: Route) -> Iterator[Route]:  # noqa: ANN401 -- a view function with attributes
     """Yield a route for each method of a view. A mark on a whole view applies to its writes only."""
     if getattr(getattr(inspect.unwrap(view), "func", None), "__module__", None) == "ninja.openapi.views":
         yield replace(route, method="GET")  # django-ninja's schema and documentation, which the application cannot mark

@@ -54,10 +54,10 @@ def _flask_routes(app: Any, mount: Route) -> Iterator[Route]:  # noqa: ANN401 --
         view = app.view_functions.get(rule.endpoint)
         if view is not None and not (rule.build_only or rule.websocket):
             context = (id(app), *map(repr, (rule.defaults or {}).items()))
-            yield from _methods(rule, view, replace(_extended(mount, rule), handler=view, context=context))
+            yield from flask_methods(rule, view, replace(_extended(mount, rule), handler=view, context=context))
 
 
-def _methods(rule: Any, view: object, route: Route) -> Iterator[Route]:  # noqa: ANN401 -- Werkzeug's rule
+def flask_methods(rule: Any, view: object, route: Route) -> Iterator[Route]:  # noqa: ANN401 -- Werkzeug's rule
     """Yield a route for each method of a view. A mark on a whole class applies to its writes only."""
     methods = set(rule.methods or ("GET", *WRITE_METHODS))
     if "GET" in methods:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ._exits import contain_exits, exit_as_error, unkeyed_request
 from ._expected_errors import expected
 from ._finalizer import FINALIZER_IN_SCOPE, ResponseFinalizer, served_directly, with_true_end
 from ._generator_hook import FirstIterationHook, close_streams, install_generator_hook
@@ -26,7 +27,9 @@ __all__ = [
     "StartupGate",
     "as_asgi",
     "close_streams",
+    "contain_exits",
     "escape_request_logs",
+    "exit_as_error",
     "expected",
     "has_lifespan",
     "install_generator_hook",
@@ -36,6 +39,7 @@ __all__ = [
     "served_directly",
     "server_of_worker",
     "supervisor",
+    "unkeyed_request",
     "unreachable",
     "with_true_end",
 ]

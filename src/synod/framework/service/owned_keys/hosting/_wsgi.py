@@ -1,27 +1,28 @@
-"""Serves a WSGI application, such as Flask, in a pool of threads. a2wsgi translates between the two protocols.
+"""Serves a WSGI application, such as Flask, in a pool of threads. a2wsgi translates the request.
 
     a2wsgi alone                                           with `WsgiAdapter`
     -----------------------------------------------------  ------------------------------------------------------------
     a slow upload holds a thread, a chunked one is empty   the body is buffered first, and has a Content-Length
-    the thread runs ahead of the response                  it waits for each part, so no save sees half of a change
+    the thread runs ahead of the response                  it waits for each save, and other parts are sent in batches
     a failed save or a cancellation can block the thread   the response's iterator is closed, and the thread ends
     a stream outlasts its client and its time limit        it is closed at its next part
     every response is a stream                             the part that completes a Content-Length is the last message
 
 `synod.framework.shards` tracks the pool like any other executor, so a key stays held until its view has returned.
-Start with `WsgiAdapter.__call__`. `_ThreadResponse` is the part that runs in the thread.
+Start with `WsgiAdapter.__call__`. The response bypasses a2wsgi, and goes through `_wsgi_response`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import io
 import logging
+import os
 import sys
-import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final, cast
-from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
+from wsgiref.types import WSGIApplication, WSGIEnvironment
 
 from a2wsgi import WSGIMiddleware
 
@@ -42,8 +43,11 @@ from synod.framework.service.asgi import (
     layer_with,
 )
 from synod.framework.service.owned_keys.transactions import Restart
-from synod.framework.shards import run_if_any
 from synod.system.libraries import unsupported
+
+from ._exits import exit_as_error
+from ._wsgi_files import FileWrapper, RawInput
+from ._wsgi_response import Channel, Stopped, ThreadResponse
 
 _log = logging.getLogger("synod.service._wsgi")
 
@@ -53,10 +57,7 @@ THREADS: Final = 40
 THREAD_WAIT_S: Final = 30.0
 """Maximum wait for a free thread: half of the default `run_s`."""
 
-SEND_S: Final = 60.0
-"""Maximum time for which a client that reads nothing holds a thread [nginx's `send_timeout`]."""
-
-_RESPONSE: Final = "synod.wsgi_response"
+_CALL: Final = "synod.wsgi_call"
 _FRAMING: Final = (b"content-length", b"transfer-encoding")
 
 
@@ -88,6 +89,7 @@ class WsgiAdapter:
         self.application = application
         setattr(self, SERVES_WSGI, True)
         self._threads = threads
+        self._script_name = os.environ.get("SCRIPT_NAME", "").rstrip("/")
         self._max_body_bytes = max_body_bytes
         self._middleware: Any = WSGIMiddleware(_call_in_thread, workers=threads)
         # Only work in a standard executor keeps its key after a cancellation.
@@ -99,6 +101,15 @@ class WsgiAdapter:
         """Flask's limit, for `body_limit`. A view may raise that limit, so `max_body_bytes` replaces it."""
         config = getattr(layer_with(self.application, "view_functions"), "config", {})
         return config.get("MAX_CONTENT_LENGTH") if self._max_body_bytes is None else None
+
+    @property
+    def script_name(self) -> str:
+        """The variable `SCRIPT_NAME`, for `root_of`. It is removed from paths, unless Flask's own routes begin with it."""
+        if self._script_name and (flask := layer_with(self.application, "view_functions")) is not None:
+            rules = flask.url_map.iter_rules()
+            if any(f"{rule.rule}/".startswith(f"{self._script_name}/") for rule in rules):
+                return ""
+        return self._script_name
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve a request once its whole body has arrived.
@@ -122,30 +133,39 @@ class WsgiAdapter:
 
     async def _serve(self, scope: Scope, upload: Upload, send: Send) -> None:
         """Run a2wsgi in a task of its own, which neither a failed `send` nor a cancellation can interrupt."""
-        response = _ThreadResponse(self.application, scope.get("query_string", b""))
-        messages = asyncio.Queue[Message | None]()
-        inner = {**scope, "headers": _headers_of(scope, upload.left), "query_string": b"", _RESPONSE: response}
-        task = asyncio.create_task(self._middleware(inner, upload.receive, messages.put))
+        channel = Channel()
+        started = Future[None]()  # canceling it before a thread has the request keeps the application from being called
+
+        def call(environ: WSGIEnvironment) -> None:
+            if not started.set_running_or_notify_cancel():
+                raise Stopped
+            _complete(environ, scope, upload)
+            ThreadResponse(channel).produce(self.application, environ)
+
+        inner = {**scope, "headers": _headers_of(scope, upload.left), "query_string": b"", _CALL: call}
+        if (root := self.script_name) and f"{scope['path']}/".startswith(f"{root}/"):
+            inner["root_path"] = root
+        task = asyncio.create_task(self._middleware(inner, upload.receive, _discard))
         outcome = asyncio.gather(task, return_exceptions=True)
-        outcome.add_done_callback(lambda _: messages.put_nowait(None))
-        timer = task.get_loop().call_later(THREAD_WAIT_S, lambda: response.started.cancel() and task.cancel())
+        outcome.add_done_callback(lambda _: channel.finish())
+        timer = task.get_loop().call_later(THREAD_WAIT_S, lambda: started.cancel() and task.cancel())
         try:
-            await _relay(messages, response, upload, send)
+            await channel.relay(upload, send)
         except (Exception, Restart):
-            response.stop()
+            channel.stop()
             await asyncio.wait([task])  # a generator's cleanup may still use the request's state
             raise
         finally:
             timer.cancel()
-            response.stop()
-        if response.started.cancelled():
+            channel.stop()
+        if started.cancelled():
             raise Problem(
                 503,
                 f"all {self._threads} threads were busy for {THREAD_WAIT_S:g} s. The request was not applied. Add "
                 "instances, or raise `wsgi_threads`.",
                 retry_after_s=1,
             )
-        if not isinstance(task.exception(), _Stopped):
+        if not isinstance(task.exception(), Stopped):
             task.result()
 
 
@@ -160,120 +180,24 @@ def _headers_of(scope: Scope, body_bytes: int) -> list[tuple[bytes, bytes]]:
     return headers
 
 
-async def _relay(
-    messages: asyncio.Queue[Message | None], response: _ThreadResponse, upload: Upload, send: Send
-) -> None:
-    """Send the messages of a response, and tell its thread after each part of the body whether to continue."""
-    run, bytes_left, last_part, is_stream = run_if_any(), sys.maxsize, b"", False
-    while (message := await messages.get()) is not None:
-        async with asyncio.timeout(SEND_S):
-            if message["type"] == "http.response.start":
-                bytes_left = int(dict(message["headers"]).get(b"content-length", bytes_left))
-                await send(message)
-                continue
-            if not message.get("more_body"):
-                await send({**message, "body": last_part})
-            elif len(message["body"]) >= bytes_left and not last_part:
-                last_part, bytes_left = message["body"], 0
-            elif not bytes_left and message["body"]:
-                raise RuntimeError("the application's response is longer than its Content-Length")
-            elif run is not None and run.loss:
-                response.stop()
-            else:
-                bytes_left -= len(message["body"])
-                await send(message)
-                if not is_stream:
-                    is_stream = True
-                    upload.when_abandoned(response.stop)
-        response.resume()
+def _complete(environ: WSGIEnvironment, scope: Scope, upload: Upload) -> None:
+    """Correct and extend the environment that a2wsgi has built."""
+    body = upload.whole
+    environ["wsgi.input"] = (
+        io.BufferedReader(RawInput(environ["wsgi.input"].read)) if body is None else io.BytesIO(body)
+    )
+    environ["wsgi.errors"] = sys.stderr
+    environ["wsgi.file_wrapper"] = FileWrapper
+    environ["QUERY_STRING"] = scope.get("query_string", b"").decode("latin-1")  # a2wsgi accepts only ASCII
 
 
-def _call_in_thread(environ: Any, start_response: Any) -> Iterable[bytes]:  # noqa: ANN401 -- a2wsgi has its own types
-    response: _ThreadResponse = environ["asgi.scope"].pop(_RESPONSE)
-    response.begin(environ, start_response)
-    return response
+def _call_in_thread(environ: Any, _start_response: object) -> Iterable[bytes]:  # noqa: ANN401 -- a2wsgi has its own types
+    try:
+        environ["asgi.scope"].pop(_CALL)(environ)
+    except SystemExit as error:
+        raise exit_as_error(error) from error
+    return ()
 
 
-class _Stopped(ConnectionError):
-    """The rest of a response is not wanted."""
-
-
-class _ThreadResponse:
-    """Calls the application, and yields its response in step with `_relay`. The event loop calls `resume` and `stop`."""
-
-    _start_response: StartResponse
-
-    def __init__(self, application: WSGIApplication, query: bytes) -> None:
-        self.started = Future[None]()
-        """Running once a thread has the request. Cancelling it before then keeps the application from being called."""
-        self._application = application
-        self._query = query
-        self._head: tuple[str, list[tuple[str, str]]] | None = None
-        self._body: Iterable[bytes] = ()
-        self._write_part: Callable[[bytes], object] | None = None
-        self._sent = threading.Semaphore(0)
-        self._is_stopped = False
-        self._is_complete = False
-
-    def resume(self) -> None:
-        """Let the thread produce the next part."""
-        self._sent.release()
-
-    def stop(self) -> None:
-        """Make the thread close the response instead of producing another part."""
-        self._is_stopped = True
-        self._sent.release()
-
-    def begin(self, environ: WSGIEnvironment, start_response: StartResponse) -> None:
-        """Call the application, unless the request has ended while it waited for a thread."""
-        if not self.started.set_running_or_notify_cancel():
-            raise _Stopped
-        self._check()
-        if (run := run_if_any()) is not None and run.loss:
-            raise _Stopped
-        self._start_response = start_response
-        environ["QUERY_STRING"] = self._query.decode("latin-1")  # a2wsgi accepts only ASCII
-        environ["wsgi.errors"] = sys.stderr
-        self._body = self._application(environ, self._set_head)
-        if isinstance(self._body, list) and self._head is not None and (size := sum(map(len, self._body))):
-            headers = self._head[1]
-            if all(name.lower() != "content-length" for name, _ in headers):  # a stream is not stored for a retry
-                headers.append(("Content-Length", str(size)))
-
-    def __iter__(self) -> Iterator[bytes]:
-        for part in self._body:
-            self._write(part)
-        self._send_head()
-        self._is_complete = True
-        return iter(())
-
-    def close(self) -> None:
-        """Run the application's callbacks, such as Flask's `call_on_close`, after the state has been saved."""
-        if self._is_complete:
-            self._sent.acquire()
-        if hasattr(self._body, "close"):
-            self._body.close()
-
-    def _set_head(self, status: str, headers: list[tuple[str, str]], exc_info: Any = None) -> Callable[[bytes], None]:  # noqa: ANN401 -- of `sys.exc_info`
-        """The application's `start_response`. An error may replace the status until the body begins [PEP 3333]."""
-        if exc_info is not None and self._write_part is not None:
-            raise exc_info[1]
-        self._head = status, list(headers)
-        return self._write
-
-    def _send_head(self) -> Callable[[bytes], object]:
-        self._check()
-        if self._head is None:
-            raise RuntimeError("the WSGI application did not call start_response")
-        if self._write_part is None:
-            self._write_part = self._start_response(*self._head)
-        return self._write_part
-
-    def _write(self, part: bytes) -> None:
-        self._send_head()(part)
-        self._sent.acquire()
-        self._check()
-
-    def _check(self) -> None:
-        if self._is_stopped:
-            raise _Stopped("the request has ended")
+async def _discard(_message: Message) -> None:
+    """Drop the end of a2wsgi's own, empty response."""

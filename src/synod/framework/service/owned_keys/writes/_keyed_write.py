@@ -23,6 +23,7 @@ from synod.framework.service.asgi import LEFT, UPLOAD_S, App, BodyRejected, Prob
 from synod.framework.service.owned_keys.hosting import (
     FirstIterationHook,
     close_streams,
+    contain_exits,
     escape_request_logs,
     install_generator_hook,
 )
@@ -134,6 +135,7 @@ async def keyed_write(
             # 3. The run.
             if type(sys.get_asyncgen_hooks().firstiter) is not FirstIterationHook:
                 install_generator_hook()
+                contain_exits()
             handler = app if ids.idempotency_key is None else _with_call_ids(app, ids.idempotency_key, scope, run)
             response = ResponseGuard(scope, send, turn, run)
             if transaction is not None:

@@ -12,6 +12,7 @@ from contextlib import nullcontext
 from typing import Final
 
 from synod.framework.service.asgi import App, Message, Problem, Receive, Scope, Send, writes_by_method
+from synod.framework.service.owned_keys.hosting import unkeyed_request
 from synod.framework.service.owned_keys.retries import CURRENT_CALLS, CallIds, idempotency_key_of
 from synod.framework.service.peers import chain_of, propagating_chain
 from synod.framework.service.routes import Route
@@ -36,7 +37,7 @@ async def run_without_key(app: App, scope: Scope, receive: Receive, send: Send) 
     """Run a request outside any run: asyncio reads a connection's next request in the context of the previous one."""
     chain = chain_of(scope) if scope["type"] == "http" else ()  # others still have the headers of their caller
     # If the scope has "synod", an outer service has a run for the same request.
-    with nullcontext() if "synod" in scope else without_run(), propagating_chain(chain):
+    with nullcontext() if "synod" in scope else without_run(), propagating_chain(chain), unkeyed_request():
         if "synod" in scope:
             await app(scope, receive, send)
         elif scope["type"] == "http" and (key := idempotency_key_of(scope)) and writes_by_method(scope):
