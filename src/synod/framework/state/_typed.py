@@ -1,9 +1,11 @@
 """A key's state as a pydantic model or a dataclass.
 
-The dict remains the state. A model is a view of it, which writes to the dict only if the handler has changed the model.
+The dict remains the state. A model is a view of it, which writes to the dict only if the handler has changed the model,
+or if `_defaults` finds a default to save.
 
 A request can use the dict and several models: each call of `synod.state` returns the changes made so far through the
-others. Two different changes to one top-level field, without such a call between them, fail the request. After
+others. Two changes to one top-level field, without such a call between them, fail the request. If both have the same
+result, and it is neither a number nor a container, there is only a warning. After
 `clear()` or `synod.set_state`, changes to the object that was deleted or replaced are not saved.
 
 A field is stored under its validation alias, unless the state already has it under its name. With pydantic 2.12 or
@@ -14,16 +16,23 @@ from __future__ import annotations
 
 import contextlib
 import json
+from decimal import Decimal
 from typing import Any, TypeVar
 
 from synod.base import UserError
 from synod.framework.conversion import Mismatch, Record, checked_dump, dump, is_model, load
 
+from ._defaults import Defaults, fields_of, warn_of_renames, warn_once
 from ._encoding import encode_and_copy
 from ._errors import unsaved
 from ._unknown_fields import stored_names, with_unknown_fields
 
 T = TypeVar("T")
+
+_CHANGED_TWICE = (
+    "this request also changed the field through the dict or another model. Use only one of them, or call "
+    "synod.state() again before each change"
+)
 
 
 class StateMismatch(UserError):
@@ -44,6 +53,14 @@ def as_model(key: str, data: dict[str, Any], model: type[T]) -> T:
         UserError: the state does not fit.
     """
     check_model(model)
+    value = _load(key, data, model)
+    if data.keys() - {name for field in fields_of(value.__class__).values() for name in (field.name, *field.keys)}:
+        with contextlib.suppress(Mismatch):
+            warn_of_renames(dump(value), data)
+    return value
+
+
+def _load(key: str, data: dict[str, Any], model: type[T]) -> T:
     try:
         value: T = load(data, model)
     except Mismatch as error:
@@ -64,14 +81,33 @@ class ModelView:
         key: the key.
         data: the request's dict, which the handler and other views may change too.
         value: the model, as loaded from the dict.
+        can_save: whether the request will save its changes.
     """
 
-    def __init__(self, key: str, data: dict[str, Any], value: object) -> None:
+    def __init__(self, key: str, data: dict[str, Any], value: object, *, can_save: bool) -> None:
         self.value: Any = value
+        self._can_save = can_save
         self._key = key
         self._data = data
         self._seen = self._copy(data)  # the dict, as far as the model reflects it
         self._form = self._dump()  # the model, as far as the dict reflects it
+        self._defaults = self._find_defaults()
+        warn_of_renames(self._form, self._seen)
+
+    @classmethod
+    def load(cls, key: str, data: dict[str, Any], model: type, *, can_save: bool) -> ModelView:
+        """Return a view of a dict, or raise `UserError` if the dict does not fit."""
+        return cls(key, data, _load(key, data, model), can_save=can_save)
+
+    def resume(self, data: dict[str, Any], value: object) -> None:
+        """Continue with a dict and a model that began equal to this view's own, and may have changed since."""
+        self._data, self.value = data, value
+
+    @property
+    def has_unsaved_defaults(self) -> bool:
+        """Whether a save must write the model even if it is unchanged."""
+        defaults = self._defaults
+        return not self.is_deleted and bool(defaults.assignments.names or (defaults.generated and self._data))
 
     @property
     def is_deleted(self) -> bool:
@@ -91,7 +127,7 @@ class ModelView:
         if self._data == self._seen:
             return
         self.flush()
-        fresh = as_model(self._key, self._data, type(self.value))
+        fresh = _load(self._key, self._data, type(self.value))
         fields = (
             self._form.spellings.values() if isinstance(self._form, Record) else [(*self._data, *self._seen, "root")]
         )
@@ -102,6 +138,7 @@ class ModelView:
             self.value.model_extra.clear()
             self.value.model_extra.update(fresh.model_extra)
         self._seen, self._form = self._copy(self._data), self._dump()
+        self._defaults = self._find_defaults()
 
     def flush(self) -> None:
         """Write the model's changes to the dict.
@@ -111,6 +148,30 @@ class ModelView:
         """
         if self.is_changed:
             self._write(self._form)
+        elif self._defaults.assignments.names:
+            self.save_defaults()
+
+    def save_defaults(self) -> None:
+        """Write assigned and generated defaults to the dict. An unchanged model never fails its request."""
+        if self.has_unsaved_defaults:
+            try:
+                self._write(self._form)
+            except UserError:
+                names = ", ".join(sorted(self._defaults.generated | self._defaults.assignments.names))
+                self._defaults = Defaults()
+                warn_once(
+                    f"the default of {names} was not saved, because this {type(self.value).__name__} is invalid or "
+                    "too large. Pass the object to synod.set_state() to get the cause."
+                )
+        elif self._defaults.generated:
+            warn_once(
+                f"a write generated {', '.join(sorted(self._defaults.generated))} for a key without state, and assigned "
+                "nothing, so the key was not created. To keep the value, call synod.set_state(). To check whether a "
+                "key exists, use `if synod.state()`."
+            )
+
+    def _find_defaults(self) -> Defaults:
+        return Defaults(self._form, self._seen) if self._can_save else Defaults()
 
     def replace(self, value: object) -> None:
         """Make another object the model, and write all of its fields to the dict."""
@@ -135,6 +196,7 @@ class ModelView:
         self._data.clear()
         self._data.update(merged)
         self._seen, self._form = self._copy(wanted), form
+        self._defaults = Defaults()
 
     def _merge(self, wanted: dict[str, Any], form: dict[str, Any], unchanged: dict[str, Any]) -> dict[str, Any]:
         """Return the dict with the fields that the model has changed. `...` stands for a missing field."""
@@ -145,13 +207,21 @@ class ModelView:
             before = unchanged.get(keys.get(name, name), ...)
             if repr(ours) == repr(seen):
                 continue
-            if theirs not in (seen, ours):
+            if theirs != seen:
                 if name in keys and form[keys[name]] == before:  # only a default, or another spelling of the value
                     continue
                 if theirs != before:
-                    raise Mismatch((name,), "this request also changed the field through the dict or another model")
+                    if theirs != ours or self._accumulates(form, keys.get(name, name)):
+                        raise Mismatch((name,), _CHANGED_TWICE)
+                    warn_once(f"{type(self.value).__name__}.{name} was saved with one change, but {_CHANGED_TWICE}.")
             merged[name] = ours
         return {name: item for name, item in merged.items() if item is not ...}
+
+    def _accumulates(self, form: dict[str, Any], key: str) -> bool:
+        """Whether a field is a number or a container, where two equal results may be two decrements or two appends."""
+        names = form.spellings.get(key, (key,)) if isinstance(form, Record) else (key,)
+        item = form.get(key)
+        return isinstance(item, list | dict) or type(getattr(self.value, names[-1], item)) in (int, float, Decimal)
 
     def _drop_migrated(self, wanted: dict[str, Any], known: dict[str, Any]) -> None:
         """Remove the old fields that a validator converts to new ones, if they would undo the change at the next load."""

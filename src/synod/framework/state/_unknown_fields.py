@@ -27,8 +27,8 @@ def with_unknown_fields(now: Any, *, before: Any, stored: Any) -> Any:
         before: its form when it was loaded.
         stored: what it was loaded from.
     """
-    origins = {id(record.source): (record, raw) for record, raw in _origins(before, stored)}
-    used = {id(record.source) for record, _ in _origins(now, now)}
+    loaded = {id(record.source): (record, raw) for record, raw in origins(before, stored)}
+    used = {id(record.source) for record, _ in origins(now, now)}
 
     def is_replaced(old: object) -> bool:
         return isinstance(old, Record) and id(old.source) not in used
@@ -43,9 +43,9 @@ def with_unknown_fields(now: Any, *, before: Any, stored: Any) -> Any:
             return str.__str__(new) if isinstance(new, str) else new
         if not isinstance(new, Record):
             return {str(key): merge(item, old.get(key) if isinstance(old, dict) else None) for key, item in new.items()}
-        origin = origins.get(id(new.source))
+        origin = loaded.get(id(new.source))
         if origin is None and is_replaced(old) and type(old.source) is type(new.source):
-            origin = origins.get(id(old.source))
+            origin = loaded.get(id(old.source))
         old, raw = origin or ({}, {})
         merged = {name: item for name, item in raw.items() if name in new or name not in old}
         for key, item in new.items():
@@ -64,17 +64,17 @@ def stored_names(form: dict[str, Any], key: str, stored: dict[str, Any]) -> list
     return [name for name in names if name in stored] or [key]
 
 
-def _origins(form: Any, stored: Any) -> Iterator[tuple[Record, dict[str, Any]]]:
+def origins(form: Any, stored: Any) -> Iterator[tuple[Record, dict[str, Any]]]:
     """Yield each object of a loaded model with the dict that it was loaded from."""
     if isinstance(form, dict) and isinstance(stored, dict):
         if isinstance(form, Record):
             yield form, stored
         for key, item in form.items():
             if isinstance(item, dict | list):
-                yield from _origins(item, stored.get(stored_names(form, key, stored)[0]))
+                yield from origins(item, stored.get(stored_names(form, key, stored)[0]))
     elif isinstance(form, list) and isinstance(stored, list) and not are_plain(form):
         for item, raw in _match(form, stored):
-            yield from _origins(item, raw)
+            yield from origins(item, raw)
 
 
 def _match(items: list[Any], stored: list[Any]) -> Iterator[tuple[Any, Any]]:

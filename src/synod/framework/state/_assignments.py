@@ -1,0 +1,53 @@
+"""Notices an assignment that leaves a model equal, such as `active = True` where True is the default.
+
+No comparison can find such an assignment, so the class of a watched object gets a `__setattr__` that reports it. A
+subclass or a proxy would change the object's type and equality.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Collection
+from typing import Any, Final
+
+_watchers: Final[weakref.WeakValueDictionary[int, Assignments]] = weakref.WeakValueDictionary()
+"""By the ID of a watched object. The watcher keeps the object alive, so that the ID is not reused."""
+
+_reporting: Final[weakref.WeakSet[type]] = weakref.WeakSet()
+
+
+class Assignments:
+    """Watches some attributes for as long as this object exists.
+
+    Attributes:
+        names: the attributes that were assigned.
+    """
+
+    def __init__(self) -> None:
+        self.names: set[str] = set()
+        self._watched: dict[int, tuple[object, set[str]]] = {}
+
+    def watch(self, target: object, names: Collection[str]) -> None:
+        if type(target) not in _reporting:
+            _report_assignments(type(target))
+        self._watched.setdefault(id(target), (target, set()))[1].update(names)
+        _watchers[id(target)] = self
+
+    def note(self, target: object, name: str) -> None:
+        if name in self._watched[id(target)][1]:
+            self.names.add(name)
+
+
+def _report_assignments(kind: Any) -> None:  # noqa: ANN401 -- any class
+    own = vars(kind).get("__setattr__")
+
+    def assign(self: object, name: str, value: object) -> None:
+        if own is None:
+            super(kind, self).__setattr__(name, value)
+        else:
+            own(self, name, value)
+        if (watcher := _watchers.get(id(self))) is not None:
+            watcher.note(self, name)
+
+    kind.__setattr__ = assign
+    _reporting.add(kind)

@@ -1,0 +1,122 @@
+"""The fields that a model has and its stored state lacks.
+
+    such a field                                            in a successful write
+    ------------------------------------------------------  ------------------------------------------
+    was assigned, even to its default                       is saved, which may create the key
+    has a generated value, and the key exists               is saved
+    has a generated value, and the key does not exist       is not saved, with a warning
+    has its constant default, or is an empty container      is saved only with another change
+
+If the stored object has an undeclared field of the same type instead, the field may have been renamed.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+from collections.abc import Iterator
+from typing import Any
+
+from synod.framework.conversion import ClassField, Record, class_fields
+
+from ._assignments import Assignments
+from ._unknown_fields import origins
+
+_log = logging.getLogger("synod.state")
+
+
+@functools.lru_cache(maxsize=1024)
+def warn_once(message: str) -> None:
+    """Log a warning about a class. It names no key, so that a process logs it once."""
+    _log.warning("%s", message)
+
+
+class Defaults:
+    """The defaults of a loaded model that a write must save.
+
+    Args:
+        form: the model's JSON form.
+        stored: what the model was loaded from.
+
+    Attributes:
+        generated: the fields that may have another value at the next load.
+        assignments: to the fields that are not stored.
+    """
+
+    def __init__(self, form: object = None, stored: object = None) -> None:
+        self.generated: set[str] = set()
+        self.assignments = Assignments()
+        for record, raw in origins(form, stored):
+            for key in _missing(record, raw):
+                self.generated.update(_generated(record, key))
+                self.assignments.watch(record.source, record.spellings[key][-1:])
+                for inner, _ in origins(record[key], record[key]):
+                    self.assignments.watch(inner.source, [names[-1] for names in inner.spellings.values()])
+
+
+def warn_of_renames(form: object, stored: object) -> None:
+    """Warn if a field shows its default, while the stored object has an undeclared field that could be its value."""
+    for record, raw in origins(form, stored):
+        for key in _missing(record, raw):
+            declared = {name for names in record.spellings.values() for name in names}
+            candidates = [old for old in raw if old not in declared and _could_be(raw[old], record[key])]
+            if candidates and not _is_computed(record, key):
+                _warn_of_rename(type(record.source), key, candidates[0])
+
+
+def _warn_of_rename(kind: type, new: str, old: str) -> None:
+    warned = _renames(kind)
+    if new not in warned:
+        warned.add(new)
+        _log.warning(
+            "%s.%s shows its default, and the stored state has the undeclared field %.60r. If you renamed that field, "
+            "restore its name, or use pydantic's Field(validation_alias=AliasChoices(%.60r, %r)). The stored field is "
+            "kept.",
+            *(kind.__name__, new, old, old, new),
+        )
+
+
+@functools.lru_cache(maxsize=1024)
+def _renames(_kind: type) -> set[str]:
+    """Return the fields of a class that were reported. The stored names may be data, and differ for each key."""
+    return set()
+
+
+@functools.lru_cache(maxsize=1024)
+def fields_of(kind: type) -> dict[str, ClassField]:
+    """Return the fields of a class by the names of their attributes."""
+    return {field.name: field for field in class_fields(kind)}
+
+
+def _missing(record: Record, raw: dict[str, Any]) -> list[str]:
+    if record.keys() <= raw.keys():
+        return []
+    return [key for key, names in record.spellings.items() if key in record and raw.keys().isdisjoint(names)]
+
+
+def _could_be(stored: object, default: object) -> bool:
+    if stored is None or stored == default:
+        return False
+    kinds = (bool, int | float, str, list, dict)
+    return default is None or all(isinstance(stored, kind) == isinstance(default, kind) for kind in kinds)
+
+
+def _field(record: Record, key: str) -> ClassField:
+    kind, name = record.source.__class__, record.spellings[key][-1]
+    return fields_of(kind).get(name) or ClassField(name, (name,), Any, lambda: getattr(kind, name, None))
+
+
+def _is_computed(record: Record, key: str) -> bool:
+    """Whether code such as a validator or `__post_init__` has replaced a field's constant default."""
+    field = _field(record, key)
+    return not field.has_factory and (getattr(record.source, field.name) == field.default()) is not True
+
+
+def _generated(record: Record, key: str) -> Iterator[str]:
+    field, item = _field(record, key), record[key]
+    if field.has_factory or _is_computed(record, key):
+        if isinstance(item, Record):
+            for inner in _missing(item, {}):
+                yield from _generated(item, inner)
+        elif item not in ([], {}):
+            yield f"{type(record.source).__name__}.{field.name}"
