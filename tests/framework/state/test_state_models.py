@@ -119,7 +119,9 @@ def test_values_come_back_with_their_types(model):
     assert (key.saves, key.stored["total"]) == (1, "1.10")
 
 
-@pytest.mark.parametrize("stored", [{}, {"total": 5, "colors": [2, 1], "due": "2030-01-01T00:00:00Z"}])
+@pytest.mark.parametrize(
+    "stored", [{}, {"id": str(UUID(int=1)), "total": 5, "colors": [2, 1], "due": "2030-01-01T00:00:00Z"}]
+)
 def test_an_untouched_model_saves_nothing(model, stored):
     key = Key(**stored)
     with key.request(model):
