@@ -12,6 +12,8 @@ The spellings include SQLAlchemy's `postgresql+psycopg://` and Prisma's `schema=
 `sslaccept=strict` mean `sslmode=verify-full`, by default with the system's root certificates, or with `SSL_CERT_FILE`.
 The driver has no channel binding, so `channel_binding=require` also becomes `verify-full`, with a warning. A `service`
 file is not checked for refused parameters.
+
+A `+` in a parameter is a space, as for SQLAlchemy and JDBC. libpq keeps the plus sign, so a password is tried both ways.
 """
 
 from __future__ import annotations
@@ -93,6 +95,7 @@ class DatabaseUrl:
     Attributes:
         address: the host and the database, without credentials.
         passwords: the texts that no message may contain.
+        libpq_password: the parameter `password` with its plus signs, or None if it has none.
         settings: for the server.
         warnings: the protections that differ from what the user has asked for.
         is_pooled: whether the URL says that it leads to a connection pooler.
@@ -105,7 +108,9 @@ class DatabaseUrl:
     def __init__(self, url: str) -> None:
         self._login, self._hosts, self._path, query = _split(url)
         secrets = [unquote(self._login.partition(":")[2]), *(text for name in _SECRETS for text in query.get(name, ()))]
-        self.passwords = sorted(filter(None, secrets), key=len, reverse=True)
+        literal = _split(re.sub(r"\?.*", lambda found: found[0].replace("+", "%2B"), url))[3].get("password")
+        self.libpq_password = literal[-1] if literal and literal != query["password"] else None
+        self.passwords = sorted(filter(None, [*secrets, self.libpq_password]), key=len, reverse=True)
         self.warnings: list[str] = []
         given = {name: ",".join(values) if name == "host" else values[-1] for name, values in query.items()}
         for alias, name in _ALIASES.items():

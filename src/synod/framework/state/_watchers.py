@@ -180,8 +180,12 @@ class Subscription:
         return None
 
     def close(self) -> None:
-        """End the subscription. The garbage collector may call this at any point, so the release is deferred."""
+        """End the subscription."""
         self._is_closed = True
+        self.suspend()
+
+    def suspend(self) -> None:
+        """Release the key until `next_state` needs it. This is deferred, because the garbage collector may call it."""
         with contextlib.suppress(RuntimeError):  # the loop is closed
             self.watchers.loop.call_soon_threadsafe(self._release)
 

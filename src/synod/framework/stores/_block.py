@@ -36,6 +36,7 @@ class Block:
     code: CodeType
     """The function that contains the block."""
     line: int
+    module: str
 
     @property
     def site(self) -> str:
@@ -59,6 +60,10 @@ class Block:
         """Return the id under which this step is recorded. Without a number, return the prefix for this place's steps."""
         name = f"#{_place(self.code, self.line)}#{number}" if self.step is None else f"={self.step}"
         return f"{self.id}{_SEPARATOR}{name}"
+
+    def site_id(self, step_id: str) -> str:
+        """Return the id under which the site of an unnamed step is recorded."""
+        return step_id.replace(f"{self.id}{_SEPARATOR}#", f"{self.id}{_SEPARATOR}@", 1)
 
     def note_of(self, step_id: str) -> str:
         """Return the entry for a step in `Run.answered`. A request can have steps for several keys."""

@@ -7,7 +7,7 @@ Two tables live in the application's own database, next to the data that they pr
 
 A step, which is a block with `final=False`, also has a row in `synod_answers`. Its id is the idempotency key with a suffix
 (`Block.step_id`), and its answer is `[token, answer]`. Versions that do not record steps never look these rows up, and
-delete them when they expire.
+delete them when they expire. That also holds for the second row of an unnamed step, which has its site (`_step_site`).
 
 UNIQUE is there for its index, which finds the oldest answers. CREATE INDEX would wait for all writers to the table, even
 if the index exists.

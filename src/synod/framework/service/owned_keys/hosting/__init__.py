@@ -7,7 +7,7 @@ from ._expected_errors import expected
 from ._finalizer import FINALIZER_IN_SCOPE, ResponseFinalizer, served_directly, with_true_end
 from ._generator_hook import FirstIterationHook, close_streams, install_generator_hook
 from ._lifespan import Lifespan, StartupGate, has_lifespan
-from ._log_escaping import escape_request_logs
+from ._log_escaping import escape_logged_errors, escape_request_logs
 from ._loops import on_loop
 from ._middleware_deadline import DEADLINE_IN_SCOPE, MiddlewareDeadline
 from ._probe import READY_PATH, probe, unreachable
@@ -28,6 +28,7 @@ __all__ = [
     "as_asgi",
     "close_streams",
     "contain_exits",
+    "escape_logged_errors",
     "escape_request_logs",
     "exit_as_error",
     "expected",

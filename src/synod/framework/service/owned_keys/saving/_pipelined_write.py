@@ -31,6 +31,11 @@ class PipelinedWrite(Gate):
         self._soon: asyncio.Handle | None = None
         self._delivery: asyncio.Task[None] | None = None
 
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether what the write has seen is known to be durable."""
+        return self._stage.is_confirmed
+
     def hold_key(self) -> None:
         """Make the write wait for its commit before the application continues."""
         self._may_defer = False
