@@ -18,6 +18,7 @@ class ClassField(NamedTuple):
         annotation: the field's type.
         default: returns the default value, or None if the field has no default that can be computed in isolation.
         has_factory: whether the default comes from a `default_factory` without arguments.
+        has_default: whether `default` returns a real default.
     """
 
     name: str
@@ -25,6 +26,7 @@ class ClassField(NamedTuple):
     annotation: Any
     default: Callable[[], Any] = lambda: None
     has_factory: bool = False
+    has_default: bool = False
 
 
 def class_fields(kind: object) -> tuple[ClassField, ...]:
@@ -70,12 +72,18 @@ def _of_pydantic(name: str, field: Any) -> ClassField:  # noqa: ANN401 -- pydant
     if field.is_required() or getattr(field, "default_factory_takes_validated_data", False):
         return member
     return member._replace(
-        default=lambda: field.get_default(call_default_factory=True), has_factory=field.default_factory is not None
+        default=lambda: field.get_default(call_default_factory=True),
+        has_factory=field.default_factory is not None,
+        has_default=True,
     )
 
 
 def _of_dataclass(field: dataclasses.Field[Any], annotation: object) -> ClassField:
     member = ClassField(field.name, (field.name,), annotation)
     if field.default_factory is not dataclasses.MISSING:
-        return member._replace(default=field.default_factory, has_factory=True)
-    return member if field.default is dataclasses.MISSING else member._replace(default=lambda: field.default)
+        return member._replace(default=field.default_factory, has_factory=True, has_default=True)
+    return (
+        member
+        if field.default is dataclasses.MISSING
+        else member._replace(default=lambda: field.default, has_default=True)
+    )

@@ -2,11 +2,13 @@
 
     a value that `json.dumps`    is sent                    and arrives
     ---------------------------  -------------------------  ----------------------------------------------------------
-    accepts                      as it is, unchecked        as JSON, with the annotated dict keys, tuples and enums
+    accepts                      as it is                   as JSON, with the annotated dict keys, tuples and enums
     rejects                      with its name in `.typed`  as the annotated type, which the sender has checked
 
 The first row is all that 0.3.0 sends, so calls with inexact annotations work as they did there. An owner with 0.3.0
 rejects `.typed` as an unknown argument, instead of running the function with a string in place of a `Decimal`.
+
+The list `.typed` may end with an object that has the details of each value, such as time zones. 0.4.0 ignores it.
 """
 
 # ruff: noqa: ANN401 -- an argument can have any type
@@ -26,7 +28,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from synod.base import OutcomeUnknown, UserError
-from synod.framework.conversion import Mismatch, alternatives, checked_dump, load
+from synod.framework.conversion import Argument, Mismatch, alternatives
 
 _TYPED: Final = ".typed"
 
@@ -49,7 +51,8 @@ class CallCodec:
         self._name = function.__name__
         self._signature = inspect.signature(function)
         self._globals = getattr(inspect.unwrap(function), "__globals__", {})
-        self._types: dict[str, object] = {}
+        self._function = function
+        self._arguments: dict[str, Argument] = {}
 
     def encode_arguments(self, arguments: Mapping[str, object]) -> bytes:
         """Return a JSON object of arguments by name.
@@ -58,7 +61,7 @@ class CallCodec:
             UserError: an argument would not arrive as it is.
         """
         try:
-            return _encode(arguments, self._type_of)
+            return _encode(arguments, self._argument)
         except Mismatch as error:
             raise UserError(f"the arguments of {self._name} {_RULE}: {error}. The function was not called.") from None
 
@@ -71,7 +74,7 @@ class CallCodec:
         for name, form in members.items():
             if name == _TYPED or name in members.get(_TYPED, ()):
                 continue
-            kind = self._type_of(name)
+            kind = self._argument(name).kind
             if kind is type(form) or form is self._signature.parameters[name].default:
                 continue
             if name in key_names:  # 5 and "5" name the same key, but None would name the key "None"
@@ -94,7 +97,7 @@ class CallCodec:
         if unknown := members.keys() - self._signature.parameters.keys() - {_TYPED}:
             raise TypeError(f"{self._name}{self._signature} has no argument {', '.join(sorted(unknown))}")
         try:
-            return {name: _decode(members, name, self._type_of(name)) for name in members if name != _TYPED}
+            return {name: _decode(members, name, self._argument(name)) for name in members if name != _TYPED}
         except Mismatch as error:
             raise TypeError(f"an argument does not fit {self._name}: {error}. The function was not called.") from None
 
@@ -105,7 +108,7 @@ class CallCodec:
             TypeError: the result would not arrive as it is.
         """
         try:
-            return _encode({"result": result}, lambda _: self._type_of("return"))
+            return _encode({"result": result}, lambda _: self._argument("return"))
         except Mismatch as error:
             raise TypeError(f"the result of {self._name} {_RULE}: {error}") from None
 
@@ -116,7 +119,7 @@ class CallCodec:
             OutcomeUnknown: it does not fit this release of the function. Other errors would deny that the call ran.
         """
         try:
-            return _decode(members, "result", self._type_of("return"))
+            return _decode(members, "result", self._argument("return"))
         except Mismatch as error:
             raise OutcomeUnknown(
                 f"{self._name} has run, but its result does not fit the caller's annotation: {error}. Give new fields "
@@ -129,24 +132,33 @@ class CallCodec:
             (name, kind.__name__.lower())
             for name in self._signature.parameters
             for kind in (int, UUID)
-            if alternatives(self._type_of(name)) == (kind,)
+            if alternatives(self._argument(name).kind) == (kind,)
         )
 
-    def _type_of(self, name: str) -> object:
+    def _argument(self, name: str) -> Argument:
         """Resolve one annotation at its first use: a class may be defined after the function, or only for type checkers."""
-        if name not in self._types:
-            parameter = self._signature.parameters.get(name)
-            written = self._signature.return_annotation if parameter is None else parameter.annotation
-            kind: object = Any
-            if written is not inspect.Signature.empty:
-                with contextlib.suppress(Exception):  # an annotation can be any expression
-                    kind = typing.get_type_hints(SimpleNamespace(__annotations__={name: written}), self._globals)[name]
-            if parameter is not None and parameter.kind is parameter.VAR_POSITIONAL:
-                kind = GenericAlias(tuple, (kind, ...))
-            elif parameter is not None and parameter.kind is parameter.VAR_KEYWORD:
-                kind = GenericAlias(dict, (str, kind))
-            self._types[name] = kind
-        return self._types[name]
+        if name not in self._arguments:
+            self._arguments[name] = Argument(
+                self._function,
+                "result" if name == "return" else name,
+                kind=self._resolve(name, include_extras=False) or Any,
+                annotation=self._resolve(name, include_extras=True),
+            )
+        return self._arguments[name]
+
+    def _resolve(self, name: str, *, include_extras: bool) -> object:
+        parameter = self._signature.parameters.get(name)
+        written = self._signature.return_annotation if parameter is None else parameter.annotation
+        kind: object = None
+        if written is not inspect.Signature.empty:
+            with contextlib.suppress(Exception):  # an annotation can be any expression
+                holder = SimpleNamespace(__annotations__={name: written})
+                kind = typing.get_type_hints(holder, self._globals, include_extras=include_extras)[name]
+        if parameter is not None and parameter.kind is parameter.VAR_POSITIONAL:
+            return GenericAlias(tuple, (kind or Any, ...))
+        if parameter is not None and parameter.kind is parameter.VAR_KEYWORD:
+            return GenericAlias(dict, (str, kind or Any))
+        return kind
 
 
 def _is_usable_as(form: object, kind: object) -> bool:
@@ -158,28 +170,27 @@ def _is_usable_as(form: object, kind: object) -> bool:
     return not (dataclasses.is_dataclass(kind) or hasattr(kind, "__pydantic_validator__"))
 
 
-def _encode(values: Mapping[str, object], type_of: Callable[[str], object]) -> bytes:
+def _encode(values: Mapping[str, object], argument_of: Callable[[str], Argument]) -> bytes:
     members = dict(values)
-    if (text := _json_of(members)) is None:
-        typed = {
-            name: checked_dump(value, type_of(name), (name,))
-            for name, value in values.items()
-            if _json_of(value) is None
-        }
-        text = json.dumps({**members, **typed, _TYPED: list(typed)})
-    return text.encode()
+    text = _json_of(members)
+    typed: list[object] = []
+    details = {}
+    for name, value in values.items():
+        if text or _json_of(value):
+            argument_of(name).check_plain(value)
+            continue
+        members[name], own = argument_of(name).dump(value)
+        typed.append(name)
+        if own:
+            details[name] = own
+    return (text or json.dumps({**members, _TYPED: [*typed, details] if details else typed})).encode()
 
 
-def _decode(members: dict[str, Any], name: str, kind: object) -> Any:
-    form = members[name]
-    if name in members.get(_TYPED, ()):
-        return load(form, kind, (name,))
-    if kind is not Any and kind is not type(form):
-        with contextlib.suppress(Mismatch):
-            value = load(form, kind)
-            if _json_of(value) == json.dumps(form):
-                return value
-    return form
+def _decode(members: dict[str, Any], name: str, argument: Argument) -> Any:
+    typed = members.get(_TYPED, ())
+    if name not in typed:
+        return argument.load_plain(members[name])
+    return argument.load(members[name], typed[-1].get(name, {}) if isinstance(typed[-1], dict) else {})
 
 
 def _json_of(value: object) -> str | None:

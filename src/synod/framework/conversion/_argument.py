@@ -1,0 +1,80 @@
+"""Converts one argument or the result of a function."""
+
+# ruff: noqa: ANN401 -- a value can have any type
+
+from __future__ import annotations
+
+import contextlib
+import json
+from typing import Any
+
+from ._compare import differences, dropped_fields
+from ._constraints import Constraint
+from ._details import Details, details_of, with_details
+from ._dump import PLAIN, Mismatch, dump
+from ._load import load
+from ._round_trip import checked_form
+from ._warnings import warn_once
+
+
+class Argument:
+    """The conversion of one argument or result.
+
+    Args:
+        function: the function, which warnings name.
+        name: the parameter's name, or "result".
+        kind: its type.
+        annotation: its type with `Annotated`, or None if it has no annotation.
+    """
+
+    def __init__(self, function: object, name: str, *, kind: object, annotation: object) -> None:
+        self.kind = kind
+        self._function = function
+        self._name = name
+        self._is_annotated = annotation is not None
+        self._constraint = Constraint(function, name, annotation)
+
+    def dump(self, value: object) -> tuple[Any, Details]:
+        """Return the JSON form and the details of a value that `json.dumps` rejects, or raise `Mismatch`."""
+        place = (self._name,)
+        form = dump(value, place)
+        details = details_of(value, self._function, self._name, with_unset=True)
+
+        def restore(loaded: object) -> object:
+            loaded = with_details(loaded, self._function, self._name, details)
+            self._constraint.check(loaded)
+            return loaded
+
+        return checked_form(value, form, self.kind, place, owner=self._function, restore=restore), details
+
+    def load(self, form: object, details: Details) -> Any:
+        """Return the value for a result of `dump`, which another release may have made, or raise `Mismatch`."""
+        value = load(form, self.kind, (self._name,))
+        with contextlib.suppress(Mismatch):  # a new field's default need not have a JSON form
+            for kind, field in dropped_fields(form, dump(value)):
+                warn_once(
+                    self._function,
+                    self._name,
+                    f"arrived with the field {field[:100]!r}, which {kind.__name__} lacks, so it was ignored. Deploy "
+                    "a field one release before its senders, and keep its old name as an alias",
+                )
+        return with_details(value, self._function, self._name, details)
+
+    def check_plain(self, value: object) -> None:
+        """Warn if an annotated value that `json.dumps` accepts would arrive changed, or violates a constraint."""
+        if not self._is_annotated:
+            return
+        received = value if type(value) in PLAIN else self.load_plain(json.loads(json.dumps(value)))
+        with contextlib.suppress(RecursionError):  # JSON may be nested more deeply than a comparison can follow
+            for problem in differences(value, received, self._function, self._name):
+                warn_once(*problem)
+        self._constraint.check(received)
+
+    def load_plain(self, form: object) -> Any:
+        """Return JSON with the annotated dict keys, tuples and enums, or unchanged if it does not fit."""
+        if self.kind is not Any and self.kind is not type(form):
+            with contextlib.suppress(TypeError, ValueError):
+                value = load(form, self.kind)
+                if json.dumps(value) == json.dumps(form):
+                    return value
+        return form

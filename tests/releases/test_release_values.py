@@ -1,0 +1,56 @@
+"""0.4.0 and this version read each other's typed states, arguments and results."""
+
+import json
+
+import pytest
+
+from releases.processes import NEW, Site
+
+PROGRAM = """
+import asyncio, json, sys
+from collections import deque
+from datetime import datetime
+from zoneinfo import ZoneInfo
+import pydantic, synod
+from synod.framework.service.owned_keys._call_codec import CallCodec
+from synod.framework.state import KeyState
+
+class Plan(pydantic.BaseModel):
+    times: list[datetime] = []
+    last: deque[int] = deque()
+    count: int = 0
+
+class Key:
+    async def save(self, state, response):
+        self.state = state
+
+def echo(plan: Plan) -> Plan: ...
+
+given, key, codec = json.loads(sys.argv[1]), Key(), CallCodec(echo)
+key.state = json.dumps(given.get("state", {})).encode()
+state, seen = KeyState("/k", key), []
+with state:
+    plan = synod.state(Plan)
+    if given:
+        for value in plan, codec.decode_arguments(given["call"])["plan"], codec.decode_result(given["result"]):
+            seen.append([[at.day, getattr(at.tzinfo, "key", None)] for at in value.times] + [value.last.maxlen])
+    exec(sys.argv[2])
+    asyncio.run(state.save())
+texts = {"state": key.state, "call": codec.encode_arguments({"plan": plan}), "result": codec.encode_result(plan)}
+print(json.dumps({"seen": seen} | {name: json.loads(text) for name, text in texts.items()}))
+"""
+
+
+@pytest.mark.slow
+def test_details_survive_a_rewrite_by_0_4_0_and_do_not_attach_to_other_times(tmp_path):
+    def step(version, given, change=""):
+        return Site(tmp_path).lines(version, "-c", PROGRAM, json.dumps(given), change)[0]
+
+    times = "[datetime(2027, 1, day, tzinfo=ZoneInfo('Europe/Berlin')) for day in (1, 2)]"
+    first = step(NEW, {}, f"plan.times, plan.last = {times}, deque([1], 3)")
+    assert first["state"]["times"][0] == "2027-01-01T00:00:00+01:00"
+    second = step("0.4.0", first, "plan.times = [plan.times[1], plan.times[0].replace(day=3)]; plan.last.append(2)")
+    assert second["seen"] == [[[1, None], [2, None], None]] * 3
+    state, *calls = step(NEW, second)["seen"]
+    assert state == [[2, "Europe/Berlin"], [3, None], 3]
+    assert calls == [[[2, None], [3, None], None]] * 2
