@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-import itertools
+import io
 import logging
 import sqlite3
 import threading
@@ -12,7 +12,7 @@ import httpx2
 import pytest
 from a2wsgi import WSGIMiddleware
 from asgiref.wsgi import WsgiToAsgi
-from flask import Blueprint, Flask, Response, request, stream_with_context
+from flask import Blueprint, Flask, Response, request, send_file, stream_with_context, url_for
 from flask.views import MethodView
 from starlette.testclient import TestClient
 from werkzeug.middleware.dispatcher import DispatcherMiddleware
@@ -186,7 +186,8 @@ async def test_a_stream_frees_its_thread_when_its_request_ends(api, serve, how):
     def stream(sku):
         synod.state()["count"] = object() if how == "save" else 10
         try:
-            yield from itertools.repeat("part")
+            while not ends:
+                yield "part" * 1000
         except GeneratorExit:
             ends.append("closed")
 
@@ -202,8 +203,13 @@ async def test_a_stream_frees_its_thread_when_its_request_ends(api, serve, how):
         task.cancel()
     elif how == "disconnect":
         incoming.put_nowait({"type": "http.disconnect"})
-    elif how == "replace":
-        await client.post("/items/a")
+    try:
+        async with asyncio.timeout(20):
+            if how == "replace":
+                await client.post("/items/a")
+            await asyncio.wait([task])
+    except TimeoutError:
+        ends.append("still running")
     await asyncio.gather(task, return_exceptions=True)
     assert (await client.post("/items/a")).json()["count"] == {"save": 1, "replace": 12}.get(how, 11)
     assert (sent[0]["status"], ends) == (500 if how == "save" else 200, ["closed"])
@@ -314,3 +320,92 @@ def test_a_thread_limit_that_cannot_apply_is_refused(api):
     for app, threads in [(api, 0), (api, "4"), (WSGIMiddleware(api), 4)]:
         with pytest.raises(synod.UserError, match="wsgi_threads"):
             synod.Service("shop", app, wsgi_threads=threads)
+
+
+async def get(service, path, send):
+    incoming = asyncio.Queue()
+    incoming.put_nowait({"type": "http.request"})
+    scope = {"type": "http", "http_version": "1.1", "method": "GET", "path": path, "headers": []}
+    await service(scope, incoming.get, send)
+
+
+async def test_a_stream_runs_ahead_of_its_client_by_a_bounded_buffer(api, serve):
+    rows, made, bodies, leads = [b"%10000d" % n for n in range(1000)], [], [], []
+    api.get("/rows")(lambda: (made.append(row) or row for row in rows))
+
+    async def send(message):
+        bodies.append(message.get("body", b""))
+        leads.append(len(made) * 10_000 - sum(map(len, bodies)))
+        if len(bodies) == 3:
+            await wait_until(lambda: len(made) > 50, "the thread to run ahead")
+
+    await get((await serve(api)).service, "/rows", send)
+    assert b"".join(bodies) == b"".join(rows)
+    assert 20_000 < max(map(len, bodies)) < 100_000
+    assert max(leads) < 2_200_000
+
+
+async def test_no_part_of_a_stream_waits_for_the_next(api, serve):
+    """That includes the empty part with which an event stream sends its headers."""
+    received, waits = threading.Semaphore(0), []
+
+    def events():
+        for part in ("", "a", "b"):
+            yield part
+            waits.append(received.acquire(timeout=30))
+
+    async def send(message):
+        if message.get("more_body"):
+            received.release()
+
+    api.get("/events")(lambda: Response(events(), mimetype="text/event-stream"))
+    await get((await serve(api)).service, "/events", send)
+    assert waits == [True] * 3
+
+
+async def test_a_file_is_read_in_large_blocks_and_a_range_seeks(api, serve):
+    data, reads = bytes(range(251)) * 4000, []
+
+    class File(io.BytesIO):
+        def read(self, size):
+            reads.append(self)
+            return super().read(size)
+
+    api.get("/file")(lambda: send_file(File(data), "video/mp4"))
+    client = await serve(api)
+    assert (await client.get("/file")).content == data
+    assert (await client.get("/file", headers={"Range": "bytes=900000-900009"})).content == data[900_000:900_010]
+    assert [file.closed for file in reads] == [True] * 6
+
+
+async def test_an_error_replaces_the_status_after_an_empty_part(serve):
+    def app(environ, start_response):
+        start_response("200 OK", [])
+        count()
+        yield b""
+        start_response("502 Error", [], (ValueError, ValueError(), None))
+        yield b"failed"
+
+    client = await serve(app)
+    assert (await client.post("/items/a")).status_code == 502
+    assert await client.service.state_of("/items/a") == {}
+
+
+@pytest.mark.parametrize("body", [b"", b"one\ntwo\nthree\nfour"])
+async def test_the_input_splits_lines_like_a_file(api, serve, body):
+    def lines(file):
+        return repr([file.readline(2), file.readlines(3), file.readlines(), file.read()])
+
+    api.post("/items/<sku>")(lambda sku: lines(request.environ["wsgi.input"]))
+    assert (await (await serve(api)).post("/items/a", content=body)).text == lines(io.BytesIO(body))
+
+
+@pytest.mark.parametrize(("prefix", "paths"), [("/shop", ["/shop/items/a", "/items/a"]), ("/items", ["/items/a"])])
+async def test_script_name_is_a_root_path_whether_or_not_a_proxy_removes_it(api, serve, monkeypatch, prefix, paths):
+    monkeypatch.setenv("SCRIPT_NAME", prefix)
+    api.add_url_rule("/items/<sku>", "sell", lambda sku: [url_for("sell", sku=sku), count()["key"]], methods=["POST"])
+    api.get("/items/<sku>")(lambda sku: dict(synod.state()))
+    client = await serve(api)
+    for path in paths:
+        assert (await client.post(path)).json() == [f"{prefix}/items/a", "/items/a"]
+    assert (await client.get(paths[0])).json() == {"count": len(paths)}

@@ -72,7 +72,8 @@ class ViewGuard:
         elif is_declared:  # the service cannot read this route, so its templates decide
             return
         else:
-            full, needed = path if "" in self._unreadable else None, view.mark
+            guesses = (prefix + path, path) if "" in self._unreadable else ()
+            full, needed = next((guess for guess in guesses if self.table.find(method, guess)), None), view.mark
         needed_key = ""
         if full is not None and (found := self.table.find(method, full)) is not None:
             needed, needed_key = found[0].mark, found[1]

@@ -72,6 +72,8 @@ def _starlette(handle: Any) -> Any:
             method, path, root = seen = scope["method"], scope["path"], scope.get("root_path", "")
             is_unchanged_write = admission[5] and seen == admission[1:4]
             if not is_unchanged_write and (not self.methods or method in self.methods):
+                if "app_root_path" in scope:  # the mounts inside the service are a part of the route
+                    root = max(scope["app_root_path"], admission[3], key=len)
                 local = path.removeprefix(root) if path.startswith(f"{root}/") else path
                 admission[0].check(admission, method, root, local, functools.partial(_views, self.endpoint, method))
         return handle(self, scope, receive, send)

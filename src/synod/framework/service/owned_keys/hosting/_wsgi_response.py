@@ -1,8 +1,8 @@
 """Carries a WSGI response from its thread to the event loop.
 
 State is saved, and a transaction may restart, when a response begins and when it ends. The thread waits at those two points,
-so no save sees half of a change. In between, it runs ahead of the client by a bounded buffer. The event loop sends whatever
-has accumulated as one message, so a fast stream needs few messages, and no part waits for a later one.
+so no save sees half of a change. In between, it runs ahead of the client by a bounded buffer. The event loop joins the parts
+that have accumulated, so a fast stream needs few messages, and no part waits for a later one.
 
 `ThreadResponse` runs in the thread. `Channel.relay` runs in the event loop.
 """
@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 from wsgiref.types import WSGIApplication, WSGIEnvironment
 
@@ -22,8 +22,11 @@ from synod.framework.shards import run_if_any
 SEND_S: Final = 60.0
 """Maximum time for which a client that reads nothing holds a thread [nginx's `send_timeout`]."""
 
-BUFFER_BYTES: Final = 1 << 16
-"""The thread pauses once this much is waiting for the event loop [asyncio's limit for a write buffer]."""
+BUFFER_BYTES: Final = 1 << 20
+"""The thread pauses once this much is waiting. The event loop may be sending as much again [see `bench.wsgi`]."""
+
+MESSAGE_BYTES: Final = 1 << 16
+"""Small parts are joined up to this size, since each message has a time limit [asyncio's limit for a write buffer]."""
 
 _PART_OVERHEAD_BYTES: Final = sys.getsizeof(b"")
 _BODY: Final = "http.response.body"
@@ -47,9 +50,13 @@ class Channel:
         self._is_stopped = False
         self._is_finished = False
 
+    @property
+    def _is_ended(self) -> bool:
+        return self._is_stopped or (self._run is not None and bool(self._run.loss))
+
     def check(self) -> None:
         """Raise `Stopped` if the request has ended or was canceled."""
-        if self._is_stopped or (self._run is not None and self._run.loss):
+        if self._is_ended:
             raise Stopped("the request has ended")
 
     def put(self, part: bytes) -> None:
@@ -97,7 +104,10 @@ class Channel:
                 parts, messages = self._parts, self._messages
                 self._parts, self._size_bytes = [], 0
                 self._changed.notify()
-            if body := b"".join(parts):
+            for body in _joined(parts):
+                if self._is_ended:
+                    self.stop()  # the response now has a gap, and must not be completed
+                    break
                 await lazy_timeout(SEND_S, send({"type": _BODY, "body": body, "more_body": True}))
             if messages:
                 upload.when_abandoned(None)  # a disconnect must not wake the thread during a save
@@ -111,6 +121,17 @@ class Channel:
             if not is_stream and (messages[-1].get("more_body") if messages else parts):
                 is_stream = True
                 upload.when_abandoned(self.stop)
+
+
+def _joined(parts: list[bytes]) -> Iterator[bytes]:
+    start = size = 0
+    for end, part in enumerate(parts, 1):
+        size += len(part)
+        if size >= MESSAGE_BYTES:
+            yield b"".join(parts[start:end])
+            start, size = end, 0
+    if size:
+        yield b"".join(parts[start:])
 
 
 class ThreadResponse:
