@@ -257,7 +257,7 @@ async def test_a_stuck_backlog_delays_no_other_key_or_function(monkeypatch):
     monkeypatch.setattr(_call_queue, "VALUE_BYTES_MAX", 500)
     world, gate, started = World(), asyncio.Event(), []
 
-    @world.app.writes(key="/mail/{k}", busy="refuse")
+    @world.app.writes(key="/mail/{k}", busy="refuse", concurrency=32)
     async def mail(k):
         started.append(k)
         await gate.wait()

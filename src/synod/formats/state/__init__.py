@@ -14,7 +14,15 @@ from ._call_report import (
 from ._key_types import KeyTypes, decode_shapes, encode_shapes
 from ._layout import BUCKETS, HAS_CALLS, ID_DIGITS, Layout, RequestId, StateValue
 from ._location import CELL, POSTGRESQL, RESTORE, Location
-from ._stored_calls import BACKOFF_S_MAX, FAILED_SUFFIX, CallFields, StoredCall
+from ._stored_calls import (
+    BACKOFF_S_MAX,
+    FAILED_SUFFIX,
+    SET_ASIDE_MS,
+    UNFINISHED_ERROR,
+    AttemptCounts,
+    CallFields,
+    StoredCall,
+)
 from ._usage import Usage, encode_limits
 
 __all__ = [
@@ -29,6 +37,9 @@ __all__ = [
     "ID_DIGITS",
     "POSTGRESQL",
     "RESTORE",
+    "SET_ASIDE_MS",
+    "UNFINISHED_ERROR",
+    "AttemptCounts",
     "CallFields",
     "CallSummary",
     "KeyTypes",

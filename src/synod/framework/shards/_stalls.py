@@ -69,6 +69,11 @@ class Stalls:
             "asyncio.to_thread, or raise session_timeout_ms)"
         )
 
+    def has_paused_since(self, start: int) -> bool:
+        """Return whether the event loop has stood still after a time of the client's clock."""
+        self._measure()
+        return self._resumed_at is not None and self._resumed_at > start
+
     def is_debugged(self, seconds: float) -> bool:
         """Return whether the event loop was paused during the last `seconds`, or a thread is stopped in a debugger now."""
         self._measure()

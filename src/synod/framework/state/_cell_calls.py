@@ -64,6 +64,10 @@ class CellCalls:
         except NoNode:
             return []
 
+    async def catch_up(self) -> None:
+        """Wait until this client's replica is current."""
+        await self._cell.sync()
+
     async def read(self, names: Sequence[str]) -> list[StoredCall]:
         """Return those of the calls that are still stored."""
         values = await asyncio.gather(*(self._batches.read([self._layout.call_path(name)]) for name in names))

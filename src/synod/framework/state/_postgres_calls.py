@@ -70,6 +70,9 @@ class PostgresCalls:
         )
         return [name for [name] in found if StoredCall.is_name(name)]
 
+    async def catch_up(self) -> None:
+        """Do nothing, because every read is current."""
+
     async def read(self, names: Sequence[str]) -> list[StoredCall]:
         """Return those of the calls that are still stored."""
         sql = "SELECT call, value FROM synod_state_calls WHERE name = $1 AND call = ANY ($2) ORDER BY call"

@@ -26,7 +26,7 @@ from synod.framework._job_context import current_job
 from synod.framework.service.asgi import App
 from synod.framework.service.owned_keys.hosting import probe, report_sibling_workers, server_of_worker, supervisor
 from synod.framework.service.owned_keys.saving import StatefulApp
-from synod.framework.service.owned_keys.stored_calls import Outbox
+from synod.framework.service.owned_keys.stored_calls import CallLimits, Outbox
 from synod.framework.service.owned_keys.transactions import Borrower
 from synod.framework.service.peers import LINK_VERSION, Links, PeerClient, caller_hash
 from synod.framework.service.routes import KeyTable
@@ -137,6 +137,8 @@ class LocalInstance:
         self.is_discarded = False
         self.is_standby = False
         """Set this before `start`: see `Instance.standby`."""
+        self.call_limits: dict[str, CallLimits] = {}
+        """Set this before `start`, for each keyed function."""
         self.delivers_calls = False
         """Set this before `start`. A standby delivers none, because functions may need what the lifespan sets up."""
         self.loop: asyncio.AbstractEventLoop | None = None
@@ -283,7 +285,12 @@ class LocalInstance:
             return
         store = await open_store(options, cell, self.service)
         outbox = Outbox(
-            store, self.ownership, self._key_table, partial(self._deliver, self), is_pipelined=options.is_pipelined
+            store,
+            self.ownership,
+            self._key_table,
+            partial(self._deliver, self),
+            self.call_limits,
+            is_pipelined=options.is_pipelined,
         )
         self.stateful = StatefulApp(
             self.service,

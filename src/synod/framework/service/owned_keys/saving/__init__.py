@@ -3,6 +3,6 @@
 from __future__ import annotations
 
 from ._decision import REPEAT_ELSEWHERE
-from ._stateful import CALL_HEADER, StatefulApp
+from ._stateful import StatefulApp
 
-__all__ = ["CALL_HEADER", "REPEAT_ELSEWHERE", "StatefulApp"]
+__all__ = ["REPEAT_ELSEWHERE", "StatefulApp"]

@@ -30,7 +30,7 @@ from synod.framework.service.owned_keys.retries import (
     request_id,
     with_later_changes,
 )
-from synod.framework.service.owned_keys.stored_calls import Outbox
+from synod.framework.service.owned_keys.stored_calls import CALL_HEADER, Outbox
 from synod.framework.service.owned_keys.transactions import TRANSACTION_IN_SCOPE
 from synod.framework.service.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import KeyTable
@@ -60,9 +60,6 @@ _WARNED_ROUTES_MAX: Final = 1000
 
 _LOOKUP_S: Final = 0.5
 """Maximum delay of a rejection by the search for an earlier attempt. With `WAIT_S`, it is below httpx's timeout."""
-
-CALL_HEADER: Final = b"stored-call"
-"""Carries the fields of a `Delivery`."""
 
 
 class StatefulApp:

@@ -2,8 +2,20 @@
 
 from __future__ import annotations
 
+from ._attempts import CALL_HEADER, ERROR_IN_SCOPE, RETRY_HEADER, Attempt
 from ._failure_log import FailureLog
+from ._limits import CONCURRENCY, CallLimits
 from ._outbox import Outbox
 from ._run_calls import run_calls
 
-__all__ = ["FailureLog", "Outbox", "run_calls"]
+__all__ = [
+    "CALL_HEADER",
+    "CONCURRENCY",
+    "ERROR_IN_SCOPE",
+    "RETRY_HEADER",
+    "Attempt",
+    "CallLimits",
+    "FailureLog",
+    "Outbox",
+    "run_calls",
+]

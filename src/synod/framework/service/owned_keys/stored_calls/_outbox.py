@@ -8,7 +8,7 @@ A call waits for a busy key, even if its function has `busy="refuse"`. A standby
 deliver none, because a function may need what the lifespan sets up. PostgreSQL has no quota, so a backlog above
 `QUEUED_MAX` can hide the calls of other functions there.
 
-Start with `Outbox.add`, then `Outbox._deliver`. `_call_queue` decides which call is next.
+Start with `Outbox.add`, then `Outbox._deliver`. `_call_queue` decides which call is next, and `_attempts` whether it runs.
 """
 
 from __future__ import annotations
@@ -17,20 +17,22 @@ import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextvars import Context
 from typing import Any, Final
 
 from synod.base import STATE_BUCKETS, SynodError, UserError
 from synod.client import clock_here, rng_here, set_when_clock_moves
-from synod.formats.state import CallFields, StoredCall
+from synod.formats.state import UNFINISHED_ERROR, CallFields, StoredCall
 from synod.framework.service.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import KeyTable
 from synod.framework.shards import KeyBusy, KeyTooLong, Ownership, shard_of
 from synod.framework.state import Store
 
+from ._attempts import Attempts
 from ._call_queue import PER_KEY, PER_PIPELINED_KEY, QUEUED_MAX, CallQueue, Queued
 from ._failure_log import FailureLog
+from ._limits import CallLimits
 
 _log = logging.getLogger("synod.state")
 
@@ -57,11 +59,19 @@ class Outbox:
         ownership: the shards of the instance.
         table: the keys of the service.
         deliver: runs a call at the owner of its key, unless the call is gone.
+        limits: of each function.
         is_pipelined: whether the calls to one key can share commits.
     """
 
     def __init__(
-        self, store: Store, ownership: Ownership, table: KeyTable, deliver: Deliver, *, is_pipelined: bool = False
+        self,
+        store: Store,
+        ownership: Ownership,
+        table: KeyTable,
+        deliver: Deliver,
+        limits: Mapping[str, CallLimits],
+        *,
+        is_pipelined: bool = False,
     ) -> None:
         self.calls = store.calls
         self.deliver = deliver
@@ -73,19 +83,24 @@ class Outbox:
         self._table = table
         self._rng = rng_here()
         self._loop = asyncio.get_running_loop()
-        self._queue = CallQueue(PER_PIPELINED_KEY if is_pipelined else PER_KEY)
+        self.attempts = Attempts(self._service, ownership.directory.cell, self.calls, limits)
+        self._queue = CallQueue(self.attempts.limits_of, PER_PIPELINED_KEY if is_pipelined else PER_KEY)
         self._failure_log = FailureLog()
         self._deliveries: dict[str, asyncio.Task[None]] = {}
         self._scanner: asyncio.Task[None] | None = None
         self._must_scan = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
         self._pause = asyncio.Lock()
+        ownership.on_shard_open = self._note_new_keys
+
+    def _note_new_keys(self) -> None:
+        self.attempts.note_new_keys()
+        self._must_scan.set()
 
     def start(self) -> None:
         """Begin to deliver, unless that was done before."""
         if self._scanner is None:
             self.is_running = True
-            self._ownership.on_shard_open = self._must_scan.set
             set_when_clock_moves(self._must_scan)
             self._scanner = Context().run(self._ownership.directory.cell.run_in_background, self._scan_forever())
 
@@ -191,7 +206,7 @@ class Outbox:
             self._deliveries[queued.name] = self._loop.create_task(self._run(queued), context=Context())
         if self._timer is not None:
             self._timer.cancel()
-        if (due_ms := self._queue.next_due_ms) is not None:
+        if (due_ms := self._queue.next_due_ms(now_ms)) is not None:
             self._timer = self._loop.call_later((due_ms - now_ms) / 1000, self._advance, context=Context())
 
     async def _run(self, queued: Queued) -> None:
@@ -223,13 +238,18 @@ class Outbox:
         return []
 
     async def postpone(self, call: StoredCall, error: Exception) -> None:
-        """Record a failed attempt, and schedule the next one, unless the call has been applied after all."""
+        """Record a failed attempt, and schedule the next one, unless the call has been applied or set aside."""
+        await self.calls.catch_up()
+        for current in await self.calls.read([call.name]):  # with the owner's counts
+            await self._postpone(current, error)
+
+    async def _postpone(self, call: StoredCall, error: Exception) -> None:
         fields = call.fields()
         to = fields.to if fields else "?"
         if self._failure_log.allows(to.partition("/")[0], error):
             _log.warning(
                 "%s: the stored call %s to %.200r failed, and will be retried: %r", self._service, call.id, to, error
             )
-        later = call.postponed(str(error), self.clock.wall_ms())
+        later = call.postponed(UNFINISHED_ERROR if call.counts().unfinished else str(error), self.clock.wall_ms())
         if await self.calls.replace(call.name, later):
             self.add([later])

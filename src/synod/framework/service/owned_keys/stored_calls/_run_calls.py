@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from synod.base import SynodError, UserError
 from synod.client import rng_here
-from synod.formats.state import StoredCall
+from synod.formats.state import SET_ASIDE_MS, StoredCall
 
 from ._outbox import PAGE_CALLS, Outbox
 
@@ -60,7 +60,7 @@ async def run_calls(outbox: Outbox, within_s: float) -> int:
 async def _updated(outbox: Outbox, plan: dict[str, _Planned], *, after_ms: int, depth: int) -> dict[str, _Planned]:
     """Return the plan for the calls that are stored now. A call that has failed before is due at once."""
     now_ms = outbox.clock.wall_ms() + 1  # due times are rounded up
-    names = await outbox.calls.names()
+    names = await outbox.calls.names(before_ms=SET_ASIDE_MS)
     new = [name for name in names if name not in plan]
     plan = {name: plan[name] for name in names if name in plan}
     for first in range(0, len(new), PAGE_CALLS):
@@ -73,14 +73,20 @@ async def _updated(outbox: Outbox, plan: dict[str, _Planned], *, after_ms: int, 
 
 async def _attempt(outbox: Outbox, call: StoredCall) -> SynodError | None:
     """Deliver a call, and return the last error if every attempt has failed."""
-    for _ in range(ATTEMPTS):
+    fields = call.fields()
+    attempts = (outbox.attempts.limits_of(fields.function).attempts if fields else None) or ATTEMPTS
+    for _ in range(attempts):
         try:
             await outbox.deliver(call)
         except SynodError as error:
             failure = error
         else:
             return None
+        await outbox.calls.catch_up()
+        if fields and await outbox.calls.read([StoredCall.name_of(SET_ASIDE_MS, call.id)]):
+            failure.add_note(f"The stored call to {fields.to} has used its attempts, and was set aside.")
+            return failure
     await outbox.postpone(call, failure)
-    if fields := call.fields():
-        failure.add_note(f"The stored call to {fields.to} failed {ATTEMPTS} times, and remains stored.")
+    if fields:
+        failure.add_note(f"The stored call to {fields.to} failed {attempts} times, and remains stored.")
     return failure

@@ -1,0 +1,49 @@
+"""Runs the application's code of a keyed function: a `def` function in a thread, and neither kind with the power to exit."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
+from typing import Any
+
+from synod.base import UserError
+
+from .transactions import Restart
+
+
+class FunctionExited(RuntimeError):
+    """Replaces its cause, such as `SystemExit`, which would stop the event loop or pass every error handler."""
+
+
+class FunctionBody:
+    """One function. It has its own threads, started on demand, so that it cannot starve handlers or other functions."""
+
+    def __init__(self, function: Callable[..., Any], threads_max: int) -> None:
+        if not callable(function) or inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise UserError(f"{function!r} must be a `def` or `async def` function without `yield`")
+        self._function = function
+        is_async = inspect.iscoroutinefunction(function)
+        self._threads = None if is_async else ThreadPoolExecutor(threads_max, "synod-function")
+
+    async def run(self, bound: inspect.BoundArguments) -> Any:  # noqa: ANN401 -- what the function returns
+        """Return the function's result."""
+        try:
+            if self._threads is None:
+                return await self._function(*bound.args, **bound.kwargs)
+            result = await asyncio.wrap_future(self._threads.submit(copy_context().run, self._in_thread, bound))
+            return await result if inspect.isawaitable(result) else result  # a `def` decorator around `async def`
+        except (Exception, asyncio.CancelledError, GeneratorExit, Restart):
+            raise
+        except BaseException as error:
+            if isinstance(error, BaseExceptionGroup) and error.subgroup(Restart):
+                raise
+            raise FunctionExited(f"a keyed function raised {error!r}") from error
+
+    def _in_thread(self, bound: inspect.BoundArguments) -> object:
+        try:
+            return self._function(*bound.args, **bound.kwargs)
+        except (StopIteration, GeneratorExit) as error:  # a future cannot pass these to a coroutine
+            raise FunctionExited(f"a keyed function raised {error!r}") from error

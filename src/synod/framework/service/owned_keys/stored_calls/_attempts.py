@@ -1,0 +1,281 @@
+"""Admits and counts the attempts of stored calls at the owner of their key, which alone knows whether a function runs.
+
+A dead process records nothing, so an attempt is counted as unfinished beforehand, and the count is cleared if the process
+stays healthy. That costs a write, so it is done only for a call that may have run before: one that has failed, or that was
+due before this instance last acquired keys.
+
+    unfinished attempts   the next attempt
+    --------------------  -----------------------------------------------------------------------------
+    0                     runs beside any other call
+    1 or 2                runs beside no other such call, which separates the cause from its bystanders
+    3                     does not run: the call is set aside
+
+The counts change under the record's name, so that the deliverer can still postpone the call. Two processes may overwrite
+each other's count, which changes the number of attempts but never applies a call twice. Start with `Attempt.serve`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Final
+
+from synod.base import LockLost, NotApplied, OutcomeUnknown, QuotaExceeded, SynodError, UserError
+from synod.client import Cell, clock_here
+from synod.formats.state import UNFINISHED_ERROR, AttemptCounts, StoredCall
+from synod.framework.service.asgi import App, Message, Problem, Receive, Scope, Send
+from synod.framework.service.owned_keys.transactions import OwnKey
+from synod.framework.shards import KeyTooLong, Run, RunCancelled, Stalls, call_after, current_run
+from synod.framework.state import CallTable
+
+from ._limits import CONCURRENCY, CallLimits, Slots
+
+_log = logging.getLogger("synod.state")
+
+CALL_HEADER: Final = b"stored-call"
+"""Carries the fields of a `Delivery`."""
+
+RETRY_HEADER: Final = (b"stored-call-retry", b"yes")
+"""Says that the call has failed before."""
+
+ERROR_IN_SCOPE: Final = "synod.function_error"
+
+UNFINISHED_MAX: Final = 3
+
+_SLOT_WAIT_S: Final = 2.0
+"""After this time without a slot, the call goes back to its deliverer, as if its key were busy."""
+
+_RECORD_S: Final = 5.0
+"""Maximum delay of a failure's response by its record."""
+
+_OUTAGE_STATUSES: Final = (421, 423, 502, 503, 507)
+
+
+class _NoSlot(Problem):
+    def __init__(self, slots: Slots) -> None:
+        super().__init__(423, "too many stored calls are running")
+        self.slots = slots
+
+
+class Attempts:
+    """What the attempts in one instance share."""
+
+    def __init__(self, service: str, cell: Cell, calls: CallTable, limits: Mapping[str, CallLimits]) -> None:
+        self.service = service
+        self.cell = cell
+        self.calls = calls
+        self.isolation = Slots(1)
+        self.survived: deque[str] = deque(maxlen=4 * CONCURRENCY)
+        """The IDs of calls whose count of unfinished attempts could not be cleared, because of an outage."""
+        self._limits = limits
+        self._slots: dict[str, Slots] = {}
+        self._clock = clock_here()
+        self.note_new_keys()
+
+    def note_new_keys(self) -> None:
+        """Note that the calls that are due by now may have ended a former owner."""
+        self.acquired_ms = self._clock.wall_ms()
+
+    def limits_of(self, function: str) -> CallLimits:
+        """Return the defaults for a function that this release does not have."""
+        return self._limits.get(function) or CallLimits()
+
+    def slots_of(self, function: str) -> Slots:
+        """Return the slots for the running calls of a function."""
+        if function not in self._slots:
+            self._slots[function] = Slots(self.limits_of(function).concurrency or CONCURRENCY)
+        return self._slots[function]
+
+    async def set_aside(self, call: StoredCall, error: str) -> None:
+        """Keep a call, but make no further attempts."""
+        if await self.calls.replace(call.name, call.set_aside(error)):
+            _log.error(
+                "%s: the stored call %s was set aside: %.300r. Fix the cause, then use `synod state` with --retry or --drop.",
+                self.service,
+                call.id,
+                error,
+            )
+
+
+class Attempt:
+    """One delivery, including the restarts of its transaction. It does nothing if the delivery is forwarded.
+
+    Args:
+        shared: of the instance.
+        function: the name of the function.
+        functions: runs the function.
+        with_state: is `StatefulApp.deliver`.
+    """
+
+    def __init__(
+        self, shared: Attempts, function: str, functions: App, with_state: Callable[..., Awaitable[None]]
+    ) -> None:
+        self._shared = shared
+        self._functions = functions
+        self._with_state = with_state
+        self._slots = shared.slots_of(function)
+        self._attempts_max = shared.limits_of(function).attempts
+        self._name = ""
+        self._has_slot = self._is_isolated = self._has_lost_key = False
+        self._suspect: StoredCall | None = None  # the record, if this attempt is counted beforehand
+        self._started_at: int | None = None
+        self._error: BaseException | None = None
+
+    async def serve(
+        self, write: Callable[[App, Scope, Receive, Send], Awaitable[None]], scope: Scope, receive: Receive, send: Send
+    ) -> None:
+        """Run the call through `write`, which acquires its key. Record a failure before the deliverer learns of it."""
+        failure: list[Message] = []
+
+        async def hold_failure(message: Message) -> None:
+            if failure or (self._started_at is not None and message.get("status", 200) != 200):
+                failure.append(message)
+            else:
+                await send(message)
+
+        try:
+            await self._write_with_slot(write, scope, receive, hold_failure)
+            if failure:
+                await self._record_failure(failure[0]["status"], "the function has failed")
+        except Problem as problem:
+            await self._record_failure(problem.status, problem.detail)
+            raise
+        except asyncio.CancelledError:
+            await self._record_failure(503, "the instance has stopped")
+            raise
+        finally:
+            if self._is_isolated:  # only now, or the next call could end the process before this one has saved
+                self._shared.isolation.release()
+        for message in failure:
+            await send(message)
+
+    async def _write_with_slot(
+        self, write: Callable[[App, Scope, Receive, Send], Awaitable[None]], scope: Scope, receive: Receive, send: Send
+    ) -> None:
+        """Hold no slot while waiting for the key, and no key while waiting for a slot."""
+        received: list[Message] = []
+        unread: list[Message] = []
+        until = asyncio.get_running_loop().time() + _SLOT_WAIT_S
+
+        async def replay() -> Message:
+            if unread:
+                return unread.pop(0)
+            received.append(message := await receive())
+            return message
+
+        while True:
+            try:
+                return await write(self._with_key, {**scope}, replay, send)
+            except _NoSlot as full:
+                await _wait_for(full.slots, until)
+                unread[:] = received
+
+    async def _with_key(self, scope: Scope, receive: Receive, send: Send) -> None:
+        run = current_run()
+        try:
+            if self._started_at is None:  # a restarted transaction first waits for its other keys
+                await self._admit(scope)
+            await self._with_state(self._run_function, scope, receive, send)
+        finally:
+            self._release_slot(run)
+
+    async def _admit(self, scope: Scope) -> None:
+        shared = self._shared
+        self._has_slot = self._slots.take()
+        if not self._has_slot:
+            raise _NoSlot(self._slots)
+        headers = dict(scope["headers"])
+        name = self._name = headers.get(CALL_HEADER, b"").decode("latin-1").partition(" ")[0]
+        if StoredCall.is_name(name) and (RETRY_HEADER[0] in headers or StoredCall(name).due_ms < shared.acquired_ms):
+            try:
+                await shared.calls.catch_up()
+                for call in await shared.calls.read([name]):
+                    await self._count_beforehand(call)
+            except SynodError as error:
+                raise Problem(503, f"the attempt could not be recorded: {error}") from None
+
+    async def _count_beforehand(self, call: StoredCall) -> None:
+        shared, counts = self._shared, call.counts()
+        if call.id in shared.survived:
+            shared.survived.remove(call.id)
+            counts = counts._replace(unfinished=0)
+        if counts.unfinished:
+            call = call.with_failures(counts.unfinished, UNFINISHED_ERROR)
+            if counts.unfinished >= UNFINISHED_MAX:
+                await shared.set_aside(call, UNFINISHED_ERROR)
+                raise Problem(500, UNFINISHED_ERROR)
+            self._is_isolated = shared.isolation.take()
+            if not self._is_isolated:
+                raise _NoSlot(shared.isolation)
+        self._suspect = call.with_counts(counts._replace(unfinished=counts.unfinished + 1))
+        with contextlib.suppress(QuotaExceeded):  # a full backlog must still drain
+            await shared.calls.replace(call.name, self._suspect)
+
+    async def _run_function(self, scope: Scope, receive: Receive, send: Send) -> None:
+        run, until = current_run(), asyncio.get_running_loop().time() + _SLOT_WAIT_S
+        while not (self._has_slot or self._slots.take()):
+            await _wait_for(self._slots, until)
+        self._has_slot, self._started_at = True, self._shared.cell.now()
+        try:
+            await self._functions(scope, receive, send)
+        finally:
+            self._error = scope.pop(ERROR_IN_SCOPE, None)
+            self._has_lost_key = run.is_key_lost or (run.lost and not run.loss)
+            self._release_slot(run)
+
+    def _release_slot(self, run: Run) -> None:
+        if self._has_slot:
+            self._has_slot = False
+            _after_threads(run, self._slots.release)
+
+    async def _record_failure(self, status: int, detail: str) -> None:
+        shared, error, started_at = self._shared, self._error, self._started_at
+        has_blocked = uses_attempt = False
+        if started_at is not None:
+            is_lost = self._has_lost_key or (error is None and status in (502, 503))
+            has_blocked = is_lost and Stalls.of(shared.cell).has_paused_since(started_at)
+            is_outage = status != 504 and (_is_outage(error) if error else status in _OUTAGE_STATUSES)
+            uses_attempt = self._attempts_max is not None and not is_outage
+        if not (self._suspect or has_blocked or uses_attempt):
+            return
+        try:
+            async with asyncio.timeout(_RECORD_S):
+                for call in await shared.calls.read([self._name]):
+                    used, unfinished = call.counts()
+                    counts = AttemptCounts(used + uses_attempt, max(unfinished, 1) if has_blocked else 0)
+                    if uses_attempt and counts.used >= (self._attempts_max or 0):
+                        text = f"{type(error).__name__}: {error}" if error else detail
+                        await shared.set_aside(call.failed(text).with_failures(counts.used, text), text)
+                    else:
+                        await shared.calls.replace(call.name, call.with_counts(counts))
+        except (SynodError, TimeoutError):
+            if self._suspect and not has_blocked:
+                shared.survived.append(self._suspect.id)
+
+
+async def _wait_for(slots: Slots, until: float) -> None:
+    try:
+        async with asyncio.timeout_at(until):
+            await slots.wait()
+    except TimeoutError:
+        raise Problem(423, "too many stored calls are running") from None
+
+
+def _after_threads(run: Run, then: Callable[[], None]) -> None:
+    """A `def` function that has timed out is still running."""
+    if working := [work for work in tuple(run.works) if not work.done()]:
+        call_after(working[0], partial(_after_threads, run, then))
+    else:
+        then()
+
+
+def _is_outage(error: BaseException) -> bool:
+    """Return whether a function has failed only because a key, an instance or the store was not available."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_outage, error.exceptions))
+    is_mistake = isinstance(error, UserError | OwnKey | KeyTooLong)
+    return isinstance(error, NotApplied | OutcomeUnknown | LockLost | RunCancelled) and not is_mistake
