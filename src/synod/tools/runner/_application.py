@@ -14,7 +14,6 @@ Start with `load`.
 
 from __future__ import annotations
 
-import gc
 import inspect
 import sys
 from typing import Any
@@ -24,6 +23,7 @@ from uvicorn.importer import ImportFromStringError, import_from_string
 from synod.base import UserError
 from synod.framework.service import Service
 from synod.framework.service.asgi import is_wsgi
+from synod.framework.service.owned_keys import all_services
 
 
 def load(
@@ -53,7 +53,7 @@ def load(
                 f"{target} is already the synod.Service {app.name!r}. Nothing was started. Omit --name and --key."
             )
         return app, app
-    services = [each for each in _all_services() if name in (None, each.name)]
+    services = [each for each in all_services() if name in (None, each.name)]
     for service in services:
         if service.is_around(app):
             raise UserError(
@@ -82,11 +82,7 @@ def load(
 
 def other_services(service: Service) -> list[Service]:
     """Return the other services of this process: an application may mount several."""
-    return [each for each in _all_services() if each is not service]
-
-
-def _all_services() -> list[Service]:
-    return [each for each in gc.get_objects() if issubclass(type(each), Service)]
+    return [each for each in all_services() if each is not service]
 
 
 def _contains(app: object, service: Service) -> bool:
