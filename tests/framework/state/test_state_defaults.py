@@ -144,6 +144,19 @@ def test_a_status_that_is_set_twice_is_saved_with_a_warning(define, caplog):
     assert ".status was saved with one change" in caplog.text
 
 
+@pytest.mark.parametrize("stored", [{}, {"status": "open"}])
+def test_an_assignment_that_the_dict_overrides_is_reported(define, caplog, stored):
+    model = define(status=(str, "open"))
+    with Key(**stored).request(model) as order:
+        order.status = "open"
+        synod.state()["status"] = "paid"
+    assert not caplog.text
+    with Key(**stored).request(model) as order:
+        synod.state()["status"] = "paid"
+        order.status = "open"
+    assert ".status was not saved" in caplog.text
+
+
 def test_a_renamed_field_is_reported_once(define, caplog):
     wallet = define(balance=(int, 0))
     for stored in {}, {"note": "text"}, {"amount": 93, "balance": 1}:

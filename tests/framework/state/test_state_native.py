@@ -3,6 +3,7 @@
 import copy
 import cProfile
 import enum
+from collections import Counter
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Annotated, Literal
@@ -139,6 +140,12 @@ def test_both_paths_agree_on_generated_models(data):
 )
 def test_both_paths_agree_on_what_pydantic_would_lose(kind, old, new):
     assert_paths_agree(kind, old, new)
+
+
+def test_a_counter_stays_a_counter():
+    model = create_model("Poll", votes=(dict[str, int], Field(default_factory=Counter)))
+    with Key(votes={"a": 1}).request(model) as poll:
+        assert poll.votes["b"] == 0
 
 
 def test_a_nested_unknown_field_is_kept():

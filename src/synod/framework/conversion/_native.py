@@ -23,6 +23,8 @@ from operator import attrgetter
 from typing import Any, Final
 from uuid import UUID
 
+from ._details import container_factory
+
 _Check = Callable[[list[Any]], int]
 """Takes the values of a column. Returns how many UTC times they contain, or raises `_Unsupported`."""
 
@@ -140,7 +142,7 @@ class _Planner:
         self.has_constraints |= bool(config.keys() - {"title", "extra_fields_behavior"})
         fields = []
         for name, field in inner["fields"].items():
-            _require(field.keys() <= _FIELD_OPTIONS)
+            _require(field.keys() <= _FIELD_OPTIONS and container_factory(kind, name) is None)
             _require(field.get("validation_alias", name) == field.get("serialization_alias", name))
             fields.append((attrgetter(name), self.plan(field["schema"])))
         return lambda column: _exactly(kind, column) + sum([check([*map(get, column)]) for get, check in fields])

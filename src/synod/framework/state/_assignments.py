@@ -17,15 +17,19 @@ _reporting: Final[weakref.WeakSet[type]] = weakref.WeakSet()
 
 
 class Assignments:
-    """Watches some attributes for as long as this object exists.
+    """Watches a model and some attributes of its parts, for as long as this object exists.
 
     Attributes:
-        names: the attributes that were assigned.
+        names: the attributes that were passed to `watch` and then assigned.
+        top_level: all assigned attributes of the model itself.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, model: object) -> None:
         self.names: set[str] = set()
+        self.top_level: set[str] = set()
+        self._model = model
         self._watched: dict[int, tuple[object, set[str]]] = {}
+        self.watch(model, ())
 
     def watch(self, target: object, names: Collection[str]) -> None:
         if type(target) not in _reporting:
@@ -34,6 +38,8 @@ class Assignments:
         _watchers[id(target)] = self
 
     def note(self, target: object, name: str) -> None:
+        if target is self._model:
+            self.top_level.add(name)
         if name in self._watched[id(target)][1]:
             self.names.add(name)
 

@@ -35,7 +35,8 @@ class Defaults:
     """The defaults of a loaded model that a write must save.
 
     Args:
-        form: the model's JSON form.
+        model: the model.
+        form: its JSON form, or None if no default is to be saved.
         stored: what the model was loaded from.
 
     Attributes:
@@ -43,9 +44,9 @@ class Defaults:
         assignments: to the fields that are not stored.
     """
 
-    def __init__(self, form: object = None, stored: object = None) -> None:
+    def __init__(self, model: object, form: object = None, stored: object = None) -> None:
         self.generated: set[str] = set()
-        self.assignments = Assignments()
+        self.assignments = Assignments(model)
         for record, raw in origins(form, stored):
             for key in _missing(record, raw):
                 self.generated.update(_generated(record, key))
@@ -58,7 +59,7 @@ def warn_of_renames(form: object, stored: object) -> None:
     """Warn if a field shows its default, while the stored object has an undeclared field that could be its value."""
     for record, raw in origins(form, stored):
         for key in _missing(record, raw):
-            declared = {name for names in record.spellings.values() for name in names}
+            declared = {name for names in record.spellings.values() for name in names} | record.keys()
             candidates = [old for old in raw if old not in declared and _could_be(raw[old], record[key])]
             if candidates and not _is_computed(record, key):
                 _warn_of_rename(type(record.source), key, candidates[0])

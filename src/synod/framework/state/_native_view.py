@@ -10,6 +10,7 @@ from typing import Any
 
 from synod.framework.conversion import NativeCodec, native_codec
 
+from ._assignments import Assignments
 from ._encoding import STATE_BYTES_MAX, decode, to_text
 from ._store import EMPTY
 
@@ -20,11 +21,13 @@ class NativeView:
     Attributes:
         value: the model.
         state: the encoded state, as of the latest `flush`.
+        assignments: those since then.
     """
 
     def __init__(self, codec: NativeCodec, value: object, *, state: bytes, dumped: bytes) -> None:
         self.value: Any = value
         self.state = state
+        self.assignments = Assignments(value)
         self._codec = codec
         self._dumped = dumped  # differs from a loaded state at most in spelling, such as the order of the fields
 
@@ -59,6 +62,7 @@ class NativeView:
             if data is not None:
                 data.clear()
                 data.update(decode(dumped))
+        self.assignments.top_level.clear()
         return True
 
 

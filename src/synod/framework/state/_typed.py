@@ -17,7 +17,7 @@ from __future__ import annotations
 import contextlib
 import json
 from decimal import Decimal
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from synod.base import UserError
 from synod.framework.conversion import Mismatch, Record, checked_dump, dump, is_model, load
@@ -54,7 +54,8 @@ def as_model(key: str, data: dict[str, Any], model: type[T]) -> T:
     """
     check_model(model)
     value = _load(key, data, model)
-    if data.keys() - {name for field in fields_of(value.__class__).values() for name in (field.name, *field.keys)}:
+    fields = fields_of(cast("type", model)).values()
+    if data.keys() - {name for field in fields for name in (field.name, *field.keys)}:
         with contextlib.suppress(Mismatch):
             warn_of_renames(dump(value), data)
     return value
@@ -99,9 +100,11 @@ class ModelView:
         """Return a view of a dict, or raise `UserError` if the dict does not fit."""
         return cls(key, data, _load(key, data, model), can_save=can_save)
 
-    def resume(self, data: dict[str, Any], value: object) -> None:
+    def resume(self, data: dict[str, Any], value: object, assigned: set[str]) -> None:
         """Continue with a dict and a model that began equal to this view's own, and may have changed since."""
         self._data, self.value = data, value
+        self._defaults = Defaults(value)
+        self._defaults.assignments.top_level.update(assigned)
 
     @property
     def has_unsaved_defaults(self) -> bool:
@@ -132,7 +135,7 @@ class ModelView:
             self._form.spellings.values() if isinstance(self._form, Record) else [(*self._data, *self._seen, "root")]
         )
         for names in fields:
-            if any(self._data.get(name, ...) != self._seen.get(name, ...) for name in names):
+            if self._differs(names):
                 object.__setattr__(self.value, names[-1], getattr(fresh, names[-1]))
         if getattr(fresh, "model_extra", None) is not None:
             self.value.model_extra.clear()
@@ -146,10 +149,19 @@ class ModelView:
         Raises:
             UserError: the model is invalid, or the dict has another change to the same field.
         """
+        assigned = self._defaults.assignments.top_level
         if self.is_changed:
             self._write(self._form)
         elif self._defaults.assignments.names:
             self.save_defaults()
+        for names in self._form.spellings.values() if assigned and isinstance(self._form, Record) else ():
+            if names[-1] in assigned and self._differs(names):  # the model was assigned the value that it still had
+                warn_once(f"an assignment to {type(self.value).__name__}.{names[-1]} was not saved: {_CHANGED_TWICE}.")
+        assigned.clear()
+
+    def _differs(self, names: tuple[str, ...]) -> bool:
+        """Whether the dict has a change to a field that the model does not reflect."""
+        return any(self._data.get(name, ...) != self._seen.get(name, ...) for name in names)
 
     def save_defaults(self) -> None:
         """Write assigned and generated defaults to the dict. An unchanged model never fails its request."""
@@ -158,7 +170,7 @@ class ModelView:
                 self._write(self._form)
             except UserError:
                 names = ", ".join(sorted(self._defaults.generated | self._defaults.assignments.names))
-                self._defaults = Defaults()
+                self._defaults = Defaults(self.value)
                 warn_once(
                     f"the default of {names} was not saved, because this {type(self.value).__name__} is invalid or "
                     "too large. Pass the object to synod.set_state() to get the cause."
@@ -171,7 +183,7 @@ class ModelView:
             )
 
     def _find_defaults(self) -> Defaults:
-        return Defaults(self._form, self._seen) if self._can_save else Defaults()
+        return Defaults(self.value, self._form, self._seen) if self._can_save else Defaults(self.value)
 
     def replace(self, value: object) -> None:
         """Make another object the model, and write all of its fields to the dict."""
@@ -185,7 +197,7 @@ class ModelView:
     def _write(self, unchanged: dict[str, Any]) -> None:
         form, seen, model = self._dump(), self._seen, type(self.value)
         try:
-            known = checked_dump(self.value, model)
+            known = checked_dump(self.value, model, before=self._form if seen else None)
             wanted = self._copy(with_unknown_fields(known, before=self._form, stored=seen))
             self._drop_migrated(wanted, known)
             merged = self._merge(wanted, form, unchanged)
@@ -196,7 +208,7 @@ class ModelView:
         self._data.clear()
         self._data.update(merged)
         self._seen, self._form = self._copy(wanted), form
-        self._defaults = Defaults()
+        self._defaults = Defaults(self.value)
 
     def _merge(self, wanted: dict[str, Any], form: dict[str, Any], unchanged: dict[str, Any]) -> dict[str, Any]:
         """Return the dict with the fields that the model has changed. `...` stands for a missing field."""
