@@ -64,10 +64,12 @@ class Argument:
         """Warn if an annotated value that `json.dumps` accepts would arrive changed, or violates a constraint."""
         if not self._is_annotated:
             return
-        received = value if type(value) in PLAIN else self.load_plain(json.loads(json.dumps(value)))
+        received = value if type(value) in PLAIN else json.loads(json.dumps(value))
         with contextlib.suppress(RecursionError):  # JSON may be nested more deeply than a comparison can follow
-            for problem in differences(value, received, self._function, self._name):
-                warn_once(*problem)
+            if received is not value and repr(received) != repr(value):  # mere lists and dicts need no conversion
+                received = self.load_plain(received)
+                for problem in differences(value, received, self._function, self._name):
+                    warn_once(*problem)
         self._constraint.check(received)
 
     def load_plain(self, form: object) -> Any:

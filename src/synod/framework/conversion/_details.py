@@ -117,7 +117,8 @@ class _Checksums:
 
 def _text(value: object) -> str:
     try:
-        return json.dumps(dump(value), sort_keys=True)
+        form = dump(value)
+        return str.__str__(form) if isinstance(form, str) else json.dumps(form, sort_keys=True)
     except Mismatch:  # only the serializer of its field can write it
         return ""
 
