@@ -15,7 +15,7 @@ def pgbouncer(server, **settings):
     [port] = free_ports(1)
     directory = Path(server)
     users, config, log = (directory / f"{port}.{name}" for name in ("users", "ini", "log"))
-    users.write_text('"postgres" "hunter2"\n"ann@example" "hunter2"\n')
+    users.write_text('"postgres" "hunter2"\n"ann@example" "hunter2"\n"plus" "a+b"\n"space" "a b"\n')
     own = {
         "listen_addr": "127.0.0.1",
         "listen_port": port,

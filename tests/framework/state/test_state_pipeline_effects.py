@@ -228,3 +228,32 @@ async def test_a_retry_sees_the_unsaved_refund_of_an_earlier_attempt(world):
         await world.client.post("/pay", headers=once())
         await world.hold(world.client.post("/pay", headers=once()))
         assert outcomes((await world.release())[1:]) == [409]
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+@pytest.mark.parametrize("way", ["function", "fenced"])
+async def test_a_late_task_has_no_effect_after_a_failed_commit(monkeypatch, way, atomic):
+    world, tasks, responded = Shop(monkeypatch, atomic=atomic), [], asyncio.Event()
+    debit = with_debit(world)
+
+    def write():
+        with contextlib.closing(sqlite3.connect(":memory:")) as database, synod.fenced(database, key="b", token=1):
+            world.log.append(5)
+
+    async def later():
+        await responded.wait()
+        with contextlib.suppress(synod.NotApplied):
+            await (debit("b", 5) if way == "function" else asyncio.to_thread(write))
+
+    @world.api.post("/items/{sku}/go")
+    async def go():
+        tasks.append(asyncio.create_task(later()))
+
+    async with world.running():
+        for error, effects in [(synod.NotApplied("no"), []), (None, [5])]:
+            responded.clear()
+            await world.hold(world.post(), world.post("/go"))
+            await world.release(error)
+            responded.set()
+            await tasks.pop()
+            assert world.log == effects

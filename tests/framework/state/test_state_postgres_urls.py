@@ -122,3 +122,19 @@ def test_no_parameter_of_libpq_is_taken_for_a_setting():
     for option in Conninfo.get_defaults():
         with contextlib.suppress(synod.UserError):
             assert DatabaseUrl(f"postgresql:///shop?{option.keyword.decode()}=1").settings == {}
+
+
+@pytest.mark.parametrize("user", ["plus", "space"])
+async def test_a_plus_sign_in_a_password_has_both_readings(show, user):
+    url = "postgresql://127.0.0.1:{port}/postgres?user=" + user
+    assert await show(url + "&password=a+b") == "3s"
+    with pytest.raises(synod.SynodError, match="authentication failed"):
+        await show(url + "&password=a+c")
+
+
+async def test_statement_pooling_is_refused_with_its_cure(show, server):
+    with (
+        pgbouncer(server, pool_mode="statement") as port,
+        pytest.raises(synod.SynodError, match="pool_mode to transaction"),
+    ):
+        await show(f"postgresql://postgres@127.0.0.1:{port}/postgres")

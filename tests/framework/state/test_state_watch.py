@@ -331,3 +331,32 @@ async def test_a_write_that_watches_its_own_key_sees_saved_state_and_is_warned(m
         for sku in (2, 1):
             assert await wait_for_change(sku) == {}
             assert ("watching the key that it holds" in caplog.text) == (sku == 1)
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+@pytest.mark.parametrize("kind", ["GET", "POST", "websocket"])
+async def test_a_request_releases_its_watches_and_a_task_can_continue(kind, atomic, monkeypatch):
+    monkeypatch.setattr(_watchers, "WATCHED_KEYS_MAX", 2)
+    kept, tasks = [], []
+
+    async def api(scope, receive, send):
+        kept.extend([app.watch("/items/1"), app.watch("/items/2")])
+        assert [await step(states) for states in kept] == [{}, {}]
+        tasks.append(asyncio.create_task(anext(kept[1], "ended")))
+        await asyncio.sleep(0)
+        if kind != "websocket":
+            await send({"type": "http.response.start", "status": 204, "headers": []})
+            await send({"type": "http.response.body"})
+
+    app, put = shop(app=api, key="/rooms/{room}", atomic=atomic)
+    scope = {"type": kind} if kind == "websocket" else {"type": "http", "method": kind}
+    scope |= {"path": "/rooms/a", "headers": [], "query_string": b""}
+    received = asyncio.Queue()
+    received.put_nowait({"type": "http.request", "body": b""})
+    async with app:
+        await app(scope, received.get, asyncio.Queue().put)
+        await put(5, 1)
+        async with contextlib.aclosing(app.watch("/items/3")) as other:
+            assert await asyncio.gather(step(other), return_exceptions=True) == [{}]
+        await put(6, 2)
+        assert [await step(kept[0]), await tasks[0]] == [{"stock": 5}, {"stock": 6}]

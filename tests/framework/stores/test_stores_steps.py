@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
+import sys
 from collections.abc import Iterator
+from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import pytest
@@ -188,3 +191,35 @@ async def test_a_handler_that_ignores_the_earlier_attempt_is_reported(
     [warning] = await warnings(writes=True, reads_answer=False)
     assert remedy in warning
     assert "kinds.py:" in warning
+
+
+@pytest.mark.parametrize("is_new_release", [False, True])
+def test_a_step_is_not_taken_for_its_namesake(
+    connection: sqlite3.Connection,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    is_new_release: bool,
+) -> None:
+    """In a new release, the class may only have been renamed, so the step is skipped with a warning."""
+
+    def release(*classes: str) -> Any:
+        method = " def create():\n  with synod.fenced(db, final=False): add(db, 1)\n"
+        file, module = tmp_path / "".join(classes), ModuleType("checkout")
+        file.write_text("".join(f"class {name}:\n{method}" for name in classes))
+        vars(module).update(__file__=str(file), synod=synod, add=add, db=connection)
+        exec(file.read_text(), vars(module))
+        monkeypatch.setitem(sys.modules, "checkout", module)
+        return module
+
+    first = release("Reservations", "Payments")
+    with attempt():
+        first.Reservations.create()
+    with attempt():
+        if is_new_release:
+            release("Holds").Holds.create()
+            assert "checkout.Reservations.create" in caplog.text
+        else:
+            with pytest.raises(LocalProtocolError, match=r"Payments\.create.*Reservations\.create.*step="):
+                first.Payments.create()
+    assert add(connection, 0) == 1

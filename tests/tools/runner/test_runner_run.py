@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ctypes
+import gc
 import http.client
 import json
 import os
@@ -740,3 +741,12 @@ async def test_every_session_of_a_killed_instance_is_ended():
             await process.wait()
             await process.end_sessions(cell.hosts)
             assert not {"0", "1"} & set(await cell.children("/"))
+
+
+def test_a_service_is_found_after_gc_freeze():
+    first, second = synod.Service("frozen-orders"), synod.Service("frozen-users")
+    gc.freeze()
+    try:
+        assert second in other_services(first)
+    finally:
+        gc.unfreeze()
