@@ -96,6 +96,20 @@ async def test_calls_are_listed_counted_and_diagnosed_without_an_instance(tmp_pa
         assert "1 of 4" in findings["state-calls-overdue"]["details"]
 
 
+async def test_a_call_that_is_set_aside_is_listed_first_and_has_its_own_finding(tmp_path, state):
+    async with replica(tmp_path) as running:
+        await leave_calls(running.hosts, [*sample(), call(5, 0).set_aside("it died")], state)
+        [row] = (await running.page("calls"))["calls"]
+        assert (row["failing"], row["set_aside"], row["calls"][0]["is_set_aside"]) == (2, 1, True)
+        doctor = await asyncio.to_thread(typed, "doctor", "--cell", running.hosts, "--json")
+        findings = {finding["id"]: finding["details"] for finding in json.loads(doctor.stdout)["findings"]}
+        assert "it died" in findings["state-calls-set-aside"]
+        assert ERROR in findings["state-calls-failing"]
+        database = () if state is True else ("--database", state)
+        listing = await asyncio.to_thread(typed, "state", "shop", "--calls", "--cell", running.hosts, *database)
+        assert re.search("set aside +never .*it died", listing.stdout)
+
+
 async def test_many_timers_become_overdue_after_the_last_instance_has_stopped(tmp_path, state):
     """The list stays short, and the pass yields within a bucket."""
     async with replica(tmp_path) as running:

@@ -24,16 +24,25 @@ def call_findings(rows: Sequence[Document]) -> list[Finding]:
 def _stuck(row: Document) -> Iterator[Finding]:
     name, pending = row["name"], f"{row['pending']:,}"
     command = shlex.join(("synod", "state", name, "--calls")) + " --database URL" * (row["store"] != "cell")
-    if row["failing"]:
-        errors: list[Sentence] = [
-            ["The call to {0} failed with: {1}", call["to"], call["error"]] for call in row["calls"] if call["failures"]
-        ]
+    if set_aside := row.get("set_aside", 0):  # a replica of 0.4.0 counts them only as failing
+        errors = _errors(row, is_set_aside=True)
+        yield Finding(
+            "warning",
+            "state-calls-set-aside",
+            name,
+            ["Stored calls of {0} are set aside", name],
+            [["No longer retried: {0} of {1} pending calls.", f"{set_aside:,}", pending], *errors[:1]],
+            [["List them with `{0}`. Fix the cause, then use --retry or --drop.", command]],
+            _TAB,
+        )
+    if (failing := row["failing"] - set_aside) > 0:
+        errors = _errors(row, is_set_aside=False)
         yield Finding(
             "warning",
             "state-calls-failing",
             name,
             ["Stored calls of {0} are failing", name],
-            [["Failing: {0} of {1} pending calls.", f"{row['failing']:,}", pending], *errors[:1]],
+            [["Failing: {0} of {1} pending calls.", f"{failing:,}", pending], *errors[:1]],
             [["List them with `{0}`. They are retried until you fix the cause or drop them.", command]],
             _TAB,
         )
@@ -50,6 +59,11 @@ def _stuck(row: Document) -> Iterator[Finding]:
             ],
             _TAB,
         )
+
+
+def _errors(row: Document, *, is_set_aside: bool) -> list[Sentence]:
+    calls = [call for call in row["calls"] if call["failures"] and call.get("is_set_aside", False) == is_set_aside]
+    return [["The call to {0} failed with: {1}", call["to"], call["error"]] for call in calls]
 
 
 def _near_limit(row: Document) -> Iterator[Finding]:

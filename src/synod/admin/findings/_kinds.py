@@ -319,6 +319,11 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
             "The last attempt of a stored call failed. See docs/operations/dashboard.md.",
             "Fix the cause of the error, or drop the call.",
         ),
+        "state-calls-set-aside": Kind(
+            ("warning",),
+            "A stored call has used its attempts, or has repeatedly ended or blocked its process.",
+            "Fix the cause, then retry or drop the call.",
+        ),
         "state-calls-overdue": Kind(
             ("warning",),
             "A stored call was due more than a minute ago.",

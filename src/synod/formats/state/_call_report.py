@@ -36,6 +36,7 @@ class CallSummary(NamedTuple):
     Attributes:
         due: groups of calls, each as its latest due time and its number of calls.
         calls: the first failing calls, and the first other calls.
+        set_aside: how many of the failing calls wait for an operator.
     """
 
     pending: int = 0
@@ -43,6 +44,7 @@ class CallSummary(NamedTuple):
     failing: int = 0
     due: Sequence[tuple[int, int]] = ()
     calls: Sequence[ListedCall] = ()
+    set_aside: int = 0
 
     def encode(self) -> bytes:
         """Return the value of the znode."""
@@ -67,7 +69,14 @@ class CallSummary(NamedTuple):
             )
             for call in objects_of(fields, "calls")[: 2 * CALLS_LISTED_MAX]
         ]
-        return cls(_whole(fields, "pending"), _whole(fields, "overdue"), _whole(fields, "failing"), due, calls)
+        return cls(
+            _whole(fields, "pending"),
+            _whole(fields, "overdue"),
+            _whole(fields, "failing"),
+            due,
+            calls,
+            set_aside=_whole(fields, "set_aside"),
+        )
 
 
 def _whole(fields: dict[str, Any], key: str) -> int:

@@ -19,6 +19,7 @@ from synod.formats.state import (
     CALLS_LISTED_MAX,
     FAILED_SUFFIX,
     HAS_CALLS,
+    SET_ASIDE_MS,
     CallSummary,
     Layout,
     StoredCall,
@@ -39,8 +40,11 @@ _LAST_REPORT_S: Final = 2.0
 _IS_FAILING: Final = f"substr(value, length(value) - {len(FAILED_SUFFIX) - 1}) = '{FAILED_SUFFIX.decode()}'"
 """`StoredCall.has_failed` in SQL."""
 
+_IS_SET_ASIDE: Final = f"call >= '{StoredCall.name_of(SET_ASIDE_MS)}'"
+
 _GROUPS: Final = f"""
-    SELECT max(call), count(*), count(*) FILTER (WHERE call < $2), count(*) FILTER (WHERE is_failing)
+    SELECT max(call), count(*), count(*) FILTER (WHERE call < $2), count(*) FILTER (WHERE is_failing),
+        count(*) FILTER (WHERE {_IS_SET_ASIDE})
     FROM (
         SELECT call, {_IS_FAILING} AS is_failing, ntile(100) OVER (ORDER BY call) AS part
         FROM synod_state_calls WHERE name = $1
@@ -48,7 +52,8 @@ _GROUPS: Final = f"""
 """  # noqa: S608 -- only constants
 
 _FIRST: Final = f"""
-    (SELECT call, value FROM synod_state_calls WHERE name = $1 AND {_IS_FAILING} ORDER BY substr(call, 15) LIMIT $2)
+    (SELECT call, value FROM synod_state_calls WHERE name = $1 AND {_IS_FAILING}
+        ORDER BY {_IS_SET_ASIDE} DESC, substr(call, 15) LIMIT $2)
     UNION ALL
     (SELECT call, value FROM synod_state_calls WHERE name = $1 AND NOT {_IS_FAILING} ORDER BY call LIMIT $2)
 """  # noqa: S608 -- only constants
@@ -111,11 +116,12 @@ class CallReport:
         overdue_before = StoredCall.name_of(clock_here().wall_ms() - CALL_OVERDUE_MS)
         if not await self._table.exists() or not (groups := await read(_GROUPS, name, overdue_before)):
             return None
-        _, pending, overdue, failing = zip(*groups, strict=True)
+        _, pending, overdue, failing, set_aside = zip(*groups, strict=True)
         return CallSummary(
             pending=sum(pending),
             overdue=sum(overdue),
             failing=sum(failing),
+            set_aside=sum(set_aside),
             due=[(StoredCall(last).due_ms, count) for last, count, *_ in groups if StoredCall.is_name(last)],
             calls=[call for row in await read(_FIRST, name, CALLS_LISTED_MAX) if (call := describe_call(*row))],
         )

@@ -25,6 +25,7 @@ from synod.formats.state import (
     CALL_REPORT,
     CALLS_LISTED_MAX,
     POSTGRESQL,
+    SET_ASIDE_MS,
     CallSummary,
     ListedCall,
     StoredCall,
@@ -35,7 +36,9 @@ from ._authorized_view import AuthorizedView, Document, text
 from ._state import STATE, location_of, state_roots, usage_of
 from ._time_slice import TimeSlice
 
-COUNTS: Final = ("pending", "overdue", "failing")
+COUNTS: Final = ("pending", "overdue", "failing", "set_aside")
+
+_SET_ASIDE: Final = StoredCall.name_of(SET_ASIDE_MS).encode()
 
 STEP: Final = 500
 """Calls between two checkpoints. All calls that one key has sent are in one bucket, so a bucket is too large a step."""
@@ -77,7 +80,10 @@ async def _counted(view: AuthorizedView, directory: bytes, time_slice: TimeSlice
             counts["overdue"] += path < overdue_before
         counts["pending"] += len(failing) + len(others)
         counts["failing"] += len(failing)
-        first_failing = heapq.nsmallest(CALLS_LISTED_MAX, first_failing + failing, key=lambda path: path[-32:])
+        counts["set_aside"] += sum(path[name_at:] >= _SET_ASIDE for path in failing)
+        first_failing = heapq.nsmallest(
+            CALLS_LISTED_MAX, first_failing + failing, key=lambda path: (path[name_at:] < _SET_ASIDE, path[-32:])
+        )
         first_others = heapq.nsmallest(CALLS_LISTED_MAX, first_others + others, key=lambda path: path[name_at:])
         await time_slice.checkpoint()
     calls = [
@@ -113,7 +119,7 @@ def _reported(view: AuthorizedView, root: bytes) -> Document:
         sum(call["is_overdue"] for call in calls),
         sum(count for due_ms, count in report.due if _is_overdue(view, due_ms)),
     )
-    counts = {"pending": report.pending, "overdue": overdue, "failing": report.failing}
+    counts = {"pending": report.pending, "overdue": overdue, "failing": report.failing, "set_aside": report.set_aside}
     counted_ms = view.tree.nodes[path].mtime if stored else 0
     return {"store": "postgresql", **counts, "calls": calls, "counted_ms": counted_ms, "usage": None}
 
@@ -125,6 +131,7 @@ def _row(view: AuthorizedView, call: ListedCall) -> Document:
         "error": call.error,
         "due_ms": call.due_ms,
         "failures": number_of(call.failures, 0),
+        "is_set_aside": call.due_ms >= SET_ASIDE_MS,
         "is_overdue": _is_overdue(view, call.due_ms),
     }
 

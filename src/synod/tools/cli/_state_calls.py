@@ -25,13 +25,16 @@ async def show_calls(admin: StateAdmin) -> tuple[object, str]:
     rows = await admin.rows(await admin.locate())
     now_ms = int(time.time() * 1000)
     counts = dict.fromkeys(("pending", "overdue", "failing"), 0)
-    earliest: dict[str, list[dict[str, Any]]] = {"failing": [], "overdue": [], "pending": []}
+    earliest: dict[str, list[dict[str, Any]]] = {"set aside": [], "failing": [], "overdue": [], "pending": []}
+    set_aside = 0
     async for stored in all_calls(rows.calls):
         call, is_overdue = _described(stored), now_ms - stored.due_ms > CALL_OVERDUE_MS
         counts["pending"] += 1
         counts["overdue"] += is_overdue
         counts["failing"] += call["failures"] > 0
-        call["status"] = status = "failing" if call["failures"] else "overdue" if is_overdue else "pending"
+        set_aside += stored.is_set_aside
+        status = "failing" if call["failures"] else "overdue" if is_overdue else "pending"
+        call["status"] = status = "set aside" if stored.is_set_aside else status
         bisect.insort(earliest[status], call, key=lambda call: call["due_ms"])
         del earliest[status][SHOWN_MAX:]
     shown = [call for calls in earliest.values() for call in calls]
@@ -41,9 +44,11 @@ async def show_calls(admin: StateAdmin) -> tuple[object, str]:
         lines += format_table([header, *(_row(call, now_ms) for call in shown)])
     if omitted := counts["pending"] - len(shown):
         lines.append(f"... and {omitted:,} more. --export prints all calls.")
+    if set_aside:
+        lines.append(f"Of the failing calls, {set_aside:,} set aside. Fix the cause, then use --retry ID or --drop ID.")
     if shown and not await admin.locator.instances():
         lines.append("No instance is running, so no call is delivered.")
-    return {"name": admin.name, **counts, "calls": shown, "omitted": omitted}, "\n".join(lines)
+    return {"name": admin.name, **counts, "set_aside": set_aside, "calls": shown, "omitted": omitted}, "\n".join(lines)
 
 
 async def retry(admin: StateAdmin, call_id: str) -> tuple[object, str]:
@@ -73,4 +78,6 @@ def _target(call: dict[str, Any]) -> str:
 def _row(call: dict[str, Any], now_ms: int) -> tuple[str, ...]:
     duration = format_duration(abs(call["due_ms"] - now_ms) / 1000)
     due = f"in {duration}" if call["due_ms"] > now_ms else f"{duration} ago"
+    if call["status"] == "set aside":
+        due = "never"
     return call["id"], call["status"], due, _target(call), f"{call['failures']:,}", printable(call["error"])

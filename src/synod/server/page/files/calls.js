@@ -46,7 +46,9 @@ const callRow = (call) =>
       call.is_overdue && h("span.badge.look", {}, t("overdue")),
       !call.failures && !call.is_overdue && h("span.badge.note", {}, t("pending")),
     ),
-    h("span.small", {}, call.is_overdue ? t("{0} ago", since(call.due_ms, true)) : moment(call.due_ms)),
+    call.is_set_aside
+      ? h("div", {}, h("span.badge.act", {}, t("set aside")))
+      : h("span.small", {}, call.is_overdue ? t("{0} ago", since(call.due_ms, true)) : moment(call.due_ms)),
     call.store === "cell" && actions(call),
     call.error && h("p.error.act", {}, code(call.error)),
   );
