@@ -68,7 +68,7 @@ def test_invalid_options_are_refused(bad):
         World().app.writes(key="/k/{k}", **bad)(lambda k: k)
 
 
-@pytest.mark.parametrize("kind", [BaseException, SystemExit, KeyboardInterrupt, StopIteration])
+@pytest.mark.parametrize("kind", [BaseException, SystemExit, KeyboardInterrupt, GeneratorExit, StopIteration])
 async def test_an_exit_fails_only_its_call(kind):
     world = World(atomic=True)
 

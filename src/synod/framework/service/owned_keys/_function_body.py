@@ -30,14 +30,17 @@ class FunctionBody:
 
     async def run(self, bound: inspect.BoundArguments) -> Any:  # noqa: ANN401 -- what the function returns
         """Return the function's result."""
+        loop, task = asyncio.get_running_loop(), asyncio.current_task()
         try:
             if self._threads is None:
                 return await self._function(*bound.args, **bound.kwargs)
             result = await asyncio.wrap_future(self._threads.submit(copy_context().run, self._in_thread, bound))
             return await result if inspect.isawaitable(result) else result  # a `def` decorator around `async def`
-        except (Exception, asyncio.CancelledError, GeneratorExit, Restart):
+        except (Exception, asyncio.CancelledError, Restart):
             raise
         except BaseException as error:
+            if asyncio.current_task(loop) is not task:  # an abandoned coroutine is being closed
+                raise
             if isinstance(error, BaseExceptionGroup) and error.subgroup(Restart):
                 raise
             raise FunctionExited(f"a keyed function raised {error!r}") from error

@@ -36,7 +36,10 @@ def exit_as_error(error: BaseException) -> RuntimeError:
 def contain_exits() -> None:
     """Install the task factory in the running event loop, on top of the application's own factory."""
     loop = asyncio.get_running_loop()
-    factory: Any = loop.get_task_factory()
+    try:
+        factory: Any = loop.get_task_factory()
+    except NotImplementedError:  # the simulator's loop
+        return
     if type(factory) is not _TaskFactory and getattr(factory, "__module__", None) != "asyncio.tasks":
         loop.set_task_factory(_TaskFactory(factory))
         if (django := sys.modules.get("django.core.handlers.base")) is not None:
