@@ -322,10 +322,10 @@ def test_a_thread_limit_that_cannot_apply_is_refused(api):
             synod.Service("shop", app, wsgi_threads=threads)
 
 
-async def get(service, path, send):
+async def call(service, path, send, method="GET"):
     incoming = asyncio.Queue()
     incoming.put_nowait({"type": "http.request"})
-    scope = {"type": "http", "http_version": "1.1", "method": "GET", "path": path, "headers": []}
+    scope = {"type": "http", "http_version": "1.1", "method": method, "path": path, "headers": []}
     await service(scope, incoming.get, send)
 
 
@@ -339,7 +339,7 @@ async def test_a_stream_runs_ahead_of_its_client_by_a_bounded_buffer(api, serve)
         if len(bodies) == 3:
             await wait_until(lambda: len(made) > 50, "the thread to run ahead")
 
-    await get((await serve(api)).service, "/rows", send)
+    await call((await serve(api)).service, "/rows", send)
     assert b"".join(bodies) == b"".join(rows)
     assert 20_000 < max(map(len, bodies)) < 100_000
     assert max(leads) < 2_200_000
@@ -359,7 +359,7 @@ async def test_no_part_of_a_stream_waits_for_the_next(api, serve):
             received.release()
 
     api.get("/events")(lambda: Response(events(), mimetype="text/event-stream"))
-    await get((await serve(api)).service, "/events", send)
+    await call((await serve(api)).service, "/events", send)
     assert waits == [True] * 3
 
 
@@ -409,3 +409,22 @@ async def test_script_name_is_a_root_path_whether_or_not_a_proxy_removes_it(api,
     for path in paths:
         assert (await client.post(path)).json() == [f"{prefix}/items/a", "/items/a"]
     assert (await client.get(paths[0])).json() == {"count": len(paths)}
+
+
+async def test_a_thread_waits_until_its_first_part_is_saved_and_sent(api, serve):
+    passed = []
+
+    @api.post("/items/<sku>")
+    def stream(sku):
+        synod.state()["count"] = 1
+        yield "first"
+        passed.append(sku)
+
+    async def send(message):
+        for _ in range(20):  # chances for the view's thread to run
+            await asyncio.to_thread(int)
+        raise ConnectionError
+
+    with pytest.raises(ConnectionError):
+        await call((await serve(api)).service, "/items/a", send, "POST")
+    assert not passed
