@@ -34,12 +34,14 @@ from framework.state.simulated_service import Instances, repeatable_writes, unti
 from framework.state.simulated_world import INSTANCES, _text
 from framework.state.state_history import EMPTY, Attempt, Request
 from framework.state.transaction_history import Transaction, violation_in
+from synod.base import SECOND
 from synod.client import Unavailable
 from synod.framework.service.owned_keys.transactions import _transaction
 from synod.framework.service.peers import Broken, PeerClient
 from synod.framework.state._cell_store import CellStore
 from synod.sim import Outcome, Plan, Simulation, run
 from synod.tools.sim._app_sockets import Socket
+from synod.tools.sim._world import World
 from synod.wire import OP_CHECK
 
 MIDWAY = "between the second and the third account"
@@ -238,6 +240,8 @@ class AtomicBank:
     async def attempt(self, client: PeerClient, request: Request, at: int, timeout_s: float = 30.0) -> bool:
         """Send a request to an instance once. Return whether the application's response has arrived."""
         request.attempts.append(attempt := Attempt(self.world.now))
+        self.seen["attempts"] += 1
+        self.seen["attempts during the plan"] += not self.world._world.healed
         path = KEY.format(account=request.item[0]).encode()
         with contextlib.suppress(Broken, TimeoutError):
             async with asyncio.timeout(timeout_s):
@@ -280,17 +284,25 @@ def run_atomic_bank(
 ) -> tuple[Outcome, Counter[str]]:
     """Run one seed; return its outcome, and what has happened in it. Without a plan, the seed draws the cell's faults."""
     banks: list[AtomicBank] = []
-    revoke, next_attempt = CellStore.revoke, _transaction.Transaction.next_attempt
+    begin, revoke, next_attempt = World.begin, CellStore.revoke, _transaction.Transaction.next_attempt
 
     def start(world: Simulation) -> None:
         banks.append(AtomicBank(world, **options))
         scenario(banks[0])
+
+    def begin_with_service(world: World) -> None:
+        """Postpone the plan's faults. Otherwise, most plans would keep the service from starting until they end."""
+        begin(world)
+        while not (banks and len(banks[0].instances.ports) == INSTANCES) and world.now < 30 * SECOND:
+            world.calm_until = max(world.calm_until, world.now + SECOND // 2)
+            world.run(world.now + SECOND // 10)
 
     def count_restart(*arguments):
         banks[0].seen["restarts"] += 1
         return next_attempt(*arguments)
 
     with repeatable_writes(seed, banks) as patch:
+        patch.setattr(World, "begin", begin_with_service)
         patch.setattr(CellStore, "revoke", lambda store, loan: banks[0].network.revoke(revoke, store, loan))
         patch.setattr(_transaction.Transaction, "next_attempt", count_restart)
         _use_one_bucket_per_shard(patch)

@@ -62,7 +62,7 @@ def test_transactions_are_serializable_while_instances_fail():
 @pytest.mark.parametrize("seed", [0, 1])
 def test_transactions_are_serializable_while_the_cell_fails_too(seed):
     """Each seed draws its own plan from all of the simulator's faults."""
-    assert checked(seed)["histories"]
+    assert checked(seed)["attempts during the plan"]
 
 
 @pytest.mark.thorough
@@ -72,7 +72,8 @@ def test_transactions_are_serializable_in_300_histories():
     seen = sum(map(checked, range(300)), Counter())
     print(dict(seen))
     assert seen["histories"] == 300
-    assert min(seen["restarts"], seen["revocations"], seen["late commits"]) >= 50
+    assert seen["attempts during the plan"] > seen["attempts"] / 4
+    assert min(seen["restarts"], seen["revocations"], seen["late commits"]) >= 30
     assert {*WANTED, *FAULTS} <= seen.keys()
 
 

@@ -21,7 +21,6 @@ from framework.state.simulated_service import print_failures, until
 from framework.state.simulated_transactions import END, MIDWAY, AtomicBank, run_atomic_bank
 from framework.state.simulated_world import CALM_CELL, INSTANCES, SESSION_MS
 from framework.state.state_history import Request
-from synod.base import SECOND
 from synod.framework.service.peers import PeerClient
 from synod.sim import Outcome, Plan
 
@@ -32,8 +31,7 @@ FAULTS = ("slow commit", "lost commit", "lost reply", "broken lock", "reset", "i
 
 BURSTS = 3
 BURST_REQUESTS = 8
-START_S = 1.5
-FAULTS_S = 6.0
+FAULTS_S = 8.0
 
 # -- random histories -------------------------------------------------------------------------------------------
 
@@ -42,7 +40,6 @@ def run_random(seed: int, plan: Plan | None = None) -> tuple[Outcome, Counter[st
     """Run one random history. Without a plan, the seed draws the cell's faults."""
 
     def scenario(bank: AtomicBank) -> None:
-        bank.world._world.calm_until = round(START_S * SECOND)  # under many plans, no service could start
         bank.world.process(_callers, bank)
 
     return run_atomic_bank(scenario, seed, plan, faults_s=FAULTS_S, pipelined=seed % 2 == 1, session_ms=SESSION_MS)
@@ -52,7 +49,6 @@ async def _callers(bank: AtomicBank) -> None:
     """After the bursts, the stored calls must drain, and every account must be free to join a transaction."""
     rng, client = bank.world.rng, PeerClient()
     await bank.instances.started()
-    await until(lambda: bank.world.now > START_S)
     while bank.seen["bursts"] < BURSTS:  # the plan may kill this process too
         bank.seen["bursts"] += 1
         kinds = [rng.choice(JOINING), *rng.choices(KINDS, k=BURST_REQUESTS - 1)]
