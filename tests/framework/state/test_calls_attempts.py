@@ -86,7 +86,7 @@ async def test_an_exit_fails_only_its_call(kind):
 
 @in_each_mode
 @in_both_stores
-async def test_a_call_that_has_used_its_attempts_waits_for_an_operator(options, mode):
+async def test_a_call_that_has_used_its_attempts_waits_for_an_operator(options, mode, caplog):
     world, runs = World(**options, **mode), []
 
     @world.app.writes(key="/k/{k}", attempts=2)
@@ -103,6 +103,7 @@ async def test_a_call_that_has_used_its_attempts_waits_for_an_operator(options, 
             assert await world.app.run_calls(LATER_S) == 0
             [call] = await world.pending()
             assert (call.is_set_aside, call.fields().error, len(runs)) == (True, "ValueError: no", total)
+            assert f"{call.id} to 'fail/a' was set aside" in caplog.text
             await retry_call(world.outbox.calls, call.id)
 
 
@@ -209,6 +210,29 @@ async def test_suspects_run_one_at_a_time(monkeypatch):
         await world.outbox.deliver(first)
         await world.outbox.deliver(bystander)
         assert await world.pending() == []
+
+
+@in_each_mode
+async def test_a_hanging_thread_stops_excluding_other_suspects_at_its_time_limit(mode, monkeypatch):
+    monkeypatch.setattr(_attempts, "_OVERRUN_CHECK_S", 0.01)
+    world, has_started, gate = World(**mode), threading.Event(), threading.Event()
+
+    @world.app.writes(key="/k/{k}", run_s=0.2)
+    def hang(k):
+        has_started.set()
+        gate.wait()
+
+    async with world.running():
+        await send(world, hang, "a")
+        bystander, hanging = await inherited(world, "b", unfinished=1)
+        delivery = asyncio.create_task(world.outbox.deliver(hanging))
+        try:
+            assert await asyncio.to_thread(has_started.wait, 30)
+            await world.outbox.deliver(bystander)
+            assert await world.applied("b") == 1
+        finally:
+            gate.set()
+            await asyncio.gather(delivery, return_exceptions=True)
 
 
 @pytest.mark.parametrize("has_blocked", [False, True])

@@ -10,6 +10,8 @@ due before this instance last acquired keys.
     1 or 2                runs beside no other such call, which separates the cause from its bystanders
     3                     does not run: the call is set aside
 
+A thread cannot be cancelled, so a call stops excluding the others when it outlives its time limit.
+
 The counts change under the record's name, so that the deliverer can still postpone the call. Two processes may overwrite
 each other's count, which changes the number of attempts but never applies a call twice. Start with `Attempt.serve`.
 """
@@ -51,6 +53,9 @@ _SLOT_WAIT_S: Final = 2.0
 
 _RECORD_S: Final = 5.0
 """Maximum delay of a failure's response by its record."""
+
+_OVERRUN_CHECK_S: Final = 1.0
+"""The time between two checks whether an isolated call has outlived its cancellation."""
 
 _OUTAGE_STATUSES: Final = (421, 423, 502, 503, 507)
 
@@ -94,9 +99,11 @@ class Attempts:
         """Keep a call, but make no further attempts."""
         if await self.calls.replace(call.name, call.set_aside(error)):
             _log.error(
-                "%s: the stored call %s was set aside: %.300r. Fix the cause, then use `synod state` with --retry or --drop.",
+                "%s: the stored call %s to %.200r was set aside: %.300r. Fix the cause, then use `synod state` with "
+                "--retry or --drop.",
                 self.service,
                 call.id,
+                fields.to if (fields := call.fields()) else "?",
                 error,
             )
 
@@ -148,8 +155,7 @@ class Attempt:
             await self._record_failure(503, "the instance has stopped")
             raise
         finally:
-            if self._is_isolated:  # only now, or the next call could end the process before this one has saved
-                self._shared.isolation.release()
+            self._end_isolation()  # only now, or the next call could end the process before this one has saved
         for message in failure:
             await send(message)
 
@@ -220,12 +226,26 @@ class Attempt:
         while not (self._has_slot or self._slots.take()):
             await _wait_for(self._slots, until)
         self._has_slot, self._started_at = True, self._shared.cell.now()
+        watcher = asyncio.create_task(self._end_isolation_on_overrun(run)) if self._is_isolated else None
         try:
             await self._functions(scope, receive, send)
         finally:
+            if watcher is not None:
+                watcher.cancel()
             self._error = scope.pop(ERROR_IN_SCOPE, None)
             self._has_lost_key = run.is_key_lost or (run.lost and not run.loss)
             self._release_slot(run)
+
+    async def _end_isolation_on_overrun(self, run: Run) -> None:
+        while True:
+            await asyncio.sleep(_OVERRUN_CHECK_S)
+            if run.loss:
+                return self._end_isolation()
+
+    def _end_isolation(self) -> None:
+        if self._is_isolated:
+            self._is_isolated = False
+            self._shared.isolation.release()
 
     def _release_slot(self, run: Run) -> None:
         if self._has_slot:
