@@ -204,7 +204,7 @@ def test_a_damaged_call_is_named_and_can_be_dropped(synod_cell):
         ({"due_at": None}, "due_at must be a time"),
         ({"due_at": "9999-01-01T00:00:00Z"}, "1970 to 2285"),
         ({"to": ""}, "a call needs"),
-        ({"arguments": {"a": float("nan")}}, "a call needs"),
+        ({"arguments": {"a": float("nan")}}, "contains NaN"),
         ({"arguments": {"a": "x" * 66_000}}, "the limit is"),
         ({"delay": 5}, "unknown field"),
     ],

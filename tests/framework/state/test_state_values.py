@@ -283,3 +283,14 @@ def test_a_serializer_that_a_validator_undoes_is_applied():
 def test_a_number_that_json_lacks_is_named(make, number):
     with pytest.raises(synod.UserError, match="item: JSON has no NaN or infinity"):
         through_state(make(float)(item=float(number)))
+
+
+@pytest.mark.parametrize("reads_names", [False, True])
+def test_a_field_with_an_alias_path_comes_back_or_is_named(reads_names, monkeypatch, caplog):
+    class Score(pydantic.BaseModel):
+        best: int = pydantic.Field(0, validation_alias=pydantic.AliasPath("all", 0))
+
+    if not reads_names:  # like pydantic before 2.11
+        monkeypatch.setattr(pydantic.TypeAdapter, "validate_json", lambda _, text: Score.model_validate_json(text))
+    best = through_state(Score(all=[4])).best
+    assert (best, "Score.best comes back" in caplog.text) == ((4, False) if reads_names else (0, True))

@@ -168,7 +168,10 @@ def _call_of(fields: dict[str, Any]) -> StoredCall:
         raise ValueError("due_at must be in the years 1970 to 2285")
     if not StoredCall.is_name(name := StoredCall.name_of(due_ms, fields["call"])):
         raise ValueError(f"call must be an ID of 32 lowercase hex digits, got {fields['call']!r:.60}")
-    checked = StoredCall(name, json.dumps(fields).encode()).fields()
+    try:
+        checked = StoredCall(name, json.dumps(fields, allow_nan=False).encode()).fields()
+    except ValueError:
+        raise ValueError("the call contains NaN or an infinity, which JSON lacks; use null instead") from None
     if checked is None or not checked.function:
         raise ValueError(
             'a call needs "to", such as "expire/5", and a JSON object as "arguments"; "failures" must be a count, and '
