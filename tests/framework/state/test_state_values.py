@@ -194,6 +194,27 @@ def test_a_change_of_only_the_zone_is_saved(make):
     assert key.stored == {"item": NINE.isoformat(), "other": 0}
 
 
+@each_class
+@pytest.mark.parametrize("written", [{}, {"item": "2030-01-01T00:00:00+00:00"}], ids=["removed", "replaced"])
+def test_details_that_other_code_left_behind_end_with_the_next_assignment(make, written):
+    key, model = Key(), make(datetime | None)
+    with key.request(model) as holder:
+        holder.item = NINE
+    key = Key(**{name: item for name, item in key.stored.items() if name != "item"}, **written)
+    with key.request(model) as holder:
+        holder.item = datetime.fromisoformat("2031-01-01T00:00:00+00:00")
+    assert key.stored.keys() == {"item", "other"}
+
+
+def test_details_are_not_taken_for_a_renamed_field(caplog):
+    class Visit(pydantic.BaseModel):
+        due: datetime | None = None
+
+    stored = {"due.details": {"zone=Europe/Berlin": "55ec527f"}}
+    with Key(**stored).request(Visit):
+        assert "renamed" not in caplog.text
+
+
 @pytest.mark.parametrize("extra", ["allow", "forbid"])
 def test_a_class_that_minds_unknown_fields_gets_a_warning_instead_of_details(extra, caplog):
     class Visit(pydantic.BaseModel, extra=extra):

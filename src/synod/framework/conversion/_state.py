@@ -8,14 +8,12 @@ exposes unknown fields therefore gets no details, and a warning instead.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from . import _dump, _load
 from ._details import Details, details_of, with_details
-from ._dump import PLAIN, Place, Record, is_model, spellings
+from ._dump import DETAILS_SUFFIX, PLAIN, Place, Record, is_model, spellings
 from ._round_trip import checked_form, reject_non_finite
-
-_SUFFIX: Final = ".details"
 
 
 def dump(value: Any, place: Place = ()) -> Any:
@@ -38,7 +36,7 @@ def load(form: Any, kind: Any, place: Place = ()) -> Any:
     """
     details = {}
     if isinstance(form, dict) and is_model(kind):
-        keys = [name + _SUFFIX for names in spellings(kind).values() for name in names]
+        keys = [name + DETAILS_SUFFIX for names in spellings(kind).values() for name in names]
         details = {key: form[key] for key in keys if isinstance(form.get(key), dict)}
         form = {key: item for key, item in form.items() if key not in details}
     return _restore(_load.load(form, kind, place), details)
@@ -73,7 +71,7 @@ def _details(value: object) -> dict[str, Details]:
     ):
         return {}
     return {
-        key + _SUFFIX: details
+        key + DETAILS_SUFFIX: details
         for key, (*_, name) in spellings(kind).items()
         if type(item := getattr(value, name, None)) not in PLAIN and (details := details_of(item, kind, name))
     }
@@ -83,7 +81,7 @@ def _restore(value: Any, details: dict[str, Details]) -> Any:
     kind: Any = type(value)
     for names in spellings(kind).values() if is_model(kind) else ():
         if type(old := getattr(value, names[-1], None)) not in PLAIN:
-            own = next((details[name + _SUFFIX] for name in names if name + _SUFFIX in details), {})
+            own = next((details[name + DETAILS_SUFFIX] for name in names if name + DETAILS_SUFFIX in details), {})
             if (new := with_details(old, kind, names[-1], own)) is not old:
                 object.__setattr__(value, names[-1], new)
     return value

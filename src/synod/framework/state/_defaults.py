@@ -60,6 +60,7 @@ def warn_of_renames(form: object, stored: object) -> None:
     for record, raw in origins(form, stored):
         for key in _missing(record, raw):
             declared = {name for names in record.spellings.values() for name in names} | record.keys()
+            declared.update(record.detail_names())
             candidates = [old for old in raw if old not in declared and _could_be(raw[old], record[key])]
             if candidates and not _is_computed(record, key):
                 _warn_of_rename(type(record.source), key, candidates[0])

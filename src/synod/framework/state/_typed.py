@@ -200,6 +200,7 @@ class ModelView:
             known = checked_dump(self.value, model, before=self._form if seen else None)
             wanted = self._copy(with_unknown_fields(known, before=self._form, stored=seen))
             self._drop_migrated(wanted, known)
+            self._drop_stale_details(wanted, form)
             merged = self._merge(wanted, form, unchanged)
             if merged != wanted:
                 load(self._copy(merged), model)
@@ -254,6 +255,14 @@ class ModelView:
         for key, actual, intended in zip(known, loaded(wanted), expected, strict=True):
             if actual != intended:
                 raise Mismatch((key,), "a validator would overwrite it from a stored field that the model lacks")
+
+    def _drop_stale_details(self, wanted: dict[str, Any], form: dict[str, Any]) -> None:
+        """Remove the details of a value that was replaced. Those of a container may belong to its undeclared fields."""
+        for name, field in form.detail_names().items() if isinstance(form, Record) else ():
+            if name in wanted and name not in form:
+                item = wanted.get(field, ...)
+                if item != self._seen.get(field, ...) and not isinstance(item, list | dict):
+                    del wanted[name]
 
     def _copy(self, data: dict[str, Any]) -> dict[str, Any]:
         return encode_and_copy(self._key, data)[1]
