@@ -240,7 +240,7 @@ async def test_a_missing_driver_and_lossy_commits_are_reported(opened, url, monk
     assert "can lose acknowledged writes" in caplog.text
     assert "hunter2" not in caplog.text + repr(options_of(f"{url}&password=hunter2", None))
     monkeypatch.setitem(sys.modules, "asyncpg", None)
-    with pytest.raises(synod.UserError, match=r"synod-cell\[postgres\]"):
+    with pytest.raises(synod.UserError, match="pip install asyncpg"):
         await opened()
 
 
