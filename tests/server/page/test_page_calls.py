@@ -28,7 +28,9 @@ ERROR = 'ValueError: <img src=x> "card" declined'
 
 
 def call(number, due_in_s, error=""):
-    fields = CallFields(f"charge/<b>{number}", {"failures": 1, "error": "an argument"}, 3 * bool(error), error)
+    fields = CallFields(
+        f"charge/<b>{number}", {"failures": 1, "error": "an argument", "token": "t0"}, 3 * bool(error), error
+    )
     return StoredCall(StoredCall.name_of(int(1000 * (time.time() + due_in_s)), f"{number:032x}"), fields.encoded())
 
 
@@ -83,7 +85,7 @@ async def test_calls_are_listed_counted_and_diagnosed_without_an_instance(tmp_pa
         assert counts(page) == [(4, 1, 1)]
         listed = [(row["to"][-1], row["is_overdue"], row["error"]) for row in page["calls"][0]["calls"]]
         assert listed == [("1", False, ERROR), ("2", True, ""), ("3", False, ""), ("4", False, "")]
-        assert "an argument" not in json.dumps(page)
+        assert page["calls"][0]["calls"][0]["arguments"] == 'failures=1, error="an argument", token="***"'
         assert counts(await running.page("calls?chroot=/other")) == []
 
         metrics = (await http.get(f"http://{running.server.config.http}/metrics")).text
@@ -246,10 +248,11 @@ def test_an_operator_follows_the_finding_and_retries_and_drops_in_a_browser(dash
     assert in_database.get_by_role("button").count() == page.locator("main img, .call b").count() == 0
 
     timer = in_cell.locator(".row", has_text="charge/<b>4")
-    due = timer.locator("span.small").inner_text()
-    timer.get_by_role("button", name="Retry…").click()
-    page.get_by_role("dialog").get_by_role("button", name="Retry").click()
-    timer.get_by_text(due).wait_for(state="detached")
+    assert re.search(r'error="an argument".*in 5\d min', timer.inner_text(), re.DOTALL)
+    assert in_cell.get_by_role("button", name="Retry…").count() == 1
+    timer.get_by_role("button", name="Run now…").click()
+    page.get_by_role("dialog").get_by_role("button", name="Run now").click()
+    timer.get_by_text("ago").wait_for()
 
     page.get_by_role("button", name="English / 中文").click()
     in_cell.get_by_role("button", name="丢弃…").first.click()

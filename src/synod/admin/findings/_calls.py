@@ -24,6 +24,16 @@ def call_findings(rows: Sequence[Document]) -> list[Finding]:
 def _stuck(row: Document) -> Iterator[Finding]:
     name, pending = row["name"], f"{row['pending']:,}"
     command = shlex.join(("synod", "state", name, "--calls")) + " --database URL" * (row["store"] != "cell")
+    if misfits := row.get("misfits"):
+        yield Finding(
+            "warning",
+            "state-calls-incompatible",
+            name,
+            ["The latest release of {0} cannot run some pending calls", name],
+            [["Calls of {0}, such as {1}: {2}", each["function"], each["id"], each["reason"]] for each in misfits],
+            [["Keep the old function until its calls have run, or list them with `{0}` and drop them.", command]],
+            _TAB,
+        )
     if set_aside := row.get("set_aside", 0):  # a replica of 0.4.0 counts them only as failing
         errors = _errors(row, is_set_aside=True)
         yield Finding(

@@ -319,6 +319,11 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
             "The last attempt of a stored call failed. See docs/operations/dashboard.md.",
             "Fix the cause of the error, or drop the call.",
         ),
+        "state-calls-incompatible": Kind(
+            ("warning",),
+            "A pending call does not fit the name, parameters or key of its function in the latest release.",
+            "Restore the old function, or drop the call.",
+        ),
         "state-calls-set-aside": Kind(
             ("warning",),
             "A stored call has used its attempts, or has repeatedly ended or blocked its process.",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ._call_arguments import arguments_text, shown_arguments
 from ._call_report import (
     CALL_OVERDUE_MS,
     CALL_REPORT,
@@ -11,6 +12,7 @@ from ._call_report import (
     describe_call,
     retried_call_name,
 )
+from ._functions import ANY_FUNCTION, FUNCTIONS, FunctionRecord, Misfit, Signature
 from ._key_types import KeyTypes, decode_shapes, encode_shapes
 from ._layout import BUCKETS, HAS_CALLS, ID_DIGITS, Layout, RequestId, StateValue
 from ._location import CELL, POSTGRESQL, RESTORE, Location
@@ -26,6 +28,7 @@ from ._stored_calls import (
 from ._usage import Usage, encode_limits
 
 __all__ = [
+    "ANY_FUNCTION",
     "BACKOFF_S_MAX",
     "BUCKETS",
     "CALLS_LISTED_MAX",
@@ -33,6 +36,7 @@ __all__ = [
     "CALL_REPORT",
     "CELL",
     "FAILED_SUFFIX",
+    "FUNCTIONS",
     "HAS_CALLS",
     "ID_DIGITS",
     "POSTGRESQL",
@@ -42,17 +46,22 @@ __all__ = [
     "AttemptCounts",
     "CallFields",
     "CallSummary",
+    "FunctionRecord",
     "KeyTypes",
     "Layout",
     "ListedCall",
     "Location",
+    "Misfit",
     "RequestId",
+    "Signature",
     "StateValue",
     "StoredCall",
     "Usage",
+    "arguments_text",
     "decode_shapes",
     "describe_call",
     "encode_limits",
     "encode_shapes",
     "retried_call_name",
+    "shown_arguments",
 ]

@@ -8,6 +8,8 @@ from typing import Any, Final, NamedTuple
 
 from synod.formats import TEXT_CHARS_MAX, number_of, objects_of, read_object, text_of
 
+from ._call_arguments import arguments_text, shown_arguments
+from ._functions import FunctionRecord
 from ._stored_calls import CallFields, StoredCall
 
 CALL_OVERDUE_MS: Final = 60_000
@@ -21,13 +23,14 @@ CALLS_LISTED_MAX: Final = 20
 
 
 class ListedCall(NamedTuple):
-    """A stored call without its arguments."""
+    """A stored call, with its arguments as one line without secrets."""
 
     id: str
     due_ms: int
     failures: int
     to: str
     error: str
+    arguments: str = ""
 
 
 class CallSummary(NamedTuple):
@@ -66,6 +69,7 @@ class CallSummary(NamedTuple):
                 _whole(call, "failures"),
                 text_of(call, "to"),
                 text_of(call, "error"),
+                text_of(call, "arguments"),
             )
             for call in objects_of(fields, "calls")[: 2 * CALLS_LISTED_MAX]
         ]
@@ -92,10 +96,11 @@ def retried_call_name(name: str, now_ms: int) -> str | None:
     return call.due_at(now_ms).name if call.due_ms > now_ms else None
 
 
-def describe_call(name: str, value: bytes) -> ListedCall | None:
-    """Return a call without its arguments, which may be confidential; None if the name is not that of a call."""
+def describe_call(name: str, value: bytes, functions: FunctionRecord) -> ListedCall | None:
+    """Return a call as the dashboard lists it; None if the name is not that of a call."""
     if not StoredCall.is_name(name):
         return None
     call = StoredCall(name, value)
-    to, _, failures, error = call.fields() or CallFields("?", {}, 0, "the value was not written by synod")
-    return ListedCall(call.id, call.due_ms, failures, to[:TEXT_CHARS_MAX], error[:TEXT_CHARS_MAX])
+    fields = call.fields() or CallFields("?", {}, 0, "the value was not written by synod")
+    texts = fields.to, fields.error, arguments_text(shown_arguments(fields, functions))
+    return ListedCall(call.id, call.due_ms, fields.failures, *(text[:TEXT_CHARS_MAX] for text in texts))

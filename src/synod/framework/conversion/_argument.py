@@ -60,6 +60,16 @@ class Argument:
                 )
         return with_details(value, self._function, self._name, details)
 
+    def check_stored(self, form: object) -> None:
+        """Raise `Mismatch` unless a stored form fits the type, and the type has a place for each of its fields."""
+        value, dropped = load(form, self.kind, (self._name,)), None
+        with contextlib.suppress(Mismatch):
+            dropped = next(dropped_fields(form, dump(value)), None)
+        if dropped is not None:
+            raise Mismatch(
+                (self._name,), f"{dropped[0].__name__} has no field {dropped[1]!r:.100}, which would be ignored"
+            )
+
     def check_plain(self, value: object) -> None:
         """Warn if an annotated value that `json.dumps` accepts would arrive changed, or violates a constraint."""
         if not self._is_annotated:

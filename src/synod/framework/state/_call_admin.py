@@ -10,16 +10,29 @@ from __future__ import annotations
 import time
 from collections.abc import AsyncIterator, Callable
 
-from synod.base import NoNode, NotApplied
-from synod.formats.state import StoredCall, retried_call_name
+from synod.base import NoAuth, NoNode, NotApplied
+from synod.client import Cell
+from synod.formats.state import FunctionRecord, Layout, StoredCall, retried_call_name
 
 from ._calls import CallTable
 from ._rows import PAGE_ROWS
 
 
-async def all_calls(table: CallTable) -> AsyncIterator[StoredCall]:
+async def read_functions(cell: Cell, name: str) -> tuple[FunctionRecord, int | None]:
+    """Return a service's record of its functions, and the version of that znode if it exists."""
+    try:
+        data, stat = await cell.get(Layout(name).functions)
+    except (NoNode, NoAuth):
+        return FunctionRecord(), None
+    try:
+        return FunctionRecord.decode(data), stat.version
+    except ValueError:
+        return FunctionRecord(), stat.version
+
+
+async def all_calls(table: CallTable, *, latest_first: bool = False) -> AsyncIterator[StoredCall]:
     """Yield each call once, even if it is postponed meanwhile. A call that is sent or applied meanwhile may be missing."""
-    names = await table.names()
+    names = sorted(await table.names(), reverse=latest_first)
     while names:
         unread = {StoredCall(name).id for name in names}
         for start in range(0, len(names), PAGE_ROWS):

@@ -26,6 +26,7 @@ from synod.formats.state import (
     describe_call,
 )
 
+from ._call_admin import read_functions
 from ._postgres_calls import PostgresCalls
 from ._postgres_tables import PostgresRows
 
@@ -117,13 +118,15 @@ class CallReport:
         if not await self._table.exists() or not (groups := await read(_GROUPS, name, overdue_before)):
             return None
         _, pending, overdue, failing, set_aside = zip(*groups, strict=True)
+        functions, _ = await read_functions(self._cell, self._layout.name)
+        first = await read(_FIRST, name, CALLS_LISTED_MAX)
         return CallSummary(
             pending=sum(pending),
             overdue=sum(overdue),
             failing=sum(failing),
             set_aside=sum(set_aside),
             due=[(StoredCall(last).due_ms, count) for last, count, *_ in groups if StoredCall.is_name(last)],
-            calls=[call for row in await read(_FIRST, name, CALLS_LISTED_MAX) if (call := describe_call(*row))],
+            calls=[call for stored, value in first if (call := describe_call(stored, value, functions))],
         )
 
     async def _write(self, summary: CallSummary | None) -> None:

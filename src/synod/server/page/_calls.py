@@ -8,7 +8,7 @@ Instances write that report every 10 s and when they stop, so after all of them 
 one starts. It contains keys and errors, and is created with the ACL of `/state/NAME`.
 
 A call is *failing* if its last attempt failed, and *overdue* if it was due more than a minute ago. Up to 20 failing
-calls and the 20 earliest others are listed, without their arguments. The CPU time for counting is limited, so with
+calls and the 20 earliest others are listed, with secret arguments hidden. The CPU time for counting is limited, so with
 100,000 calls in the cell, the tab, the findings and the metrics can be a few minutes old.
 """
 
@@ -24,9 +24,11 @@ from synod.formats.state import (
     CALL_OVERDUE_MS,
     CALL_REPORT,
     CALLS_LISTED_MAX,
+    FUNCTIONS,
     POSTGRESQL,
     SET_ASIDE_MS,
     CallSummary,
+    FunctionRecord,
     ListedCall,
     StoredCall,
     describe_call,
@@ -51,18 +53,23 @@ async def stored_calls(view: AuthorizedView, time_slice: TimeSlice, chroots: Ite
         if not view.may_find(root):
             view.denied.update({root} & view.tree.nodes.keys())
             continue
+        functions = view.record(b"%s/%s" % (root, FUNCTIONS.encode()), FunctionRecord.decode) or FunctionRecord()
         if location_of(view, root).store == POSTGRESQL:
             row = _reported(view, root)
         elif root + b"/calls" in view.tree.nodes:
-            row = await _counted(view, root + b"/calls", time_slice)
+            row = await _counted(view, root + b"/calls", functions, time_slice)
         else:
             continue
+        misfits = functions.misfits if row["pending"] else ()  # no instance may be left to notice a drop
+        row["misfits"] = [{"function": each.function, "id": each.call, "reason": each.reason} for each in misfits]
         parent, _, name = root.rpartition(b"/")
         rows.append({"path": text(root), "name": text(name), "chroot": text(parent.removesuffix(STATE)), **row})
     return rows
 
 
-async def _counted(view: AuthorizedView, directory: bytes, time_slice: TimeSlice) -> Document:
+async def _counted(
+    view: AuthorizedView, directory: bytes, functions: FunctionRecord, time_slice: TimeSlice
+) -> Document:
     nodes, name_at = view.tree.nodes, len(directory + b"/00/")
     counts = dict.fromkeys(COUNTS, 0)
     first_failing: list[bytes] = []  # by ID, so that the rows stay in place while their calls are postponed
@@ -89,7 +96,7 @@ async def _counted(view: AuthorizedView, directory: bytes, time_slice: TimeSlice
     calls = [
         _row(view, call)
         for path in first_failing + first_others
-        if (value := view.value(path)) is not None and (call := describe_call(text(path[name_at:]), value))
+        if (value := view.value(path)) is not None and (call := describe_call(text(path[name_at:]), value, functions))
     ]
     return {"store": "cell", **counts, "calls": calls, "counted_ms": view.wall_ms, "usage": usage_of(view, directory)}
 
@@ -128,6 +135,7 @@ def _row(view: AuthorizedView, call: ListedCall) -> Document:
     return {
         "id": call.id,
         "to": call.to,
+        "arguments": call.arguments,
         "error": call.error,
         "due_ms": call.due_ms,
         "failures": number_of(call.failures, 0),

@@ -22,7 +22,7 @@ def reload_service(pid: int, timeout: float) -> None:
     Example: synod reload 4100
     """
     try:
-        failure = request_reload(pid, timeout)
+        failure = request_reload(pid, timeout, lambda text: click.echo(f"warning: {text}", err=True))
     except TimeoutError:
         print_error(f"the restart has not finished after {timeout:g} s, and continues. See the log of `synod run`.")
         raise SystemExit(1) from None

@@ -1,4 +1,4 @@
-"""`synod state NAME --calls`, `--retry` and `--drop`. They print no arguments of calls, which may be confidential."""
+"""`synod state NAME --calls`, `--retry` and `--drop`. The list hides secret arguments."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import time
 from typing import Any, Final
 
 from synod.base import printable, shortened
-from synod.formats.state import CALL_OVERDUE_MS, CallFields, StoredCall
-from synod.framework.state import StateAdmin, all_calls, drop_call, retry_call
+from synod.formats.state import CALL_OVERDUE_MS, CallFields, StoredCall, arguments_text, shown_arguments
+from synod.framework.state import StateAdmin, all_calls, drop_call, read_functions, retry_call
 from synod.tools.common import format_duration
 
 from ._text import format_table
@@ -23,6 +23,7 @@ _DAMAGED: Final = CallFields("?", {}, 1, "this record was not written by synod")
 async def show_calls(admin: StateAdmin) -> tuple[object, str]:
     """Count all calls, and list the earliest of each status."""
     rows = await admin.rows(await admin.locate())
+    functions, _ = await read_functions(admin.locator.cell, admin.name)
     now_ms = int(time.time() * 1000)
     counts = dict.fromkeys(("pending", "overdue", "failing"), 0)
     earliest: dict[str, list[dict[str, Any]]] = {"set aside": [], "failing": [], "overdue": [], "pending": []}
@@ -35,12 +36,15 @@ async def show_calls(admin: StateAdmin) -> tuple[object, str]:
         set_aside += stored.is_set_aside
         status = "failing" if call["failures"] else "overdue" if is_overdue else "pending"
         call["status"] = status = "set aside" if stored.is_set_aside else status
+        call["arguments"] = stored
         bisect.insort(earliest[status], call, key=lambda call: call["due_ms"])
         del earliest[status][SHOWN_MAX:]
     shown = [call for calls in earliest.values() for call in calls]
+    for call in shown:
+        call["arguments"] = shown_arguments(call["arguments"].fields() or _DAMAGED, functions)
     lines = [f"{printable(admin.name)}: " + ", ".join(f"{count:,} {status}" for status, count in counts.items())]
     if shown:
-        header = ("ID", "status", "due", "to", "failures", "error")
+        header = ("ID", "status", "due", "to", "arguments", "failures", "error")
         lines += format_table([header, *(_row(call, now_ms) for call in shown)])
     if omitted := counts["pending"] - len(shown):
         lines.append(f"... and {omitted:,} more. --export prints all calls.")
@@ -80,4 +84,5 @@ def _row(call: dict[str, Any], now_ms: int) -> tuple[str, ...]:
     due = f"in {duration}" if call["due_ms"] > now_ms else f"{duration} ago"
     if call["status"] == "set aside":
         due = "never"
-    return call["id"], call["status"], due, _target(call), f"{call['failures']:,}", printable(call["error"])
+    arguments = printable(arguments_text(call["arguments"]))
+    return call["id"], call["status"], due, _target(call), arguments, f"{call['failures']:,}", printable(call["error"])

@@ -58,6 +58,8 @@ class InstanceProcess:
         """How long the instance waits for its requests in flight when it leaves. It reports that when it is ready."""
         self.run_s = 0.0
         """The longest `run_s` that its code sets."""
+        self.warnings: list[str] = []
+        """What `synod reload` prints about this instance's release."""
         self.settled = asyncio.Event()
         """It is ready, or has ended."""
         self.left = asyncio.Event()
@@ -125,6 +127,8 @@ class InstanceProcess:
                     self.settled.set()
                 elif event["event"] == "failed":
                     self.failure = event["reason"]
+                elif event["event"] == "warning":
+                    self.warnings.append(event["text"])
                 elif event["event"] == "left":
                     self.left.set()
         finally:

@@ -1,7 +1,8 @@
 """`synod reload`: a rolling restart that, unlike SIGHUP, tells the caller whether it has worked.
 
 `synod run` listens on a Unix socket that is named after its process id. The request is `reload`. The response is one
-line of JSON, whose `failure` is null or the reason. On Linux, the socket is abstract, so it needs no writable directory,
+line of JSON, whose `failure` is null or the reason, and whose `warnings` are those of the new instances.
+On Linux, the socket is abstract, so it needs no writable directory,
 and both sides check the other's credentials. On macOS, it is a file in the user's private temporary directory.
 """
 
@@ -26,8 +27,10 @@ from ._logging import log
 _REQUEST: Final = b"reload\n"
 
 
-def request_reload(pid: int, timeout: float) -> str | None:
+def request_reload(pid: int, timeout: float, warn: Callable[[str], None] = lambda _: None) -> str | None:
     """Ask the supervisor with this process id for a rolling restart. Return why that failed, or None.
+
+    `warn` gets each warning about the new release.
 
     Raises:
         UserError: the process accepts no such request.
@@ -43,7 +46,10 @@ def request_reload(pid: int, timeout: float) -> str | None:
         try:
             connection.sendall(_REQUEST)
             with connection.makefile("rb") as stream:
-                failure: str | None = json.loads(stream.readline())["failure"]
+                response = json.loads(stream.readline())
+            failure: str | None = response["failure"]
+            for text in response.get("warnings", ()):
+                warn(text)
         except TimeoutError:
             raise
         except (OSError, ValueError):
@@ -73,7 +79,9 @@ def reload_socket() -> Iterator[socket.socket | None]:
             yield listening
 
 
-async def serve_reloads(listening: socket.socket, restart: Callable[[], Awaitable[str | None]]) -> None:
+async def serve_reloads(
+    listening: socket.socket, restart: Callable[[], Awaitable[str | None]], warnings: Callable[[], list[str]]
+) -> None:
     """Call `restart` for each request, until this task is cancelled. `restart` returns why it failed, or None."""
     loop = asyncio.get_running_loop()
 
@@ -81,7 +89,8 @@ async def serve_reloads(listening: socket.socket, restart: Callable[[], Awaitabl
         with connection, contextlib.suppress(OSError):
             is_allowed = _peer(connection)[1] in (0, os.geteuid(), None)
             if is_allowed and await loop.sock_recv(connection, len(_REQUEST)) == _REQUEST:
-                await loop.sock_sendall(connection, json.dumps({"failure": await restart()}).encode() + b"\n")
+                response = {"failure": await restart(), "warnings": warnings()}
+                await loop.sock_sendall(connection, json.dumps(response).encode() + b"\n")
 
     # asyncio's servers call `listen` again. After `fork_if_init`, that would change the process id that callers see.
     listening.setblocking(False)

@@ -150,7 +150,7 @@ class Supervisor:
             loop.add_signal_handler(number, self._signalled, managing)
         loop.add_signal_handler(signal.SIGHUP, self.restart_wanted.set)
         if reloads is not None:
-            self._spawn(serve_reloads(reloads, self._restart_on_request))
+            self._spawn(serve_reloads(reloads, self._restart_on_request, self._warnings))
         try:
             await asyncio.wait([managing])
             return 0 if managing.cancelled() else managing.result()
@@ -196,6 +196,9 @@ class Supervisor:
 
     def _serving(self) -> list[InstanceProcess]:
         return [each for each in self._running if each.is_ready and not each.is_stopping and not each.left.is_set()]
+
+    def _warnings(self) -> list[str]:
+        return list(dict.fromkeys(text for each in self._serving() for text in each.warnings))
 
     def _record_failure(self, failure: str) -> None:
         """Remember why an instance failed. Tell callers too, if only the replica is left on this machine."""

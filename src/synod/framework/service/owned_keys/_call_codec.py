@@ -21,14 +21,16 @@ import datetime as dt
 import inspect
 import json
 import typing
-from collections.abc import Callable, Collection, Mapping
+import zlib
+from collections.abc import Callable, Collection, Mapping, Sequence
 from decimal import Decimal
 from types import GenericAlias, NoneType, SimpleNamespace
 from typing import Any, Final
 from uuid import UUID
 
 from synod.base import OutcomeUnknown, UserError
-from synod.framework.conversion import Argument, Mismatch, alternatives
+from synod.formats.state import Signature
+from synod.framework.conversion import Argument, Mismatch, Outline, alternatives
 
 _TYPED: Final = ".typed"
 
@@ -71,6 +73,12 @@ class CallCodec:
         Raises:
             UserError: an argument plainly contradicts its annotation.
         """
+        if contradiction := self._contradiction(members, key_names):
+            raise UserError(
+                f"the call of {self._name} was not sent: {contradiction}. Correct the argument or its annotation."
+            )
+
+    def _contradiction(self, members: Mapping[str, Any], key_names: Collection[str]) -> str | None:
         for name, form in members.items():
             if name == _TYPED or name in members.get(_TYPED, ()):
                 continue
@@ -83,10 +91,43 @@ class CallCodec:
                 fits = any(_is_usable_as(form, option) for option in alternatives(kind))
             if not fits:
                 wanted = "is part of the key" if name in key_names else f"must be {inspect.formatannotation(kind)}"
-                raise UserError(
-                    f"the call of {self._name} was not sent: the argument {name} {wanted}, got "
-                    f"{type(form).__name__}. Correct the argument or its annotation."
-                )
+                return f"the argument {name} {wanted}, got {type(form).__name__}"
+        return None
+
+    def misfit(self, members: Mapping[str, Any], key_names: Collection[str]) -> str | None:
+        """Return why the arguments of a stored call, which another release may have sent, do not fit; or None."""
+        parameters = self._signature.parameters
+        if unknown := members.keys() - parameters.keys() - {_TYPED}:
+            return f"the function has no parameter {', '.join(sorted(unknown))}"
+        if missing := {*self._required(), *key_names} - members.keys():
+            return f"they lack the argument {', '.join(sorted(missing))}"
+        for name, form in members.items():
+            if name == _TYPED:
+                continue
+            argument, is_typed = self._argument(name), name in members.get(_TYPED, ())
+            is_scalar = all(option in _USABLE_AS for option in alternatives(argument.kind))
+            if is_typed or not (is_scalar or name in key_names or form is parameters[name].default):
+                try:
+                    argument.check_stored(form)
+                except Mismatch as error:
+                    if is_typed or "is not supported" not in str(error):  # plain JSON needs no conversion
+                        return str(error)
+        return self._contradiction(members, key_names)
+
+    def signature(self, key: str, key_names: Sequence[str]) -> Signature:
+        """Return what the function accepts. `key` is the shape of its key."""
+        outline = Outline()
+        outline.requires.update(self._required(), [f"key of {key_names}"])
+        for name in self._signature.parameters:
+            outline.add(self._resolve(name, include_extras=True) or Any, name, (name,))
+        return Signature(key, _checksums(outline.accepts), _checksums(outline.requires), frozenset(outline.secrets))
+
+    def _required(self) -> list[str]:
+        return [
+            name
+            for name, each in self._signature.parameters.items()
+            if each.default is each.empty and each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)
+        ]
 
     def decode_arguments(self, members: dict[str, Any]) -> dict[str, Any]:
         """Return the arguments in the parsed result of `encode_arguments`.
@@ -95,7 +136,10 @@ class CallCodec:
             TypeError: they do not fit this release of the function.
         """
         if unknown := members.keys() - self._signature.parameters.keys() - {_TYPED}:
-            raise TypeError(f"{self._name}{self._signature} has no argument {', '.join(sorted(unknown))}")
+            raise TypeError(
+                f"{self._name}{self._signature} has no argument {', '.join(sorted(unknown))}. Add a parameter one release "
+                "before its callers, and keep an old one until its stored calls have run."
+            )
         try:
             return {name: _decode(members, name, self._argument(name)) for name in members if name != _TYPED}
         except Mismatch as error:
@@ -159,6 +203,10 @@ class CallCodec:
         if parameter is not None and parameter.kind is parameter.VAR_KEYWORD:
             return GenericAlias(dict, (str, kind or Any))
         return kind
+
+
+def _checksums(facts: Collection[str]) -> frozenset[str]:
+    return frozenset(f"{zlib.crc32(fact.encode(errors='replace')):08x}" for fact in facts)
 
 
 def _is_usable_as(form: object, kind: object) -> bool:

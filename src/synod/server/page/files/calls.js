@@ -2,7 +2,7 @@
 import { operate } from "./api.js";
 import { ask } from "./dialog.js";
 import { code, h, keep, quoted } from "./dom.js";
-import { counted, moment, now, since } from "./format.js";
+import { counted, moment, now, since, span } from "./format.js";
 import { t } from "./language.js";
 import { button, chrootLabel, columns, heading, nothing } from "./parts.js";
 
@@ -15,13 +15,13 @@ const command = (service, option) =>
       (service.chroot && " --cell " + quoted("HOSTS" + service.chroot)),
   );
 
-const actions = ({ path, id, to }) => {
+const actions = ({ path, id, to, failures }) => {
   const run = (action) => (why) => operate("call", { path, id, action, why });
   const retry = () =>
     ask(
-      t("Retry the call to {0} now?", code(to)),
+      failures ? t("Retry the call to {0} now?", code(to)) : t("Run the call to {0} now?", code(to)),
       [t("The call becomes due now, even if it is a timer. A running instance finds it within 10 s.")],
-      t("Retry"),
+      failures ? t("Retry") : t("Run now"),
       run("retry"),
     );
   const drop = () =>
@@ -31,14 +31,15 @@ const actions = ({ path, id, to }) => {
       t("Drop"),
       run("drop"),
     );
-  return h(".doing", {}, button("Retry…", retry, "retry"), button("Drop…", drop, "drop"));
+  const first = failures ? button("Retry…", retry, "retry") : button("Run now…", retry, "retry");
+  return h(".doing", {}, first, button("Drop…", drop, "drop"));
 };
 
 const callRow = (call) =>
   h(
     ".row.call",
     {},
-    h("div", {}, code(call.to), h("p.quiet", {}, code(call.id))),
+    h("div", {}, code(call.to), call.arguments && h("p", {}, code(call.arguments)), h("p.quiet", {}, code(call.id))),
     h(
       "div",
       {},
@@ -48,7 +49,7 @@ const callRow = (call) =>
     ),
     call.is_set_aside
       ? h("div", {}, h("span.badge.act", {}, t("set aside")))
-      : h("span.small", {}, call.is_overdue ? t("{0} ago", since(call.due_ms, true)) : moment(call.due_ms)),
+      : h("span.small", { "data-due": call.due_ms, title: moment(call.due_ms) }),
     call.store === "cell" && actions(call),
     call.error && h("p.error.act", {}, code(call.error)),
   );
@@ -109,6 +110,10 @@ export const callsTab = {
         section,
       );
       services.forEach((service, i) => fill(list.children[i], service));
+      for (const e of list.querySelectorAll("[data-due]")) {
+        const left = e.dataset.due - now();
+        e.textContent = left > 0 ? t("in {0}", span(left)) : t("{0} ago", span(-left, true));
+      }
     };
   },
 };

@@ -26,12 +26,12 @@ from synod.framework._job_context import current_job
 from synod.framework.service.asgi import App
 from synod.framework.service.owned_keys.hosting import probe, report_sibling_workers, server_of_worker, supervisor
 from synod.framework.service.owned_keys.saving import StatefulApp
-from synod.framework.service.owned_keys.stored_calls import CallLimits, Outbox
+from synod.framework.service.owned_keys.stored_calls import CallLimits, Outbox, Receiver, ReleaseCheck
 from synod.framework.service.owned_keys.transactions import Borrower
 from synod.framework.service.peers import LINK_VERSION, Links, PeerClient, caller_hash
 from synod.framework.service.routes import KeyTable
 from synod.framework.shards import Instance, KeyRules, Ownership, Stalls
-from synod.framework.state import StateOptions, StateReader, Store, Watchers, open_store, reader_of
+from synod.framework.state import StateAdmin, StateOptions, StateReader, Store, Watchers, open_store, reader_of
 from synod.system.own_address import LOOPBACK, host_variable, means_loopback, published_address
 from synod.system.version import __version__
 
@@ -139,6 +139,9 @@ class LocalInstance:
         """Set this before `start`: see `Instance.standby`."""
         self.call_limits: dict[str, CallLimits] = {}
         """Set this before `start`, for each keyed function."""
+        self.receivers: dict[str, Receiver] = {}
+        """Set this before `start`, for each keyed function."""
+        self._release_check: ReleaseCheck | None = None
         self.delivers_calls = False
         """Set this before `start`. A standby delivers none, because functions may need what the lifespan sets up."""
         self.loop: asyncio.AbstractEventLoop | None = None
@@ -210,6 +213,8 @@ class LocalInstance:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(READY_S):
                     await ownership.ready()
+            if self._release_check is not None:
+                await self._release_check.start()
         except BaseException:
             await self.stop()
             raise
@@ -301,6 +306,8 @@ class LocalInstance:
             is_pipelined=options.is_pipelined,
         )
         self.watchers = Watchers(store)
+        old_shapes = await StateAdmin(cell, self.service).shapes()
+        self._release_check = ReleaseCheck(self.ownership, store.calls, self.receivers, old_shapes)
         await check_and_record_keys(cell, self.service, store, self._key_table)
         is_supervisors = self._named_cell is not None and self._named_cell == os.environ.get(PRIVATE_CELL)
         if options.url is None and (cell.is_in_process or is_supervisors):
@@ -446,6 +453,8 @@ class LocalInstance:
         """Stop immediately, without waiting for requests."""
         self.end_watches()
         _local_instances.pop(self, None)
+        if self._release_check is not None:
+            self._release_check.stop()
         if self.stateful is not None:
             await self.stateful.outbox.close()
         port, self._port = self._port, None

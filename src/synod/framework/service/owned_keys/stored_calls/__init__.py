@@ -6,6 +6,7 @@ from ._attempts import CALL_HEADER, ERROR_IN_SCOPE, RETRY_HEADER, Attempt
 from ._failure_log import FailureLog
 from ._limits import CONCURRENCY, CallLimits
 from ._outbox import Outbox
+from ._release_check import Receiver, ReleaseCheck
 from ._run_calls import run_calls
 
 __all__ = [
@@ -17,5 +18,7 @@ __all__ = [
     "CallLimits",
     "FailureLog",
     "Outbox",
+    "Receiver",
+    "ReleaseCheck",
     "run_calls",
 ]
