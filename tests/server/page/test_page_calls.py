@@ -112,6 +112,16 @@ async def test_a_call_that_is_set_aside_is_listed_first_and_has_its_own_finding(
         assert re.search("set aside +never .*it died", listing.stdout)
 
 
+async def test_doctor_names_the_calls_that_the_latest_release_cannot_run(tmp_path, state):
+    async with replica(tmp_path) as running:
+        await leave_calls(running.hosts, [call(4, 3600)], state)
+        async with synod.Service(name="shop", key="/users/{user}", cell=running.hosts, state=state):
+            pass
+        doctor = await asyncio.to_thread(typed, "doctor", "--cell", running.hosts, "--json")
+        findings = {finding["id"]: finding["details"] for finding in json.loads(doctor.stdout)["findings"]}
+        assert "Calls of charge" in findings["state-calls-incompatible"]
+
+
 async def test_many_timers_become_overdue_after_the_last_instance_has_stopped(tmp_path, state):
     """The list stays short, and the pass yields within a bucket."""
     async with replica(tmp_path) as running:

@@ -42,6 +42,37 @@ def test_a_program_runs_and_restarts_instances(tmp_path):
         assert (program.stdout.read(), program.wait()) == ("reported: all instances were restarted\n", 0)
 
 
+TIMER = """
+import synod
+from fastapi import FastAPI
+api = FastAPI()
+app = synod.Service("shop", api, key="/items/{sku}", state=True)
+
+@app.writes(key="/items/{sku}")
+async def expire(sku: str): ...
+
+@api.post("/items/{sku}")
+async def hold(sku: str):
+    expire.send_after(86400, sku)
+"""
+
+
+def test_a_reload_warns_of_pending_calls_that_the_release_cannot_run(tmp_path):
+    (tmp_path / "shop.py").write_text(TIMER)
+    command = [sys.executable, "-m", "synod", "run", "shop:app", "--port=0", "--linger=0", "--cell=local"]
+    with subprocess.Popen(command, cwd=tmp_path, env=clean_environment(), stdout=subprocess.PIPE, text=True) as program:
+        try:
+            url = next(line for line in program.stdout if " at http" in line).split(" at ")[1].split(";")[0]
+            httpx2.post(f"{url}/items/1", timeout=PATIENCE_S, trust_env=False).raise_for_status()
+            (tmp_path / "shop.py").write_text(TIMER.replace("expire", "release"))
+            done = subprocess.run(
+                [*command[:3], "reload", str(program.pid)], capture_output=True, text=True, check=True
+            )
+            assert "cannot run pending calls of expire" in done.stderr
+        finally:
+            program.terminate()
+
+
 @pytest.mark.requires("pure")
 @pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
 @pytest.mark.parametrize("direction", ["upgrade", "rollback"])

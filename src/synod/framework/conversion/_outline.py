@@ -59,9 +59,10 @@ class Outline:
         alias, fields = getattr(kind, "__supertype__", None) or getattr(kind, "__value__", None), class_fields(kind)
         if not (alias or fields):
             return False
-        if kind in self._first_paths and not getattr(kind, "__pydantic_root_model__", False) and not alias:
+        is_wrapper = alias or getattr(kind, "__pydantic_root_model__", False)  # its secrets have the outer names
+        if kind in self._first_paths and not is_wrapper:
             self.accepts.add(f"{path} is like {self._first_paths[kind]}")
-        elif path.count("[") < 8:  # an alias can contain itself
+        elif not is_wrapper or path.count("[") < 8:  # a wrapper can contain itself
             self._first_paths[kind] = path
             if alias:
                 self.add(alias, path, names)
