@@ -51,10 +51,13 @@ class CallSummary(NamedTuple):
 
     def encode(self) -> bytes:
         """Return the value of the znode."""
-        fields = self._asdict() | {
+        fields: dict[str, Any] = self._asdict() | {
             "due": [{"due_ms": due_ms, "count": count} for due_ms, count in self.due],
             "calls": [call._asdict() for call in self.calls],
         }
+        for each, name in ((fields, "set_aside"), *((call, "arguments") for call in fields["calls"])):
+            if not each[name]:  # 0.4.0 lacks these fields
+                del each[name]
         return json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode(errors="replace")
 
     @classmethod
