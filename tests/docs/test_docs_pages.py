@@ -94,6 +94,8 @@ def test_no_page_installs_synod_from_pypi() -> None:
     assert "not on PyPI yet" in README
     for document in DOCUMENTS:
         assert not re.findall(r"pip\s+install\s+synod(?:-cell)?[`\s]", document.read_text()), document.name
+    for path in (*DOCUMENTS, *ROOT.glob("examples/*/README.md"), *ROOT.glob("src/**/*.py")):
+        assert not re.findall(r"\bsynod(?:-cell)?\[[a-z]+\]", path.read_text()), f"{path}: name the extra's package"
 
 
 def test_examples_for_several_machines_use_a_login() -> None:

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 import uvicorn
+import yaml
 from paste_readme import STEPS
 
 from _cells import PATIENCE_S, wait_for
@@ -57,6 +58,14 @@ def test_the_readme_begins_with_two_commands() -> None:
     assert "apt-get install python3 " in first
     assert len(first.splitlines()) < 12
     assert [line.split("#")[0].strip() for line in blocks("sh")[0].splitlines()] == ["make demo", "make test"]
+
+
+def test_the_github_workflow_runs_the_first_commands_of_the_readme() -> None:
+    workflow = yaml.safe_load((ROOT / ".github" / "workflows" / "readme.yml").read_text())
+    [job] = workflow["jobs"].values()
+    install, *commands = [step["run"] for step in job["steps"] if "run" in step]
+    assert install.endswith(re.search("`apt-get install ([^`]+)`", README)[1])
+    assert commands == [line.split("#")[0].strip() for line in example(README, "make").splitlines()]
 
 
 def test_ci_runs_every_command_of_the_readme() -> None:
