@@ -18,6 +18,8 @@ from transactions_world import Node, bump, running
 
 import synod
 from synod.base import hook
+from synod.framework.service.owned_keys.transactions import _savepoint
+from synod.framework.service.routes import Keyed
 from synod.framework.state._cell_store import _CellEntry
 from synod.framework.state._postgres_store import _PostgresEntry
 
@@ -292,6 +294,30 @@ async def test_a_call_from_a_thread_pool_joins():
 
     async with running() as world:
         assert ((await world.post("a", handler)).status_code, await world.values("b")) == (402, [0])
+
+
+async def test_a_read_without_a_hold_neither_waits_nor_blocks_nor_forbids_a_restart(synod_cell):
+    attempts = []
+
+    async def handler(node):
+        attempts.append(await node.app.state_of("/k/settings", hold=False))
+        await node.add("b")
+        return await node.app.state_of("/k/b", hold=False)
+
+    async with running() as world:
+        await world.first.add("settings")
+        async with world.holding("settings"):
+            synod_cell.restart_transactions()
+            assert (await world.post("a", handler)).json() == {}
+        assert (attempts, await world.values("b")) == ([{"n": 1}] * 2, [1])
+
+
+async def test_a_read_of_a_busy_key_names_the_cure(monkeypatch):
+    monkeypatch.setattr(_savepoint, "_READING", Keyed("", "wait", 0.05))
+    async with running() as world, world.holding("settings"):
+        response = await world.post("a", lambda node: node.app.state_of("/k/settings"))
+    assert problem(response) == (503, "no")
+    assert "hold=False" in response.text
 
 
 async def test_changing_a_copy_is_reported(caplog):

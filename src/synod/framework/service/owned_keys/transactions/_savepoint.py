@@ -67,7 +67,12 @@ class Savepoint:
                 return None
             if key in self.states:
                 return self.states[key].encoded()
-            loan = await self.transaction.borrow(key, _READING)
+            try:
+                loan = await self.transaction.borrow(key, _READING)
+            except NotApplied as error:
+                if type(error) is not NotApplied or self.transaction.is_sealed:  # a limit, or a rollback
+                    raise
+                self.transaction.refuse(NotApplied(f"{error} To read without waiting, pass hold=False to state_of."))
             return self.changes.get(key, loan.state)
 
     async def call(self, name: str, key: str, keyed: Keyed, function: Callable[[], Awaitable[bytes]]) -> bytes | None:

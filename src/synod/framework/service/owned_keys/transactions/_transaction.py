@@ -354,5 +354,5 @@ class Transaction:
 
 
 def _too_many_keys() -> UserError:
-    advice = "Use send() for further changes. To read many keys, use a GET route or app.states()."
+    advice = "Use send() for further changes. To read many keys, use a GET route, or state_of with hold=False."
     return unsaved(UserError, f"a transaction can use {KEYS_MAX} keys", advice)
