@@ -1,6 +1,6 @@
 """`python -m website build` writes the site to site/. `python -m website serve` shows it, and follows edits in docs/.
 
-Further arguments are passed to Zensical.
+Further arguments are passed to Zensical. `python -m website reference` updates the generated pages in docs/.
 """
 
 from __future__ import annotations
@@ -8,14 +8,17 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from .pages import ROOT, stage
+from .pages import ROOT, stage, write_reference
 
 STAGED = ROOT / "build" / "docs"
 """The `docs_dir` of zensical.toml."""
 
 
 def main() -> int:
-    """Run Zensical, and keep its input up to date until it exits."""
+    """Write the reference, or run Zensical and keep its input up to date until it exits."""
+    if sys.argv[1:] == ["reference"]:
+        write_reference()
+        return 0
     stage(STAGED)
     with subprocess.Popen([sys.executable, "-m", "zensical", *sys.argv[1:]], cwd=ROOT) as zensical:
         try:

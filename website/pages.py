@@ -1,4 +1,7 @@
-"""The input of the site: docs/ without the contributors' pages, and with the generated reference."""
+"""The generated reference in docs/, and the input of the site: docs/ without the contributors' pages.
+
+The site has the same reference, except that its API pages show the whole docstrings.
+"""
 
 from __future__ import annotations
 
@@ -6,11 +9,12 @@ import functools
 import re
 from pathlib import Path
 
-from . import api, commands, tables
+from . import api, commands, signatures, tables
 
 ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
 INTERNALS = DOCS / "internals"
+MARK = "<!-- `make reference` generates the rest of this page from the code. -->\n"
 
 _CODE_OR_LINK = re.compile(r"```.*?```|`[^`\n]*`|(?<!!)\[([^\[\]]+)\]\(([^)#:\s]+)(?:#[^)\s]*)?\)", re.DOTALL)
 
@@ -30,10 +34,31 @@ def generated() -> dict[Path, str]:
     return {DOCS / "reference" / f"{name}.md": text for name, text in texts.items()}
 
 
+def written(page: Path) -> str:
+    """Return the part of a page that is not generated."""
+    text = page.read_text(encoding="utf-8").partition(MARK)[0].rstrip() if page.exists() else ""
+    return text and f"{text}\n"
+
+
 def full_text(page: Path) -> str:
-    """Return the written and the generated text of a page."""
-    written = page.read_text(encoding="utf-8") if page.exists() else ""
-    return "\n".join(filter(None, [written, generated().get(page)]))
+    """Return the written and the generated text of a page, for the site."""
+    return "\n".join(filter(None, [written(page), generated().get(page)]))
+
+
+def reference() -> dict[Path, str]:
+    """Return what each page with generated text must contain in the repository."""
+    texts = generated() | {DOCS / "reference" / "api" / f"{name}.md": signatures.page(name) for name in api.PAGES}
+    return {page: "\n".join(filter(None, [written(page), MARK, text])) for page, text in texts.items()}
+
+
+def write_reference() -> None:
+    """Update the generated text in docs/, and delete the API pages that api.toml no longer lists."""
+    texts = reference()
+    for stale in set(DOCS.glob("reference/api/*.md")) - set(texts):
+        stale.unlink()
+    for page, text in texts.items():
+        page.parent.mkdir(exist_ok=True)
+        page.write_text(text, encoding="utf-8")
 
 
 def site_files() -> set[Path]:

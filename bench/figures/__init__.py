@@ -3,10 +3,9 @@
 `_parts` lists what is measured. `_results` is the stored format, `_tables` and `_readme` choose the figures, and `_pages` puts
 them between the marks of the pages, with the translations of zh.toml.
 
-Measuring needs root, the compiled build (`make compiled`), and all peers. On Debian:
+Measuring needs root and all peers. `make figures` installs the compiled build and the Python packages. On Debian, add:
 
     apt-get install gcc python3-dev iproute2 nftables zookeeper default-jre-headless etcd-server postgresql redis-server haproxy
-    .venv/bin/python -m pip install --group bench
     npm install --prefix ~/restate --ignore-scripts @restatedev/restate-server
     export PATH=~/restate/node_modules/.bin:$PATH
 

@@ -18,7 +18,7 @@ from _docs import DOCS, ROOT, empty, paste, printed
 PAGES = [
     page
     for folder in ("start", "concepts", "guide", "operations", "reference")
-    for page in sorted((DOCS / folder).rglob("*.md"))
+    for page in sorted((DOCS / folder).glob("*.md"))
 ]
 BLOCK = re.compile(
     r"^(?: *<!-- (fragment|example: [\w-]+) -->\n+)? *```python[^\n]*\n(.*?)^ *```", flags=re.DOTALL | re.MULTILINE

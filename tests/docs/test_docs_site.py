@@ -9,8 +9,9 @@ import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
 from website import api
-from website.pages import site_files, stage
+from website.pages import reference, site_files, stage, written
 
 import synod
 from _docs import DOCS, ROOT
@@ -45,8 +46,17 @@ def test_every_page_is_in_the_navigation() -> None:
 
 def test_the_manual_stays_short() -> None:
     """The count covers the written English pages, including those for contributors."""
-    words = sum(len(page.read_text().split()) for page in DOCS.rglob("*.md") if not page.is_relative_to(DOCS / "zh"))
+    words = sum(len(written(page).split()) for page in DOCS.rglob("*.md") if not page.is_relative_to(DOCS / "zh"))
     assert words <= WORDS_MAX, 'see "Write the manual" in CONTRIBUTING.md for where else a fact can go'
+
+
+@pytest.mark.slow
+def test_the_reference_in_the_repository_is_current() -> None:
+    """Readers without the site see the API, the commands and the tables of today's code."""
+    texts = reference()
+    pages = sorted({*texts, *DOCS.glob("reference/api/*.md")})
+    stale = [page.name for page in pages if not page.exists() or page.read_text() != texts.get(page)]
+    assert not stale, "run `make reference` (or `python -m website reference`), and commit the result"
 
 
 def test_the_site_has_the_generated_reference_and_no_link_to_what_it_leaves_out(tmp_path: Path) -> None:
@@ -64,7 +74,7 @@ def test_every_page_of_the_manual_is_linked_from_the_index() -> None:
     """In the repository there is no navigation, so the index takes its place."""
     linked = set(re.findall(r"\]\(([^)#]+)", (DOCS / "index.md").read_text()))
     folders = ("start", "concepts", "guide", "operations", "reference")
-    assert {str(page.relative_to(DOCS)) for folder in folders for page in (DOCS / folder).rglob("*.md")} <= linked
+    assert {str(page.relative_to(DOCS)) for folder in folders for page in (DOCS / folder).glob("*.md")} <= linked
 
 
 def test_every_public_name_is_on_an_api_page() -> None:
