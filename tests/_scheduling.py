@@ -56,7 +56,7 @@ class Scheduling(LoadScopeScheduling):
         if path.startswith("tests/interop/"):
             return "tests/interop/"
         if path.startswith(
-            ("tests/client/", "tests/client/recipes/", "tests/framework/service/")
+            ("tests/client/", "tests/framework/distributed_system/", "tests/framework/service/")
         ) and _OF_REAL_SYSTEMS.search(name):
             return "tests of client_systems"
         if path.startswith("tests/framework/stores/") and _OF_POSTGRES.search(nodeid):

@@ -78,15 +78,17 @@ async def test_only_a_cell_replaces_the_system_in_a_data_dir(kind, tmp_path):
         await call(second.close)
 
 
-async def test_the_lock_of_an_ended_task_is_adopted_only_if_the_program_cannot_reach_it():
-    with DistributedSystem([1]) as system:
-        task = in_task(system.get_lock, "k")
-        await asyncio.wait([task])
-        assert not await in_task(system.process_request, WRITE, 0.1)
-        lock = task.result()
-        del task
+@pytest.mark.parametrize("kind", KINDS)
+async def test_the_lock_of_an_ended_task_still_excludes_other_tasks(kind):
+    """Whether the program still refers to the lock makes no difference."""
+    system = await opened(kind)
+
+    async def lock_and_end():
+        assert await call(system.get_lock, "k")
+
+    try:
+        await in_task(lock_and_end)
         assert not await in_task(system.process_request, WRITE, 0.1)
         assert not await in_task(system.release_lock, "k")
-        del lock
-        assert await in_task(system.process_request, WRITE)
-        assert await in_task(system.release_lock, "k")
+    finally:
+        await call(system.close)

@@ -8,9 +8,9 @@ from dataclasses import replace
 from unittest.mock import MagicMock
 
 import pytest
-from service_world import client_of
 
 import synod
+from framework.service.service_world import client_of
 from synod.base import hook
 from synod.formats.state import Layout
 from synod.service import AsyncDistributedSystem, Request, lock_path

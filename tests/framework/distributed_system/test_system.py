@@ -34,7 +34,7 @@ from client.client_systems import end_raised_at, interrupted, left_in, raised_at
 from synod.balance import NoEndpoint
 from synod.base import BadArguments, NotApplied, SynodError, UserError
 from synod.client import BlockingCell
-from synod.framework.service.request_locks._system_connection import _warn_unshared
+from synod.framework.distributed_system._system_connection import _warn_unshared
 from synod.recipes import TokenGuard
 from synod.service import (
     AsyncDistributedSystem,
@@ -674,7 +674,7 @@ def test_a_service_without_instances_is_named(local_hosts, unique):
 
 def test_an_unreachable_cell_is_reported_in_bounded_time(monkeypatch):
     """This is a common first error: the address is wrong, or the cell does not run."""
-    from synod.framework.service.request_locks import _system_connection
+    from synod.framework.distributed_system import _system_connection
 
     connect = _system_connection.connect_or_local
     monkeypatch.setattr(_system_connection, "connect_or_local", lambda hosts: connect(hosts, timeout=0.3))
@@ -1018,7 +1018,7 @@ async def test_a_start_that_fails_or_is_cancelled_leaves_no_session(cell, unique
         await asyncio.Event().wait()
 
     with monkeypatch.context() as patch:
-        patch.setattr("synod.framework.service.request_locks._system_connection.Discovery.start", start)
+        patch.setattr("synod.framework.distributed_system._system_connection.Discovery.start", start)
         starting = asyncio.create_task(system.start())
         await wait_until(lambda: started, "the start")
         starting.cancel()

@@ -17,8 +17,8 @@ from _docs import example, page
 from synod import DistributedSystem, Request
 from synod.base import NotApplied, OutcomeUnknown, UserError
 from synod.certs import Secret
-from synod.framework.service.request_locks import _machine_cell
-from synod.framework.service.request_locks._placement import place, warn_of_private_nodes
+from synod.framework.distributed_system.replicas import _machine_cell
+from synod.framework.distributed_system.replicas._placement import place, warn_of_private_nodes
 from synod.server import free_ports
 from synod.service import AsyncDistributedSystem, NodeUnreachable
 
