@@ -115,10 +115,11 @@ async def mail(user: str, subject: str) -> None:
 @api.get("/shows/{show}/live", response_class=EventSourceResponse)
 async def live(show: Name, user: Name) -> AsyncIterator[dict[str, object]]:
     """Stream the seat map from any instance, without the names of other buyers."""
+    constants = {"seats": SEATS, "price_cents": PRICE_CENTS, "hold_s": HOLD_S, "process": os.getpid()}
     async for state in app.watch(f"/shows/{show}", Show):
         taken = {seat: booking.status for seat, booking in state.seats.items()}
         mine = {seat: booking.held_until - time.time() for seat, booking in state.seats.items() if booking.user == user}
-        yield {"seats": SEATS, "price_cents": PRICE_CENTS, "hold_s": HOLD_S, "taken": taken, "mine": mine}
+        yield {**constants, "taken": taken, "mine": mine}
 
 
 @api.post("/wallets/{user}/deposit", status_code=204)

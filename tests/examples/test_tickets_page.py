@@ -32,6 +32,13 @@ def test_two_buyers_share_a_seat_map_through_kills(tmp_path, browser):
             page.set_default_timeout(1000 * PATIENCE_S)
             page.get_by_text("$0", exact=True).wait_for()
 
+        guest = browser(url, viewport={"width": 360, "height": 740})
+        guest.set_default_timeout(1000 * PATIENCE_S)
+        balance = guest.get_by_text("$100", exact=True)
+        assert balance.bounding_box()["y"] < 740, "a phone shows the wallet without scrolling"
+        assert int(guest.get_by_text("serves this page").inner_text().split()[1]) in instances
+        guest.close()
+
         desktop.route("**/deposit?*", lose_the_response, times=1)
         button(desktop, "Add $100").click()
         desktop.get_by_text("$100", exact=True).wait_for()
