@@ -38,6 +38,7 @@ def test_a_lock_is_broken_by_keyboard(cell, browser):
         page.keyboard.press("/")
         page.keyboard.type("nightly")
         row = page.locator("details.lock")
+        assert row.locator("[data-label=age]").is_visible()
         row.locator("summary").focus()
         page.keyboard.press("Enter")
         assert "<img src=x onerror=alert(1)>" in row.inner_text()
@@ -207,6 +208,20 @@ def test_a_replica_that_hangs_or_is_far_away_is_no_calm_one(cell, browser):
     page.route("**/page/now*", lambda _: None)  # no answer ever comes
     page.get_by_text("Replica 1 is not responding.").wait_for()
     browser.said.clear()
+
+
+@pytest.mark.thorough
+def test_a_latency_is_one_line_across_idle_seconds_but_not_across_an_outage(cell, browser):
+    idle = {"writes_per_s": 0, "request_ms": None, "sync_ms": None, "leader": 1, "elections": 0}
+    seconds = [*range(20), *range(40, 60)]
+    history = [idle | {"at_ms": 1000 * second, "request_ms": None if second % 3 else 2} for second in seconds]
+    page = browser(f"http://127.0.0.1:{cell.http_ports[0]}/")
+    page.route("**/page/now*", lambda route: route.fulfill(json=route.fetch().json() | {"history": history}))
+    page.reload()
+    curves = page.locator(".graph", has_text="Mean latency").locator(".curve")
+    curves.first.wait_for(state="attached")
+    assert curves.count() == 2
+    page.unroute_all(behavior="ignoreErrors")
 
 
 @pytest.mark.thorough

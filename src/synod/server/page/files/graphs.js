@@ -55,13 +55,22 @@ const stretches = (passes) => {
   return found;
 };
 
+/** The runs of samples that have a value. A latency has none in an idle second, which does not interrupt its line. */
+const runs = (key, isSparse) => {
+  const hasValue = (s) => s[key] !== null;
+  if (!isSparse) return stretches(hasValue);
+  return stretches(() => true)
+    .map((run) => run.filter(hasValue))
+    .filter((run) => run.length);
+};
+
 const vertical = (kind, x) => svg("path", { class: kind, d: `M${x},0V${HEIGHT}` });
 
 /* ---- what a graph draws: the labels of its vertical axis, its shapes, and its reading for one sample ---- */
 const lines = (series, unit) => (axis, sample) => {
   const top = ceiling(Math.max(0, ...series.flatMap(({ key }) => samples.map((s) => s[key] ?? 0))));
-  const shapes = series.map(({ key, kind }) =>
-    stretches((s) => s[key] !== null).map((run) => {
+  const shapes = series.map(({ key, kind, isSparse }) =>
+    runs(key, isSparse).map((run) => {
       const points = run.map((s) => `${axis.x(s.at_ms)},${(HEIGHT * (1 - s[key] / top)).toFixed(1)}`);
       const line = `M${points.join("L")}h0`; // h0 makes a dot of a single sample
       const area = svg("path", { class: "area", d: `${line}V${HEIGHT}H${axis.x(run[0].at_ms)}Z` });
@@ -161,8 +170,8 @@ export const graphs = () => {
     const at = axis.end - (1 - pointer) * axis.length;
     const pointedAt = pointer === null ? undefined : samples.find((s) => s.at_ms >= at);
     const latencies = [
-      { key: "request_ms", kind: "first", name: t("requests") },
-      { key: "sync_ms", kind: "second", name: t("disk sync") },
+      { key: "request_ms", kind: "first", name: t("requests"), isSparse: true },
+      { key: "sync_ms", kind: "second", name: t("disk sync"), isSparse: true },
     ];
     [
       [t("Writes"), t("whole cell"), lines([{ key: "writes_per_s", kind: "first" }], t("per second"))],

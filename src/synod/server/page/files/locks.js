@@ -37,8 +37,10 @@ export const lockRow = (l) =>
       { "data-key": "open" },
       h("code.cut", { title: l.path }, l.path),
       h("span.cut", {}, who(l.queue[0])),
-      h("span.right" + (l.queue[0].silent_ms ? ".look" : ".quiet"), {}, since(l.since_ms)),
-      h("span.right", {}, l.waiting ? since(l.waiting_since_ms) : "–"),
+      h("span.right" + (l.queue[0].silent_ms ? ".look" : ".quiet"), { "data-label": t("age") }, since(l.since_ms)),
+      l.waiting
+        ? h("span.right", { "data-label": t("longest wait") }, since(l.waiting_since_ms))
+        : h("span.right.unused", {}, "–"),
       h(
         "span.right",
         {},
