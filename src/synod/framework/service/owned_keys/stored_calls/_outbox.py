@@ -246,10 +246,10 @@ class Outbox:
     async def _postpone(self, call: StoredCall, error: Exception) -> None:
         fields = call.fields()
         to = fields.to if fields else "?"
-        if self._failure_log.allows(to.partition("/")[0], error):
+        later = call.postponed(UNFINISHED_ERROR if call.counts().unfinished else str(error), self.clock.wall_ms())
+        if self._failure_log.allows(to.partition("/")[0], error):  # afterward, because logging escapes the error's text
             _log.warning(
                 "%s: the stored call %s to %.200r failed, and will be retried: %r", self._service, call.id, to, error
             )
-        later = call.postponed(UNFINISHED_ERROR if call.counts().unfinished else str(error), self.clock.wall_ms())
         if await self.calls.replace(call.name, later):
             self.add([later])
