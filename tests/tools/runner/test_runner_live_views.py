@@ -50,8 +50,8 @@ def test_live_views_resume_after_an_outage_of_the_cell(tmp_path):
         tab.set_default_timeout(90_000)
         tab.on("websocket", lambda socket: sockets.append(socket.url))
         tab.goto(f"http://127.0.0.1:{front}/.synod/ready")
-        for view, url in {"sse": f"http://{item}/live", "websocket": f"ws://{item}/socket"}.items():
-            follow = example(GUIDE, f"{view}-client")
+        for name, url in {"sse-client": f"http://{item}/live", "websocket-client": f"ws://{item}/socket"}.items():
+            follow, view = example(GUIDE, name), name.removesuffix("-client")
             tab.evaluate(f"url => {{ {follow} follow(url, item => window.{view} = item.stock) }}", url)
         tab.wait_for_function("window.sse === 1 && window.websocket === 1")
 
