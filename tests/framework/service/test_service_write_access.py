@@ -106,6 +106,7 @@ async def test_writers_can_call_and_a_reader_is_told_which_right_it_lacks(shop):
         for _ in range(2):
             assert (await http.post(url, json={"sku": "x"})).status_code == 200
             (name,) = [name for name in await cell.children(path) if name.startswith("caller-")]
+            await wait_until(lambda: len(shop.directory.caller_hashes) == 3, "the creation")
             await cell.delete(f"{path}/{name}")
             await wait_until(lambda: len(shop.directory.caller_hashes) == 2, "the deletion")
 
