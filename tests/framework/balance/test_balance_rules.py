@@ -149,6 +149,7 @@ def test_weighted_rotation_is_exact_over_a_cycle(weights, seed):
     named = {f"e{i}": weight for i, weight in enumerate(weights)}
     cycle = sum(weights)
     policy = balancer("weighted_round_robin", rng=random.Random(seed), **named)
+    names(policy, 1)  # chooses the starting point
     current = {name: Fraction(policy.rule._current[name], 100) for name in named}
     picked = names(policy, 3 * cycle)
     for name in picked:
@@ -169,7 +170,8 @@ def test_least_in_flight_chooses_the_lowest_load_per_weight(members, seed):
     for i, (_, in_flight) in enumerate(members):
         policy._members[f"e{i}"].in_flight = in_flight
     loads = {f"e{i}": Fraction(in_flight + 1, weight) for i, (weight, in_flight) in enumerate(members)}
-    assert loads[policy.pick(0).endpoint.name] == min(loads.values())
+    is_idle = not any(in_flight for _, in_flight in members)
+    assert loads[policy.pick(0).endpoint.name] == min(loads.values()) or is_idle
 
 
 def test_least_in_flight_rotates_among_equals():
@@ -265,3 +267,21 @@ def test_weighted_rotation_stays_smooth_when_the_weights_shrink():
             lease.done(Outcome.SUCCESS, now)
             picks.append(lease.endpoint.name)
         assert max(len(list(row)) for _, row in itertools.groupby(picks)) <= 2
+
+
+@pytest.mark.parametrize("rule", sorted(set(POLICY_NAMES) - {"random", "round_robin"}))
+@pytest.mark.parametrize(
+    "weights", [{"a": 3, "b": 1}, {"a": 2, "b": 5, "c": 3}, {"a": 700_001, "b": 200_000, "c": 99_999}]
+)
+def test_weights_hold_across_clients_that_send_one_request(rule, weights):
+    rng = random.Random(1)
+    served = Counter(names(balancer(rule, rng=rng, **weights), 1)[0] for _ in range(1_000))
+    shares = {name: 1_000 * weight / sum(weights.values()) for name, weight in weights.items()}
+    assert served == pytest.approx(shares, abs=50)
+
+
+@pytest.mark.parametrize("rule", ["weighted_round_robin", "weighted"])
+def test_a_rotation_starts_at_every_point_of_its_cycle(rule):
+    """So the weights hold for any number of requests per client."""
+    starts = {"".join(names(balancer(rule, rng=random.Random(seed), a=5, b=1, c=1), 7)) for seed in range(100)}
+    assert starts == {("aabacaa" * 2)[start : start + 7] for start in range(7)}

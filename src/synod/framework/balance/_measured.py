@@ -12,7 +12,7 @@ from statistics import median
 from synod.base import SECOND, Micros, Rng
 
 from ._balancer import Member
-from ._rules import Rule, WeightedRoundRobin, sample_two
+from ._rules import Rule, WeightedRoundRobin, draw_by_weight, sample_two, weights_differ
 from ._view import LoadReport, Outcome
 
 DECAY = 10 * SECOND  # Finagle's decay time of latency (PeakEwma)
@@ -41,16 +41,21 @@ class PeakEwma(Rule):
     def __init__(self, *, decay: Micros = DECAY) -> None:
         self._decay = decay
         self._costs: dict[str, _Peak] = {}
+        self._weights_differ = False
 
     def update(self, members: Sequence[Member], rng: Rng) -> None:  # noqa: ARG002
         """Forget endpoints that have left."""
         known = self._costs
         self._costs = {m.endpoint.name: known.get(m.endpoint.name) or _Peak() for m in members}
+        self._weights_differ = weights_differ(members)
 
     def choose(self, candidates: Sequence[Member], now: Micros, key: bytes | None, rng: Rng) -> Member:  # noqa: ARG002
         """Return the cheaper of two random candidates."""
         first, second = sample_two(candidates, rng)
-        return second if self._load(second, now) < self._load(first, now) else first
+        first_load, second_load = self._load(first, now), self._load(second, now)
+        if self._weights_differ and not (first_load or second_load):  # neither has a measurement
+            return draw_by_weight([member for member in candidates if not self._load(member, now)], now, rng)
+        return second if second_load < first_load else first
 
     def observe(
         self,
@@ -133,7 +138,7 @@ class Weighted(WeightedRoundRobin):
             max(1, member.share(now) * factors.get(member.endpoint.name, FACTOR_SCALE) // (member.load(now) + 1))
             for member in candidates
         ]
-        return self._furthest_behind(candidates, shares)
+        return self._rotate(candidates, shares, rng)
 
     def observe(
         self, member: Member, outcome: Outcome, now: Micros, latency: Micros | None, report: LoadReport | None

@@ -8,7 +8,8 @@ from __future__ import annotations
 import math
 from bisect import bisect_right
 from collections.abc import Sequence
-from typing import ClassVar
+from itertools import accumulate, pairwise
+from typing import ClassVar, Final
 
 import xxhash
 
@@ -16,6 +17,9 @@ from synod.base import MILLISECOND, SECOND, BadArguments, Micros, Rng
 
 from ._balancer import Member
 from ._view import LoadReport, Outcome
+
+_CYCLE_MAX: Final = 256
+"""The longest cycle in which a weighted rotation looks for its starting point. It bounds the cost of the first choice."""
 
 
 class Rule:
@@ -116,7 +120,8 @@ class WeightedRoundRobin(Rule):
     """Smooth weighted rotation: weights 5, 1, 1 give a a b a c a a, never five in a row.
 
     Ref: nginx, ngx_http_upstream_get_peer. Differs: weights do not fall with failures, because health handles those.
-    Each endpoint starts at a random phase, so that clients that start together do not all begin with the heaviest one.
+    The rotation starts at a random point of its cycle, so the weights also hold across many clients that each send only
+    a few requests.
     """
 
     name = "weighted_round_robin"
@@ -124,6 +129,7 @@ class WeightedRoundRobin(Rule):
     def __init__(self) -> None:
         self._current: dict[str, int] = {}
         self._weight = 0  # of all endpoints
+        self._has_started = False
 
     def update(self, members: Sequence[Member], rng: Rng) -> None:
         """Forget endpoints that have left; choose a phase for new ones."""
@@ -140,7 +146,25 @@ class WeightedRoundRobin(Rule):
 
     def choose(self, candidates: Sequence[Member], now: Micros, key: bytes | None, rng: Rng) -> Member:  # noqa: ARG002
         """Return the candidate that is furthest behind its share."""
-        return self._furthest_behind(candidates, [member.share(now) for member in candidates])
+        return self._rotate(candidates, [member.share(now) for member in candidates], rng)
+
+    def _rotate(self, candidates: Sequence[Member], shares: Sequence[int], rng: Rng) -> Member:
+        if not self._has_started and any(shares):
+            self._has_started = True
+            self._start(candidates, shares, rng)
+        return self._furthest_behind(candidates, shares)
+
+    def _start(self, candidates: Sequence[Member], shares: Sequence[int], rng: Rng) -> None:
+        """Skip a random part of one cycle. For a longer cycle than `_CYCLE_MAX`, the shares are rounded at random."""
+        total = sum(shares)
+        cycle = min(total // math.gcd(*shares), _CYCLE_MAX)
+        rounding = rng.randrange(0, total)
+        bounds = [(bound * cycle + rounding) // total for bound in accumulate(shares, initial=0)]
+        turns = [end - begin for begin, end in pairwise(bounds)]
+        self._current = dict.fromkeys(self._current, 0)
+        for _ in range(rng.randrange(0, cycle)):
+            self._furthest_behind(candidates, turns)
+        self._current = {name: behind * total // cycle for name, behind in self._current.items()}
 
     def _furthest_behind(self, candidates: Sequence[Member], shares: Sequence[int]) -> Member:
         current = self._current
@@ -180,6 +204,8 @@ class LeastInFlight(Rule):
                 least = [member]
             elif order == 0:
                 least.append(member)
+        if len(least) < len(candidates) and not any(member.load(now) for member in candidates):
+            return draw_by_weight(candidates, now, rng)
         return least[0] if len(least) == 1 else self._ties.choose(least, now, key, rng)
 
 
@@ -191,10 +217,17 @@ class TwoChoices(Rule):
     """
 
     name = "two_choices"
+    _weights_differ = False
+
+    def update(self, members: Sequence[Member], rng: Rng) -> None:  # noqa: ARG002
+        """Note whether the endpoints have different weights."""
+        self._weights_differ = weights_differ(members)
 
     def choose(self, candidates: Sequence[Member], now: Micros, key: bytes | None, rng: Rng) -> Member:  # noqa: ARG002
         """Return the less loaded of two random candidates; on a tie the first one."""
         first, second = sample_two(candidates, rng)
+        if self._weights_differ and not (first.load(now) or second.load(now)):
+            return draw_by_weight([member for member in candidates if not member.load(now)], now, rng)
         return second if _compare_load(second, first, now) < 0 else first
 
 
@@ -218,6 +251,10 @@ class Rendezvous(Rule):
         self._bound_percent = bound_percent
         self._keyless = TwoChoices()
 
+    def update(self, members: Sequence[Member], rng: Rng) -> None:
+        """Update the rule for requests without a key."""
+        self._keyless.update(members, rng)
+
     def choose(self, candidates: Sequence[Member], now: Micros, key: bytes | None, rng: Rng) -> Member:
         """Return the first endpoint, in the order of the key's hashes, that is not overloaded."""
         if key is None:
@@ -237,6 +274,21 @@ def sample_two(candidates: Sequence[Member], rng: Rng) -> tuple[Member, Member]:
     first = rng.randrange(0, len(candidates))
     second = rng.randrange(0, len(candidates) - 1)
     return candidates[first], candidates[second + (second >= first)]
+
+
+def weights_differ(members: Sequence[Member]) -> bool:
+    """Whether the endpoints that take requests have more than one weight."""
+    return len({member.endpoint.weight for member in members} - {0}) > 1
+
+
+def draw_by_weight(idle: Sequence[Member], now: Micros, rng: Rng) -> Member:
+    """Return a random endpoint, in proportion to the weights.
+
+    Rules that compare load use this among idle endpoints. A new client sees no load, so a comparison would send the
+    first request of every client to the same endpoint.
+    """
+    bounds = list(accumulate(max(1, member.share(now)) for member in idle))
+    return idle[bisect_right(bounds, rng.randrange(0, bounds[-1]))]
 
 
 def _name(member: Member) -> str:
