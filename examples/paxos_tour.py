@@ -27,11 +27,16 @@ with DistributedSystem(["node1", "node2", "node3"], join=False) as system:
     system.trace = True
     leader = next(node.name for node in system.nodes if node.role == "leader")
     system.stop_node(leader)
-    system.process_request(Request("write", "stock", 4))
+    system.trace = False
+
+    print("\nTwo of three nodes are a majority, so writes continue")
+    print(system.process_request(Request("write", "stock", 4)))
     print(system.nodes)
 
     print("\n4. The failed node returns, and fetches what it missed")
+    system.trace = True
     system.start_node(leader)
+    system.trace = False
     for _ in range(3):
         print(system.process_request(Request("read", "stock")))
 
