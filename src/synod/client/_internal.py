@@ -14,6 +14,7 @@ from ._hosts import is_local, split_chroot
 from ._in_process import hosted_here
 from ._in_process import keep_running as keep_in_process_cell
 from ._open import CellHandle, open_cell
+from ._outage import without_outage_log
 from ._with_block import BlockingContext
 
 __all__ = [
@@ -32,4 +33,5 @@ __all__ = [
     "open_cell",
     "secret_variable",
     "split_chroot",
+    "without_outage_log",
 ]

@@ -46,8 +46,8 @@ from synod.wire import validate_path
 from . import _arguments as arguments
 from ._contender import Contender, queue_of
 from ._contender_name import contender_name
-from ._curator import warn_of_curator
 from ._directory import number_of
+from ._foreign_locks import warn_of_foreign_contenders
 from ._hold import Hold
 from ._lease import Lease
 from ._lock_blocks import LockBlocks, enclosing_locks
@@ -390,7 +390,7 @@ class Lock:
         if contender.name not in names:
             raise SessionExpired(f"This client's znode in the queue of the {self._what} is gone. Nothing is held.")
         if len(names) > 1:
-            warn_of_curator(self.path, names)
+            warn_of_foreign_contenders(self.path, names)
         return self._blocker(contender.name, names)
 
     def _blocker(self, me: str, names: list[str]) -> str | None:

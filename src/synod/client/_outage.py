@@ -10,12 +10,15 @@ import logging
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
 from synod.base import SECOND, Address, Micros
 
 from ._pending import State
+
+if TYPE_CHECKING:
+    from ._cell import Cell
 
 _log = logging.getLogger("synod.client")
 
@@ -42,10 +45,11 @@ class OutageLog:
     def __init__(self) -> None:
         self._outage: _Outage | None = None
         self._since: Micros = 0
+        self.is_muted = False
 
     def changed(self, state: State, hosts: Sequence[Address], now: Micros) -> None:
         """Note the session's new state."""
-        if state == "suspended":
+        if state == "suspended" and not self.is_muted:
             self._begin(hosts, now)
         elif state == "closed":
             self._outage = None
@@ -77,3 +81,9 @@ class OutageLog:
         if outage is None or outage.is_over:
             outage = _outages[key] = _Outage(",".join(map(str, hosts)))
         self._outage, self._since = outage, now
+
+
+def without_outage_log(cell: Cell) -> Cell:
+    """Keep a client from logging that it has lost the cell. A client of one chosen replica cannot know that."""
+    cell._outage_log.is_muted = True  # noqa: SLF001 -- not an option for users
+    return cell
