@@ -1,0 +1,54 @@
+"""0.4.0 and this version load each other's pickles of requests, outcomes and errors, as in a task queue."""
+
+import inspect
+import typing
+
+import pytest
+
+from releases.processes import NEW, Site
+from synod.service import LockInfo, Node, Request, RequestOutcome
+
+DUMP = """
+import pathlib, pickle, synod
+from synod.balance import Outcome
+from synod.service import NodeError, NodeFailed, NodeLost, NodeRefused, NodeUnreachable
+
+with synod.DistributedSystem(["node1"]) as system, system.get_lock("k"):
+    request = synod.Request("write", "k", 6)
+    groups = [[request, system.process_request(request)], [system.nodes], [system.locks]]
+errors = [kind("no", 409, {}) for kind in (NodeError, NodeFailed, NodeRefused)]
+errors += [kind("no", Outcome.REFUSED) for kind in (NodeLost, NodeUnreachable)]
+for number, values in enumerate([*groups, errors]):
+    pathlib.Path(f"{number}.pickle").write_bytes(pickle.dumps(values))
+    for value in values:
+        print(type(value).__name__, repr(value))
+"""
+
+# Each pickle names another module, and must load in a process that has not used `DistributedSystem`.
+LOAD = """
+import os, pathlib, pickle, synod.framework.service
+
+for path in sorted(pathlib.Path().glob("*.pickle")):
+    if os.fork() == 0:
+        for value in pickle.loads(path.read_bytes()):
+            assert type(value) is getattr(synod.service, type(value).__name__, type(value))
+            print(type(value).__name__, repr(value), flush=True)
+        os._exit(0)
+    assert os.wait()[1] == 0
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("writer", "reader"), [("0.4.0", NEW), (NEW, "0.4.0")])
+def test_a_pickle_loads_in_the_other_release(writer, reader, tmp_path):
+    site = Site(tmp_path)
+    written = site.run(writer, "-c", DUMP)
+    assert "NodeUnreachable" in written
+    assert site.run(reader, "-c", LOAD) == written
+
+
+@pytest.mark.parametrize("kind", [Request, RequestOutcome, Node, LockInfo])
+def test_a_class_with_a_released_module_name_can_be_inspected(kind):
+    """Pydantic and FastAPI resolve a dataclass's annotations in the module that the class names."""
+    assert typing.get_type_hints(kind).keys() == kind.__annotations__.keys()
+    assert "distributed_system" in inspect.getfile(kind)
