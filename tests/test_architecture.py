@@ -152,3 +152,21 @@ def test_the_modules_that_the_docs_name_exist() -> None:
     named = set(re.findall(r"`((?:[a-z_]+/)+_[a-z_]+)(?:\.py)?`", text))
     assert len(named) > 40
     assert [name for name in named if not any(path.endswith(f"/{name}") for path in present)] == []
+
+
+def test_the_modules_that_docstrings_name_exist() -> None:
+    """In a module's docstring, `_name` is a module beside it or a name in its code, and `package._name` is a module."""
+    modules = [path.with_suffix("").as_posix() for path in SOURCE.rglob("*.py")]
+    named, missing = 0, []
+    for path in SOURCE.rglob("*.py"):
+        docstring, _, code = path.read_text().partition('"""')[2].partition('"""')
+        for package, name in re.findall(r"`((?:[a-z]\w*[./])*)(_[a-z]\w*)[\w.]*`", docstring):
+            named += 1
+            if package:
+                exists = any(module.endswith(f"/{package.replace('.', '/')}{name}") for module in modules)
+            else:
+                exists = path.with_stem(name).exists() or re.search(rf"(def |self\.|^){name}\b", code, re.MULTILINE)
+            if not exists:
+                missing.append(f"{path.relative_to(SOURCE)} names {package}{name}")
+    assert named > 200
+    assert missing == []

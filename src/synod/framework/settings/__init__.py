@@ -1,7 +1,7 @@
 """Dynamic configuration: a znode presented as a typed object that is updated while the application runs.
 
 Start with `Settings` in `_settings`. `_model` builds and validates the typed object, `_layers` decides which value
-takes precedence, and `_document` is the stored format. `_publish` writes new versions, and `_trials` has a running
+takes precedence, and `formats.settings` has the stored format. `_publish` writes new versions, and `_trials` has a running
 instance validate a change first. `_shape` describes the class to tools that cannot import it, and `_input` parses user
 input according to that description.
 """

@@ -1,6 +1,6 @@
 """Decides when an instance joins its service and when it leaves, and reports its readiness at `/.synod/ready`.
 
-Servers trigger both through the lifespan (`_lifespan`). Without a lifespan, the first request starts the instance.
+Servers trigger both through the lifespan (`hosting._lifespan`). Without a lifespan, the first request starts the instance.
 
 Tests mix both ways on one service, in any order and on many event loops. So a request that arrives after a lifespan has
 ended, or on another event loop, starts a new instance. Only an application that keeps serving after `close` responds
