@@ -44,6 +44,7 @@ def test_a_pickle_loads_in_the_other_release(writer, reader, tmp_path):
     site = Site(tmp_path)
     written = site.run(writer, "-c", DUMP)
     assert "NodeUnreachable" in written
+    assert [path.name for path in tmp_path.glob("*.pickle") if b"distributed_system" in path.read_bytes()] == []
     assert site.run(reader, "-c", LOAD) == written
 
 
