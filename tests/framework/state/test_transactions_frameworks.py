@@ -220,10 +220,10 @@ async def test_a_restart_in_the_view_rolls_atomic_requests_back(handler, urls, t
     assert [wrapper.connection for wrapper in used] == [None, None]
 
 
-async def test_a_deadlock_over_threads_ends_with_the_wait_and_applies_no_half():
+async def test_a_deadlock_over_threads_ends_with_a_restart():
     """The only thread waits for a key, whose holder waits for a thread."""
     api, has_thread, is_key_held = flask.Flask(__name__), threading.Event(), threading.Event()
-    items = Items(api, wait_s=0.2, wsgi_threads=1)
+    items = Items(api, wsgi_threads=1)
 
     @api.post("/items/<sku>/<to>")
     def view(sku, to):
@@ -245,8 +245,8 @@ async def test_a_deadlock_over_threads_ends_with_the_wait_and_applies_no_half():
         second = asyncio.create_task(client.post("/items/b/c"))
         await wait_until(is_held, "the second transfer")
         is_key_held.set()
-        assert (problem(await first), (await second).json()) == ((503, "no"), [1, 1])
-        assert await items.values("abc") == [0, 1, 1]
+        assert ((await first).json(), (await second).json()) == ([1, 2], [1, 1])
+        assert await items.values("abc") == [1, 2, 1]
 
 
 @pytest.mark.parametrize("caller", ["script", "job"])
