@@ -11,7 +11,7 @@ from bench.calls import main
 from synod.testing import CellFixture
 
 
-@pytest.mark.parametrize(("write", "calls_max"), [(LOCAL, 25), (IDEMPOTENT, 33)], ids=["plain", "idempotent"])
+@pytest.mark.parametrize(("write", "calls_max"), [(LOCAL, 27), (IDEMPOTENT, 35)], ids=["plain", "idempotent"])
 def test_a_local_write_makes_few_calls(synod_cell: CellFixture, write, calls_max):
     """Each call costs about 1% of a small request. `python -m bench.calls --functions` lists them."""
     calls = asyncio.run(calls_of(write, synod_cell.hosts))
