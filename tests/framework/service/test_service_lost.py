@@ -38,6 +38,8 @@ async def test_a_call_whose_answer_breaks_off_has_an_unknown_outcome():
     """The owner of its key died between two parts of the answer."""
 
     class Caller:
+        name = "orders"
+
         async def request(self, _scope, _receive, _send) -> None:
             raise Broken("the connection was lost", is_begun=True)
 
