@@ -5,7 +5,7 @@ A helper that a release has exported is also in `synod.client.__all__`, and must
 
 from __future__ import annotations
 
-from ._cell import connect_or_local, is_cell_named, is_hosted_here
+from ._cell import connect_or_local, is_cell_named, is_hosted_here, replace_hosts
 from ._credentials import secret_variable
 from ._environment import check_environment, current_environment
 from ._fork import ForkGuard
@@ -31,6 +31,7 @@ __all__ = [
     "is_local",
     "keep_in_process_cell",
     "open_cell",
+    "replace_hosts",
     "secret_variable",
     "split_chroot",
     "without_outage_log",

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -45,23 +45,23 @@ class PaxosTrace:
     """What the taps of one cell share.
 
     Args:
-        names: of the replicas, in the order of their ids.
+        ids: of the replicas, by their names.
         describe: names the operations in a slot.
 
     Attributes:
         lines: not yet printed. Any thread may take them.
     """
 
-    def __init__(self, names: Sequence[str], describe: Describe) -> None:
-        self.names = dict(enumerate(names, 1))
+    def __init__(self, ids: Mapping[str, int], describe: Describe) -> None:
+        self.names = {id_: name for name, id_ in ids.items()}
         self.lines: deque[str] = deque(maxlen=_LINES_MAX)
         self.proposals: dict[int, _Proposal] = {}
         self._describe = describe
-        self._width = max(map(len, names))
 
     def add(self, replica: int, text: str) -> None:
         """Record a step of a replica."""
-        self.lines.append(f"{self.names[replica]:{self._width}}  {text}")
+        width = max(map(len, self.names.values()))
+        self.lines.append(f"{self.names[replica]:{width}}  {text}")
 
     def propose(self, ballot: Ballot, slot: int, value: bytes) -> None:
         """Record a proposal once, however many peers it is sent to."""
@@ -171,7 +171,7 @@ class Tap:
             self.is_leader = not self.is_leader
         for slot in range(self._chosen + 1, paxos.chosen_mark + 1) if self.is_leader else ():
             if (proposal := trace.proposals.get(slot)) is not None and proposal.ballot == paxos.ballot:
-                self._add(f"commits slot {slot} with {len(proposal.voters)} of {len(trace.names)} votes")
+                self._add(f"commits slot {slot} with {len(proposal.voters)} of {len(paxos.voters)} votes")
         self._chosen = paxos.chosen_mark
         if any(slot in trace.proposals or slot == self._fetched for slot in range(self.applied + 1, applied + 1)):
             self._add(f"applies {_slots(self.applied + 1, applied)}")

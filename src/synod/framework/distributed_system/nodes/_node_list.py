@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Iterable, Mapping
+import re
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from synod.base import UserError
@@ -23,6 +24,16 @@ def is_name(node: object) -> bool:
     return isinstance(node, str) and not node.startswith(URL_SCHEMES)
 
 
+def is_url(node: object) -> bool:
+    """Whether a listed node is reached over HTTP."""
+    return isinstance(node, str) and not is_name(node)
+
+
+def without_password(name: str) -> str:
+    """Return a node's name for a message. A URL may contain a password."""
+    return re.sub(r"//[^/]*@", "//", name)
+
+
 def named(node: Any) -> Any:  # noqa: ANN401 - not validated yet
     """Return the name that an integer stands for, and any other node unchanged."""
     return str(node) if isinstance(node, int) and not isinstance(node, bool) else node
@@ -40,12 +51,24 @@ def listed(nodes: NodeChoice) -> list[tuple[Handler | str, float]]:
         pairs = [(named(node), WEIGHT_DEFAULT) for node in ([nodes] if isinstance(nodes, str) else nodes)]
     else:
         raise UserError(f'nodes must be a list, such as ["node1", "node2", "node3"] or [function], got {nodes!r}')
+    check_listed(pairs)
+    return pairs
+
+
+def check_listed(pairs: Sequence[tuple[Handler | str, float]]) -> None:
+    """Check a list of nodes with their weights.
+
+    Raises:
+        UserError: there is no node, or a node or a weight is not valid.
+    """
     if not pairs:
         raise UserError("a system needs at least one node: a name, a function, a URL, or the name of a service")
     for node, weight in pairs:
         _check_node(node)
         if isinstance(weight, bool) or not isinstance(weight, int | float) or not 0 <= weight < math.inf:
-            raise UserError(f"the weight of {label(node)} must be a non-negative number, got {weight!r}")
+            raise UserError(
+                f"the weight of {without_password(label(node))} must be a non-negative number, got {weight!r}"
+            )
     if not any(weight for _, weight in pairs):
         raise UserError("all weights are 0. Give at least one node a positive weight.")
     names = [node for node, _ in pairs if is_name(node)]
@@ -56,11 +79,10 @@ def listed(nodes: NodeChoice) -> list[tuple[Handler | str, float]]:
         )
     if len(set(names)) < len(names):
         raise UserError(f"the node {max(names, key=names.count)!r} is listed twice. Give each node its own name.")
-    return pairs
 
 
 def _check_node(node: object) -> None:
-    if callable(node) or (isinstance(node, str) and not is_name(node)):
+    if callable(node) or is_url(node):
         return
     if not isinstance(node, str) or not node.strip() or not node.isprintable():
         raise UserError(
