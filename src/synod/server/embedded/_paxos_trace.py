@@ -171,7 +171,9 @@ class Tap:
             self.is_leader = not self.is_leader
         for slot in range(self._chosen + 1, paxos.chosen_mark + 1) if self.is_leader else ():
             if (proposal := trace.proposals.get(slot)) is not None and proposal.ballot == paxos.ballot:
-                self._add(f"commits slot {slot} with {len(proposal.voters)} of {len(paxos.voters)} votes")
+                votes, voters = len(proposal.voters), len(paxos.voters)
+                reason = ": a majority is enough, so it waits for no more" if votes < voters else ""
+                self._add(f"commits slot {slot} with {votes} of {voters} votes{reason}")
         self._chosen = paxos.chosen_mark
         if any(slot in trace.proposals or slot == self._fetched for slot in range(self.applied + 1, applied + 1)):
             self._add(f"applies {_slots(self.applied + 1, applied)}")
