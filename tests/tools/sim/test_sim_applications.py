@@ -77,3 +77,37 @@ def test_bytes_wait_while_a_process_is_isolated_and_its_death_resets_the_connect
 
     assert run(scenario, seed=1, plan=CALM, seconds=1).violation is None
     assert heard == [(b"before", False), (b"during", True), ConnectionResetError]
+
+
+def test_delayed_packets_arrive_in_order_after_their_sender_has_given_up():
+    """A connection that is opened after the fault overtakes them."""
+    arrivals, addresses = [], []
+
+    def scenario(world: Simulation) -> None:
+        began = world.now
+
+        class Receiver(asyncio.Protocol):
+            def data_received(self, data: bytes) -> None:
+                arrivals.append((data, round(world.now - began)))
+
+        async def server() -> None:
+            listener = await asyncio.get_running_loop().create_server(Receiver)
+            addresses.append(listener.sockets[0].getsockname())
+            await asyncio.sleep(125.0)
+
+        async def client() -> None:
+            await asyncio.sleep(1.0)
+            receiver.delay_packets(1.0, by_s=120.0)
+            early, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, *addresses[0])
+            early.write(b"first")
+            await asyncio.sleep(2.0)
+            early.write(b"second")
+            early.abort()
+            late, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, *addresses[0])
+            late.write(b"retry")
+
+        receiver = world.process(server)
+        world.process(client)
+
+    assert run(scenario, seed=0, plan=CALM, seconds=1.0, patience=130.0).violation is None
+    assert arrivals == [(b"retry", 3), (b"first", 121), (b"second", 121)]

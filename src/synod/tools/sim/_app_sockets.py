@@ -1,7 +1,8 @@
 """TCP connections between simulated processes, such as the instances of a service.
 
 Bytes arrive in order. While a process is isolated, its bytes wait, as TCP retransmits them after a network partition. When it
-dies, its connections are reset. Buffers have no limit, so there is no back-pressure.
+dies, its connections are reset. A reset never recalls bytes, so delayed bytes can arrive minutes after their sender has given
+up. Buffers have no limit, so there is no back-pressure.
 
 Read `Socket._send`.
 """
@@ -70,6 +71,7 @@ class Socket(asyncio.Transport):
         self._peer = self
         self._protocol: asyncio.Protocol | None = None
         self._in_flight: deque[Callable[[], None]] = deque()
+        self._delayed_until: Micros = 0
         self._is_closing = False
         loop.transport_opened(self)
 
@@ -89,7 +91,9 @@ class Socket(asyncio.Transport):
     def _send(self, arrival: Callable[[], None]) -> None:
         """Run a function in the peer's process when a packet would arrive. Each timer takes the oldest, which keeps the order."""
         self._in_flight.append(arrival)
-        seconds = travel_time(self._world, self.loop, self._peer.loop) / SECOND
+        now = self._world.now
+        self._delayed_until = max(self._delayed_until, now + self._peer.loop.packet_delay)
+        seconds = (self._delayed_until - now + travel_time(self._world, self.loop, self._peer.loop)) / SECOND
         self._peer.loop.call_later(seconds, lambda: self._in_flight.popleft()(), context=Context())
 
     def receive(self, data: bytes) -> None:

@@ -285,6 +285,11 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         """Until when nothing passes between this process and the others."""
         return self._process.isolated_until
 
+    @property
+    def packet_delay(self) -> Micros:
+        """How late a packet arrives that another process sends to this one now."""
+        return self._process.packet_delay if self._world.now < self._process.delayed_until else 0
+
     async def create_connection(  # type: ignore[override]
         self, protocol_factory: Callable[[], asyncio.Protocol], host: str, port: int, *, ssl: object = None
     ) -> tuple[SimulatedTransport | Socket, asyncio.Protocol]:

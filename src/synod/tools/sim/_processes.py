@@ -68,6 +68,8 @@ class Process:
         self.life = 0
         self.paused_until: Micros = 0
         self.isolated_until: Micros = 0
+        self.delayed_until: Micros = 0
+        self.packet_delay: Micros = 0
         self.wall_offset_ms = 0
         self.finished = False
         self.waited = waited
@@ -147,6 +149,19 @@ class Process:
             seconds: The length of the partition, in simulated time.
         """
         self.isolated_until = max(self.isolated_until, self._world.now + round(seconds * SECOND))
+
+    def delay_packets(self, seconds: float, *, by_s: float) -> None:
+        """Deliver late what other simulated processes send to this process, as a stalled proxy would.
+
+        The packets arrive even if their sender has closed the connection or has died. Later packets of the same
+        connection wait behind them, and other connections overtake them.
+
+        Args:
+            seconds: How long the fault lasts, in simulated time.
+            by_s: How late the packets that are sent during the fault arrive. This can be minutes.
+        """
+        self.delayed_until = self._world.now + round(seconds * SECOND)
+        self.packet_delay = round(by_s * SECOND)
 
     def set_wall_clock(self, seconds: float) -> None:
         """Change the process's wall clock, as an administrator or NTP might.
