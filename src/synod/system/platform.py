@@ -24,6 +24,7 @@ import importlib
 import os
 import signal
 import socket
+import struct
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -222,6 +223,13 @@ def detect_dead_peer(sock: socket.socket, *, idle_s: int, interval_s: int, timeo
     for name, value in ((idle, idle_s), ("TCP_KEEPINTVL", interval_s), ("TCP_USER_TIMEOUT", timeout_ms)):
         if hasattr(socket, name):
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def discard_unsent(transport: asyncio.BaseTransport) -> None:
+    """Make the closing of a connection drop its unacknowledged data, which the kernel would resend for minutes."""
+    if not transport.is_closing() and (sock := transport.get_extra_info("socket")) is not None:
+        with contextlib.suppress(OSError):  # some systems refuse options once the peer has reset the connection
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("hh" if os.name == "nt" else "ii", 1, 0))
 
 
 def unacknowledged_bytes(fd: int) -> int:

@@ -12,7 +12,7 @@ from link_world import BUFFER_BYTES, OWNER, START, part, settle, world_of
 from peer_world import body_of, echo, respond
 
 from synod.framework.service.asgi import LOAD_HEADER, UNAPPLIED, Problem
-from synod.framework.service.peers import _link_owner
+from synod.framework.service.peers import RESENT, _link_owner
 from synod.framework.service.peers._client import CONNECT_S, KEPT_S
 from synod.framework.service.peers._link import BODY_BYTES_MAX, PART_COST_BYTES, WINDOW_BYTES
 from synod.framework.service.peers._link_owner import FAREWELL_S, UNUSED_S
@@ -475,3 +475,19 @@ async def test_a_refused_repeat_does_not_deny_the_attempt_on_a_broken_link():
         await settle(80)
     status, body = caller.response
     assert (status, UNAPPLIED in caller.sent[0]["headers"], b"the key is busy" in body) == (502, False, True)
+
+
+async def test_only_a_write_whose_attempt_was_lost_is_marked_as_resent():
+    """The mark makes the owner keep a record five times as long."""
+    marks = []
+
+    async def app(scope, _receive, send):
+        marks.append(RESENT in scope["headers"])
+        if len(marks) == 1:
+            world.up.abort()
+        await respond(send)
+
+    async with world_of(app) as world:
+        caller = await world.ask(is_repeatable=True)
+        await world.advance(LOOKS_S)
+        assert (caller.outcome, marks) == ("over", [False, True])

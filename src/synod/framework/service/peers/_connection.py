@@ -19,6 +19,8 @@ from collections.abc import AsyncIterable, AsyncIterator
 from types import TracebackType
 from typing import Final, Self
 
+from synod.system.platform import discard_unsent
+
 from ._parser import Headers, Malformed, ResponseParser
 
 BUFFER_BYTES: Final = 1 << 16  # as in uvicorn; the last read of the event loop may add up to 256 KiB
@@ -324,6 +326,8 @@ class Connection(asyncio.Protocol):
         if self._upload is not None:
             self._upload.cancel()
             self._upload = None
+        if response is not None and not response.status:  # the request could arrive long after its retry
+            discard_unsent(self._transport)
         self._transport.abort()
         if response is not None and failure is not None:
             response.wake(failure)

@@ -54,6 +54,9 @@ INTERNAL_HEADER_PREFIX: Final = b"synod-"
 FORWARD_HEADER: Final = b"synod-forward"
 """Allows the receiving instance to forward the request once, for example because the caller cannot resend the body."""
 
+RESENT: Final = (b"synod-resent", b"yes")
+"""Marks a write of which an earlier attempt may still be on its way. The owner then keeps its record longer."""
+
 
 class Misdirected(Exception):
     """The peer does not own the key (421) and did not apply the request, so the request can go to another instance."""

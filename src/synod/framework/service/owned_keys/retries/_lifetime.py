@@ -5,9 +5,14 @@
     the response to a request               the rest of its run, and the retry's wait             120 s
     the result of a call                    all attempts of the request that has caused the call  360 s
     the same, if that is a stored call      also the longest backoff; each retry renews it        960 s
+    the record of a resent write or call    the late arrival of the lost attempt                  at least 600 s
 
 An `Idempotency-Key` that a client has chosen gets at least `RESPONSE_KEPT_S`. A stored call is retried without end, so no
 fixed time would be enough. Its results still expire if no attempt reaches them in time, as while the service is stopped.
+
+A sender resets the connection of a lost attempt, but that cannot recall the bytes in a proxy, at a frozen receiver, or in the
+kernel of a killed sender. The attempt that stores a record decides its lifetime. So if the first attempt was applied and a
+retry is the one that is late, the record has only its usual lifetime.
 """
 
 from __future__ import annotations
@@ -17,7 +22,7 @@ from typing import Final, NamedTuple
 
 from synod.formats.state import BACKOFF_S_MAX
 from synod.framework.service.asgi import GENERATED_KEY_PREFIX, Scope
-from synod.framework.service.peers import FUNCTIONS_PREFIX
+from synod.framework.service.peers import FUNCTIONS_PREFIX, RESENT
 from synod.framework.service.routes import Keyed
 from synod.framework.service.transport import ATTEMPTS_MAX
 from synod.framework.shards import EXTENSION_S, DefaultWait
@@ -28,6 +33,9 @@ OPTIONS_IN_SCOPE: Final = "synod.keyed"
 
 RETRY_S: Final = 30.0
 """How long after a failed instance's session has expired a retry may still arrive."""
+
+RESENT_KEPT_S: Final = 600
+"""How late a lost attempt may arrive. Few writes are resent, so their records can stay as long as those of a client's key."""
 
 _ATTEMPT_S_MAX: Final = 86_400
 """Bounds the records of a route that has practically no time limit."""
@@ -62,6 +70,8 @@ def request_id(idempotency_key: str, scope: Scope, session_timeout_s: float, *, 
         idempotency_key += "\n/"  # routers redirect to add or remove a slash, and a retry must get that, not 422
     kept_s = session_timeout_s + RETRY_S + (Lifetime.of(scope).seconds if is_call else _attempt_s(scope))
     if idempotency_key.startswith(GENERATED_KEY_PREFIX):
+        if RESENT in scope["headers"]:
+            kept_s = max(kept_s, RESENT_KEPT_S)
         return RequestId(idempotency_key, kept_s, is_call)
     return RequestId(idempotency_key, None, is_call, kept_s if kept_s > RESPONSE_KEPT_S else None)
 

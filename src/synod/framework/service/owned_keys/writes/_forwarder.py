@@ -38,6 +38,7 @@ from synod.framework.service.peers import (
     FUNCTIONS_PREFIX,
     GONE_S,
     LINK_VERSION,
+    RESENT,
     SETTLED,
     Broken,
     InstanceMonitor,
@@ -138,6 +139,8 @@ class Forwarder:
         if body is None and self._upload.left <= BODY_BYTES_MAX:  # it has arrived in several parts
             body = b"".join(self._upload.parts())
         more_headers = [chain_header(self._ids.chain)] if self._ids.chain else []
+        if RESENT in scope["headers"]:
+            more_headers.append(RESENT)
         is_function = scope["path"].startswith(FUNCTIONS_PREFIX)  # a call is often cancelled early
         if is_function and not owner.caller_hash and instance.stateful is None and not self._maybe_applied:
             # With an idempotency key, an owner of 0.3.0 would reject a function's second block of `synod.fenced`.
@@ -254,6 +257,7 @@ class Forwarder:
         is_repeatable = instance.ownership.settings.fenced and self._ids.idempotency_key is not None
         if not is_repeatable or self._losses >= ATTEMPTS_MAX:
             raise Problem(502, f"the owner of the key was lost: {broken}", applied=True) from None
+        self._scope["headers"] = [*self._scope["headers"], RESENT]  # in the scope, because the write may run here next
         self._until = asyncio.get_running_loop().time() + self._keyed.wait_s  # the lost attempt may have used it up
 
     def _check_time(self, owner: Instance, failure: Exception) -> None:

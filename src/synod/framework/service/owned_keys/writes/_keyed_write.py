@@ -129,6 +129,7 @@ async def keyed_write(
                 )
                 if await forwarder.forward(owner, elsewhere):
                     return
+                original["headers"] = scope["headers"]  # a restart must keep the mark of a resent write
                 wait_s = await forwarder.pause()
                 continue
 
