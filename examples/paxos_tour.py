@@ -1,4 +1,4 @@
-"""Watch three nodes vote, share a lock, replace their leader, recover, and balance requests."""
+"""Watch three nodes vote, share a lock, replace their leader, recover, grow, and balance requests."""
 
 # ruff: noqa: T201
 
@@ -40,7 +40,15 @@ with DistributedSystem(["node1", "node2", "node3"], join=False) as system:
     for _ in range(3):
         print(system.process_request(Request("read", "stock")))
 
-print("\n5. Three rules balance 100 reads")
+    print("\n5. A fourth node joins, catches up, and then votes and serves reads")
+    print("The leader takes a new ballot whenever the members change")
+    system.trace = True
+    system.add_node("node4")
+    system.trace = False
+    for _ in range(4):
+        print(system.process_request(Request("read", "stock")))
+
+print("\n6. Three rules balance 100 reads")
 for policy, nodes in [
     ("random", ["node1", "node2", "node3"]),
     ("round_robin", ["node1", "node2", "node3"]),

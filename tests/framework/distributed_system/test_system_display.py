@@ -160,6 +160,8 @@ def test_the_tour_runs(capsys):
         "rival_0 (pid",
         "leads with",
         "fetches",
+        "becomes a voter",
+        "value=4, node='node4'",
         "'node1': 50, 'node2': 30",
     ):
         assert part in text

@@ -113,6 +113,9 @@ async def test_three_machines_share_values_and_locks_and_one_may_be_down(tmp_pat
             assert await a.get_lock("report", timeout=0) is None or not lock.is_valid
             with pytest.raises(UserError, match="inside this process"):
                 await a.stop_node(names[2])
+            for change in (a.add_node, a.remove_node):
+                with pytest.raises(UserError, match="Add, repair or replace machines"):
+                    await change(names[2])
 
             await c.close()
             await until(lambda: [node.state for node in a.nodes] == ["up", "up", "stopped"])

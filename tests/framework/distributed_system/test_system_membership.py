@@ -21,6 +21,7 @@ import pytest
 from _cells import PATIENCE_S, wait_for
 from synod import DistributedSystem, Request
 from synod.base import DataDirError, NotApplied, UserError
+from synod.server.embedded import _member_changes
 from synod.service import AsyncDistributedSystem
 
 NAMES = ["node1", "node2", "node3"]
@@ -173,13 +174,23 @@ def test_the_trace_shows_that_a_node_catches_up_and_then_votes(make, capsys):
 
 
 @pytest.mark.slow
+def test_a_removal_that_would_end_the_majority_is_refused(make, monkeypatch):
+    system = make(NAMES)
+    system.stop_node("node3")
+    monkeypatch.setattr(_member_changes, "STEP_S", 0)  # a removal that has begun fails at once, instead of waiting
+    with pytest.raises(UserError, match="would end the majority"):
+        system.remove_node("node1")
+    assert write(system, "key", 1)
+    assert copies(system, "key") == {"node1": 1, "node2": 1}
+
+
+@pytest.mark.slow
 def test_an_unsafe_change_is_refused_and_changes_nothing(make, tmp_path):
     system = make(NAMES, data_dir=tmp_path)
     (tmp_path / "photos").mkdir()
     (tmp_path / "photos" / "cat.tmp").touch()
     system.stop_node("node3")
     for method, arguments, message in [
-        (system.remove_node, ["node1"], "would end the majority"),
         (system.remove_node, ["node9"], "there is no node"),
         (system.add_node, ["node3"], "listed twice"),
         (system.add_node, [a], "List only names"),
