@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import heapq
+import random
 import struct
+from types import SimpleNamespace
 
 import pytest
 from tree_world import (
@@ -20,7 +23,8 @@ from tree_world import (
     state_of,
 )
 
-from synod.core.tree import Tree, encode_raise
+from synod.base import is_compiled
+from synod.core.tree import Tree, _reaper, encode_raise, is_overdue, ttl_of
 
 SECOND = 1_000
 
@@ -151,6 +155,64 @@ def test_a_thousand_go_at_once_and_the_others_a_second_later(world: World, me: i
     assert len(world.tree.nodes) == before - 1_000
     pass_time(world, SECOND)
     assert len(world.tree.nodes) == before - 1_500
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_queue_deletes_what_earlier_releases_delete(world: World, me: int, monkeypatch, seed: int) -> None:
+    """They sort all expired znodes by path. Any other choice would split the state of a cell with mixed versions."""
+    limit = 1_000 if is_compiled() else 3  # a compiled build has inlined the constant
+    monkeypatch.setattr(_reaper, "REAPED_MAX", limit)
+    rng, tree = random.Random(seed), world.tree
+    paths = [b"/%d" % number for number in range(40)]
+    for _ in range(250):
+        for path in rng.sample(paths, 4):
+            ttl_ms = rng.choice((1, 500, SECOND, rng.randrange(1, 4 * SECOND)))
+            refused = multi(1, op_set(path, b"x"), op_delete(path), op_check(b"/none", 0))
+            others = [set_data(1, path, b"x"), delete(1, path), create(1, path + b"/c"), delete(1, path + b"/c")]
+            world.one(me, rng.choice([create_ttl(1, path, ttl_ms)] * 4 + [refused, others[-1], *others]))
+        since_ms = world.cell_time_ms
+        step_ms = rng.choice((1, 250, SECOND, SECOND - since_ms % SECOND, rng.randrange(1, 2 * SECOND)))
+        now_ms, before = since_ms + step_ms, set(tree.nodes)
+        expired = sorted(
+            path
+            for path, node in tree.nodes.items()
+            if ttl_of(node.owner) and node.children is None and node.written_ms + ttl_of(node.owner) <= now_ms
+        )
+        expected = expired[:limit] if now_ms // SECOND > since_ms // SECOND else []
+        tree.would_reap(since_ms, now_ms + 5 * SECOND)  # a leader looks ahead, and then loses its ballot
+        assert tree.would_reap(since_ms, now_ms) is bool(expected)
+        pass_time(world, step_ms - 1)  # each batch adds a millisecond
+        assert sorted(before - set(tree.nodes)) == expected
+
+
+@pytest.mark.requires("pure")
+def test_a_step_of_a_mass_expiry_visits_only_what_it_deletes(world: World, me: int, monkeypatch) -> None:
+    """A step that visited the whole backlog would block the leader for longer than an election."""
+    world.write(me, *(create_ttl(n, b"/%d" % n, SECOND) for n in range(4_000)))
+    visited = []
+    counting = SimpleNamespace(
+        heappush=heapq.heappush,
+        heappop=lambda heap: visited.append(1) or heapq.heappop(heap),
+        heapify=lambda heap: visited.append(len(heap)) or heapq.heapify(heap),
+    )
+    monkeypatch.setattr(_reaper, "heapq", counting)
+    pass_time(world, 2 * SECOND)
+    assert 1_000 <= sum(visited) < 2_100
+
+
+def test_a_multi_read_marks_the_expired_znodes_that_wait_for_their_deletion(world: World, me: int) -> None:
+    """A client cannot read the cell time, so only the replica can tell it."""
+    world.write(me, *(create_ttl(n, b"/%d" % n, SECOND) for n in range(1_000)))
+    world.write(me, *(create_ttl(1, path, SECOND) for path in (b"/overdue", b"/parent", b"/written")))
+    world.write(me, create(1, b"/parent/child"), create_ttl(2, b"/later", 9 * SECOND))
+    pass_time(world, 2 * SECOND)
+    world.one(me, set_data(1, b"/written", b"v"))
+    for path in (b"/overdue", b"/parent", b"/written", b"/later"):
+        request = struct.pack(">i?ii", 4, False, -1, len(path)) + path + b"\0" + struct.pack(">i?i", -1, True, -1)
+        reply = world.tree.read(frame(1, 22, request), me, 1, world.sink)
+        [owner] = struct.unpack_from(">q", reply, len(reply) - 9 - 24)
+        assert (owner < 0) is is_overdue(world.tree.nodes[path], world.tree.cell_time_ms) is (path == b"/overdue")
+        assert world.read(me, exists(1, path)).stat()["ephemeral_owner"] == 0
 
 
 def test_below_the_level_they_are_refused(me: int) -> None:

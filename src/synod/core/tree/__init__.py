@@ -59,6 +59,7 @@ from ._multi import parse as parse_multi
 from ._paths import is_valid_path
 from ._quotas import described_by, limited_by
 from ._reads import READ_BYTES
+from ._reaper import is_overdue
 from ._scanner import Scanner, int32_at, three_int32_at
 from ._session import Session
 from ._snapshot import Summary, summarize
@@ -114,6 +115,7 @@ __all__ = [
     "encode_slice_of",
     "group_header",
     "int32_at",
+    "is_overdue",
     "is_valid_path",
     "limited_by",
     "parse_batch",

@@ -50,10 +50,11 @@ from ._acl import DIGEST, encode_entries, masked_entries, permits
 from ._limits import MULTI_OPS_MAX, WATCHES_PER_CONNECTION_MAX
 from ._multi import END, HEADER
 from ._paths import ROOT
+from ._reaper import is_overdue
 from ._scanner import INT, Scanner, int32_at, int64_at
 from ._state import FEATURES, TreeState
 from ._watches import CHILD, DATA, NO_ZXID, PERSISTENT, RECURSIVE, Outputs, Watches, event_frame
-from ._znode import DATA_LENGTH_AT, Znode, data_bytes, names_bytes, stat_bytes
+from ._znode import DATA_LENGTH_AT, OWNER_AT, Znode, data_bytes, names_bytes, stat_bytes
 
 REPLY: Final = struct.Struct(">iiqi")
 REPLY_BYTES: Final = 16
@@ -193,6 +194,13 @@ class Reader:
                 size, stat = INT.pack(len(shown)), stat_bytes(node)
                 return size + shown + stat[:DATA_LENGTH_AT] + size + stat[DATA_LENGTH_AT + INT.size :]
         return data_bytes(node) + stat_bytes(node)
+
+    def _marked(self, node: Znode) -> bytes:
+        """Encode value and stat for a multi-read. An overdue znode shows its owner, which is negative, instead of 0."""
+        if node.owner >= 0 or not is_overdue(node, self._state.cell_time_ms):
+            return self._whole(node)
+        stat = stat_bytes(node)
+        return data_bytes(node) + stat[:OWNER_AT] + node.owner.to_bytes(8, "big", signed=True) + stat[DATA_LENGTH_AT:]
 
     def _names(self, node: Znode) -> bytes:
         return self._shared(names_bytes(node), b"")
@@ -425,7 +433,7 @@ class Reader:
                 part = _NOT_THERE
             else:
                 if op == OP_GET_DATA:
-                    body = self._get_one(path, watch, session, conn, DATA, self._whole)
+                    body = self._get_one(path, watch, session, conn, DATA, self._marked)
                 else:
                     body = self._get_one(path, watch, session, conn, CHILD, names_bytes)
                 if isinstance(body, int):

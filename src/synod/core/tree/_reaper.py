@@ -1,17 +1,21 @@
 """Finds the znodes that the cell deletes automatically: empty containers, and znodes whose TTL has expired.
 
-Read `due` first. Its result depends only on the replicated state, so every replica deletes the same znodes in the same
+Read `take_due` first. Its result depends only on the replicated state, so every replica deletes the same znodes in the same
 slot.
 
 A container that never had a child is kept, as with ZooKeeper's default settings. At most 1,000 expired TTL znodes are
 deleted per second. While TTL znodes exist, the leader logs the cell's time at least every 5 s, so a leader change
 extends their lives by at most 5 s plus the time without a leader.
+
+If more have expired, those with the smallest paths go first. Every release has that rule, so it needs no feature level.
+The others are *overdue*: they still exist, and a multi-read marks them, so that a client can treat them as deleted.
 """
 
 from __future__ import annotations
 
+import bisect
 import heapq
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from synod.base import invariant
 
@@ -23,26 +27,42 @@ from ._limits import (
     VALUES_STAY_LEVEL,
     ZOOKEEPER_LEVEL,
 )
-from ._znode import TtlZnode, Znode
+from ._znode import NOT_QUEUED, TtlZnode, Znode
 
 if TYPE_CHECKING:
     from ._state import TreeState
 
+_STALE_SHARE: Final = 4
+"""A heap is rebuilt when it has more than one stale path for so many live ones."""
 
-def due(state: TreeState, since_ms: int, now_ms: int) -> list[Znode]:
-    """The znodes that are deleted when the cell time advances from `since_ms` to `now_ms`, in the order of deletion."""
-    found: list[Znode] = []
-    if state.idle:
-        interval = CONTAINER_REAP_FIRST_MS if state.feature_level < ZOOKEEPER_LEVEL else CONTAINER_REAP_MS
-        if now_ms // interval > since_ms // interval:
-            found = [node for path in state.idle if _is_reapable(node := state.nodes[path], state.feature_level)]
-            found.sort(key=_path)
-            del found[REAPED_MAX:]
-    if state.ttls.count and now_ms // TTL_REAP_MS > since_ms // TTL_REAP_MS:
-        over = state.ttls.due(now_ms)
-        over.sort(key=_path)
-        found += over[:REAPED_MAX]
+
+def take_due(state: TreeState, since_ms: int, now_ms: int) -> list[Znode]:
+    """The znodes that the caller must delete, in this order, when the cell time advances from `since_ms` to `now_ms`."""
+    found = _due_containers(state, since_ms, now_ms)
+    if now_ms // TTL_REAP_MS > since_ms // TTL_REAP_MS:
+        found += [state.nodes[path] for path in state.ttls.take(now_ms)]
     return found
+
+
+def is_any_due(state: TreeState, since_ms: int, now_ms: int) -> bool:
+    """Whether `take_due` would return a znode. This changes nothing."""
+    if now_ms // TTL_REAP_MS > since_ms // TTL_REAP_MS and state.ttls.has_expired(now_ms):
+        return True
+    return bool(_due_containers(state, since_ms, now_ms))
+
+
+def is_overdue(node: Znode, cell_time_ms: int) -> bool:
+    """Whether a znode had expired at the latest deletion of TTL znodes, and still waits for its turn."""
+    return isinstance(node, TtlZnode) and NOT_QUEUED < node.second <= cell_time_ms // TTL_REAP_MS
+
+
+def _due_containers(state: TreeState, since_ms: int, now_ms: int) -> list[Znode]:
+    interval = CONTAINER_REAP_FIRST_MS if state.feature_level < ZOOKEEPER_LEVEL else CONTAINER_REAP_MS
+    if not state.idle or now_ms // interval <= since_ms // interval:
+        return []
+    found = [node for path in state.idle if _is_reapable(node := state.nodes[path], state.feature_level)]
+    found.sort(key=_path)
+    return found[:REAPED_MAX]
 
 
 def _path(node: Znode) -> bytes:
@@ -56,64 +76,118 @@ def _is_reapable(container: Znode, level: int) -> bool:
     return (container.version == 0 and container.aversion == 0) or level < VALUES_STAY_LEVEL
 
 
-class TtlIndex:
-    """The TTL znodes, indexed by the earliest second of cell time in which each may expire.
+def _second_of(due_ms: int) -> int:
+    """The first whole second of cell time at which a time to live is over."""
+    return (due_ms + TTL_REAP_MS - 1) // TTL_REAP_MS
 
-    A write postpones the expiry of its znode. To keep writes cheap, the index entry moves only when its second arrives.
 
-    Invariant: there are `count` znodes. Each is in `_ready`, or in `_waiting` at a `second` no later than its expiry.
+class _Second:
+    """The znodes that expire within one second: when each does, and their paths as a heap.
+
+    Invariant: `heap` has every key of `due_ms`. It may also have stale and repeated paths.
     """
 
-    __slots__ = ("_ready", "_seconds", "_waiting", "count")
+    __slots__ = ("due_ms", "heap")
+
+    def __init__(self) -> None:
+        self.due_ms: dict[bytes, int] = {}
+        self.heap: list[bytes] = []
+
+    def expired(self, now_ms: int) -> _Second:
+        """Copy the part that has expired."""
+        part = _Second()
+        part.due_ms = {path: due_ms for path, due_ms in self.due_ms.items() if due_ms <= now_ms}
+        part.rebuild()
+        return part
+
+    def rebuild(self) -> None:
+        """Build the heap without stale paths."""
+        self.heap = list(self.due_ms)
+        heapq.heapify(self.heap)
+
+
+class TtlIndex:
+    """The queue of the TTL znodes without children, by the second of their expiry, and then by path.
+
+    `take` merges the heaps of the seconds that are over, so its cost does not depend on how many znodes they have. It
+    must search the second that has only begun, which happens once for each second.
+
+    Invariant: there are `count` TTL znodes. One without children is in `_queue` at its `second`, which is that of its
+        expiry. One with children has the `second` `NOT_QUEUED`.
+    Invariant: `_seconds` has the keys of `_queue`, sorted. No second is empty.
+    """
+
+    __slots__ = ("_queue", "_seconds", "count")
 
     def __init__(self) -> None:
         self.count = 0
-        self._waiting: dict[int, dict[bytes, TtlZnode]] = {}
-        self._seconds: list[int] = []  # the keys of `_waiting` as a heap
-        self._ready: dict[bytes, TtlZnode] = {}  # their second has come; they may have children
+        self._queue: dict[int, _Second] = {}
+        self._seconds: list[int] = []
 
     def add(self, node: TtlZnode) -> None:
         """Add a znode."""
         self.count += 1
-        self._wait(node)
-
-    def _wait(self, node: TtlZnode) -> None:
-        second = node.second = node.due_ms // TTL_REAP_MS
-        here = self._waiting.get(second)
-        if here is None:
-            here = self._waiting[second] = {}
-            heapq.heappush(self._seconds, second)
-        here[node.path] = node
+        self.update(node)
 
     def remove(self, node: TtlZnode) -> None:
         """Remove a deleted znode."""
         self.count -= 1
-        if self._ready.pop(node.path, None) is None:
-            del self._waiting[node.second][node.path]
-        if not self.count:
-            self._waiting.clear()
-            self._seconds.clear()
+        self._dequeue(node)
 
-    def write_undone(self, node: TtlZnode) -> None:
-        """Note that a znode may be due earlier: a write of a refused transaction was undone.
+    def update(self, node: TtlZnode) -> None:
+        """Move a znode whose time of the last write has changed, or that has got its first child or lost its last."""
+        if node.children is not None:
+            self._dequeue(node)
+            return
+        due_ms = node.due_ms
+        second = _second_of(due_ms)
+        if second != node.second:
+            self._dequeue(node)
+            node.second = second
+            if second not in self._queue:
+                self._queue[second] = _Second()
+                bisect.insort(self._seconds, second)
+            heapq.heappush(self._queue[second].heap, node.path)
+        self._queue[second].due_ms[node.path] = due_ms
 
-        If that transaction has deleted the znode as well, it came back while the write still counted.
-        """
-        self.remove(node)
-        self.add(node)
+    def _dequeue(self, node: TtlZnode) -> None:
+        second = node.second
+        if second == NOT_QUEUED:
+            return
+        node.second = NOT_QUEUED
+        here = self._queue[second]
+        del here.due_ms[node.path]
+        live = len(here.due_ms)
+        if not live:
+            del self._queue[second]
+            del self._seconds[bisect.bisect_left(self._seconds, second)]
+        elif (len(here.heap) - live) * _STALE_SHARE > live:
+            here.rebuild()
 
-    def due(self, now_ms: int) -> list[TtlZnode]:
-        """Find the znodes without children whose time to live is over."""
+    def has_expired(self, now_ms: int) -> bool:
+        """Whether the time to live of a znode without children is over."""
+        if not self._seconds or self._seconds[0] > _second_of(now_ms):
+            return False
+        first = self._seconds[0]
+        return first * TTL_REAP_MS <= now_ms or min(self._queue[first].due_ms.values()) <= now_ms
+
+    def take(self, now_ms: int) -> list[bytes]:
+        """Return the `REAPED_MAX` smallest paths of the expired znodes, sorted. The caller must remove these znodes."""
         now = now_ms // TTL_REAP_MS
-        while self._seconds and self._seconds[0] <= now:
-            self._ready.update(self._waiting.pop(heapq.heappop(self._seconds)))
-        found: list[TtlZnode] = []
-        for node in list(self._ready.values()):
-            if node.due_ms > now_ms:  # it was written again, or it is due later in this second
-                del self._ready[node.path]
-                self._wait(node)
-            elif node.children is None:
-                found.append(node)
+        over = [self._queue[second] for second in self._seconds[: bisect.bisect_right(self._seconds, now)]]
+        if now + 1 in self._queue:
+            over.append(self._queue[now + 1].expired(now_ms))
+        heads = [(here.heap[0], number) for number, here in enumerate(over) if here.heap]
+        heapq.heapify(heads)
+        found: list[bytes] = []
+        while heads and len(found) < REAPED_MAX:
+            path, number = heapq.heappop(heads)
+            here = over[number]
+            heapq.heappop(here.heap)
+            if here.heap:
+                heapq.heappush(heads, (here.heap[0], number))
+            if path in here.due_ms and not (found and found[-1] == path):
+                found.append(path)
         return found
 
     def check(self, nodes: dict[bytes, Znode]) -> None:
@@ -122,12 +196,16 @@ class TtlIndex:
         Raises:
             InvariantViolation: it does not hold.
         """
-        known = [(path, node) for here in (self._ready, *self._waiting.values()) for path, node in here.items()]
-        there = [path for path, node in nodes.items() if isinstance(node, TtlZnode)]
-        invariant(sorted(path for path, _ in known) == sorted(there), "the znodes with a time to live are known")
-        invariant(self.count == len(there), "they are counted")
-        invariant(all(nodes[path] is node for path, node in known), "and are those of the tree")
-        invariant(sorted(self._seconds) == sorted(self._waiting), "each second is listed once")
-        for second, here in self._waiting.items():
-            for node in here.values():
-                invariant(node.second == second <= node.due_ms // TTL_REAP_MS, "none waits for too long")
+        there = [node for node in nodes.values() if isinstance(node, TtlZnode)]
+        invariant(self.count == len(there), "the znodes with a time to live are counted")
+        wanted: dict[int, dict[bytes, int]] = {}
+        for node in there:
+            if node.children is None:
+                invariant(node.second == _second_of(node.due_ms), "each knows the second of its expiry")
+                wanted.setdefault(node.second, {})[node.path] = node.due_ms
+            else:
+                invariant(node.second == NOT_QUEUED, "one with children does not expire")
+        invariant(self._seconds == sorted(wanted) == sorted(self._queue), "each second is listed once")
+        for second, here in self._queue.items():
+            invariant(here.due_ms == wanted[second], "each is queued at its expiry")
+            invariant(set(here.due_ms) <= set(here.heap), "and is in the heap")

@@ -210,6 +210,8 @@ class TreeState:
                 parent.children = {path: None}
                 if parent.owner < 0:
                     self.idle.pop(parent.path, None)
+                    if isinstance(parent, TtlZnode):
+                        self.ttls.update(parent)
             else:
                 parent.children[path] = None
         owner = node.owner
@@ -240,6 +242,8 @@ class TreeState:
                 parent.children = None
                 if parent.owner < 0 and parent.path in self.containers:
                     self.idle[parent.path] = None
+                elif isinstance(parent, TtlZnode):
+                    self.ttls.update(parent)
         owner = node.owner
         if owner > 0:
             del self.sessions[owner].ephemerals[path]

@@ -88,7 +88,7 @@ from ._multi import run as run_multi
 from ._paths import parent_path
 from ._quotas import QUOTA_ROOT, described_by
 from ._reads import Reader, reply
-from ._reaper import due
+from ._reaper import is_any_due, take_due
 from ._scanner import Scanner, int32_at, three_int32_at
 from ._session import Session
 from ._state import CONFIG, FEATURES, UNLIMITED_WORK, ZXID_MAX, TreeState
@@ -354,7 +354,7 @@ class PlainTree(TreeState):
         now = max(before, batch.cell_time_ms)
         self.cell_time_ms = now
         if self.idle or self.ttls.count:
-            for node in due(self, before, now):
+            for node in take_due(self, before, now):
                 self.zxid += 1
                 writer.zxid = self.zxid
                 writer.remove(node, self.nodes[parent_path(node.path)])
@@ -365,7 +365,7 @@ class PlainTree(TreeState):
 
         `since_ms` is the time of the previous check, up to which nothing was due.
         """
-        return bool(due(self, max(since_ms, self.cell_time_ms), now_ms))
+        return is_any_due(self, max(since_ms, self.cell_time_ms), now_ms)
 
     def _raise_level(self, level: int, sink: Sink) -> None:
         """Switch to the rules of a feature level, and show the level in the reserved znode."""

@@ -312,6 +312,7 @@ class Writer:
         node.mtime = self.wall_ms
         if node.owner < 0 and isinstance(node, TtlZnode):
             node.written_ms = state.cell_time_ms
+            state.ttls.update(node)
         if state.quotas.table:
             state.quotas.grown(node, growth)
 
@@ -373,7 +374,7 @@ class Writer:
                     state.quotas.grown(node, growth)
                 if isinstance(node, TtlZnode):
                     node.written_ms = change.written_ms
-                    state.ttls.write_undone(node)
+                    state.ttls.update(node)
                 node.mzxid = change.mzxid
                 node.mtime = change.mtime
                 node.version = change.version

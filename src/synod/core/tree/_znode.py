@@ -17,6 +17,7 @@ PLAIN_STAT: Final = "qqqqi16xi4xq"
 """The same for a plain znode (see `Znode.is_plain`). Fields that are 0 there are padding, which is faster to pack."""
 
 STAT_BYTES: Final = 68
+OWNER_AT: Final = 44
 DATA_LENGTH_AT: Final = 52
 
 CONTAINER: Final = -(1 << 63)
@@ -27,6 +28,9 @@ TTL: Final = -(1 << 56)
 
 TTL_MS_MAX: Final = (1 << 40) - 1
 """Maximum time to live: 34 years. ZooKeeper has five bytes for it."""
+
+NOT_QUEUED: Final = -1
+"""The `second` of a TTL znode that is not in the queue of the `TtlIndex`."""
 
 NO_NAMES: Final = b"\0\0\0\0"
 
@@ -175,7 +179,7 @@ class TtlZnode(Znode):
     ) -> None:
         super().__init__(path, data, acl, zxid, wall_ms, owner, era, snap)
         self.written_ms = written_ms
-        self.second = 0
+        self.second = NOT_QUEUED
 
     @property
     def due_ms(self) -> int:

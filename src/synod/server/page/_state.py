@@ -18,6 +18,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from synod.base import STATE_BUCKETS, STATE_PATH, UserError, state_znode_name
+from synod.core.tree import is_overdue
 from synod.formats.state import CELL, Location, StateValue, Usage
 
 from ._authorized_view import TEXT_BYTES_MAX, AuthorizedView, Document, text
@@ -103,7 +104,7 @@ def state_of(view: AuthorizedView, root: str, key: str) -> Document | None:
     """
     keys, name = f"{root}/keys".encode(errors="surrogatepass"), f"/{state_znode_name(key)}".encode()
     for path in (keys + bucket + name for bucket in _BUCKETS):
-        if (value := view.value(path)) is not None:
+        if (value := view.value(path)) is not None and not is_overdue(view.tree.nodes[path], view.tree.cell_time_ms):
             try:
                 shown = StateValue.of(text(path), value).state
             except UserError:

@@ -102,12 +102,14 @@ class RestoreCounts:
 
 
 def persistent_znodes(tree: Tree, below: str) -> dict[str, RestorableZnode]:
-    """Return the persistent znodes of a state at and below a path, parents first."""
-    from synod.core.tree import ttl_of
+    """Return the persistent znodes of a state at and below a path, parents first. Expired znodes are left out."""
+    from synod.core.tree import is_overdue, ttl_of
 
     found = {}
     for raw, node in tree.nodes.items():
         path = raw.decode()
+        if is_overdue(node, tree.cell_time_ms):
+            continue
         if node.owner <= 0 and _is_within(path, below) and path != "/" and not _is_within(path, RESERVED):
             acl = tuple(ACL(perms, scheme.decode(), who.decode()) for perms, scheme, who in node.acl.entries)
             ttl_ms = ttl_of(node.owner) or None
