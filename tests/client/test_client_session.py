@@ -55,6 +55,16 @@ def test_a_session_is_resumed_by_id_and_password_and_never_on_a_replica_that_is_
     assert world.states() == ["connected", "suspended", "connected"]
 
 
+def test_a_new_session_is_requested_with_the_password_of_the_expired_one():
+    """The password names the cell, so a second cell refuses the client between two sessions as well."""
+    world = World()
+    world.connect(session_id=5)
+    world.cut()
+    world.connect(session_id=0, timeout_ms=0, password=bytes(16))
+    request = world.dial()
+    assert (request.session_id, request.password) == (0, b"p" * 16)
+
+
 def test_another_process_may_resume_a_session():
     """A client that gets id and password resumes the session with its first connection."""
     world = World(session_id=9, password=b"q" * 16, last_zxid_seen=3)

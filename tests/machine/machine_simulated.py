@@ -38,7 +38,7 @@ from synod.base import (
 from synod.core.replica import Departed, PaxosOptions, PeerHistory, Replica, ReplicaOptions, RolledBackDisk
 from synod.core.tree import Tree
 from synod.machine import Entry
-from synod.machine._one_cell import Lookout
+from synod.machine._one_cell import Lookout, rivals
 from synod.machine._steps import choose_step
 from synod.machine._survey import Absences
 from synod.machine._view import CellKey, Disk, Members, Report, Step, View
@@ -205,11 +205,9 @@ class Process:
             known |= {member.id: member.address for member in self.volume.contacts}
         for id_, address in known.items():
             other = world.reach(self.node, address[0])
-            if id_ not in (replica.id, *self.links) and other is not None:
-                if other.replica.id == id_:
-                    self.greet(other)
-                else:
-                    other.callers[self.node.entry.address("client")] = world.now
+            # The certificate of another id ends a call before its hello.
+            if id_ not in (replica.id, *self.links) and other is not None and other.replica.id == id_:
+                self.greet(other)
         self.later(DIAL, self.dial)
 
     def greet(self, other: Process) -> None:
@@ -301,7 +299,9 @@ class Node:
         world, absences, lookout = self.world, Absences(), Lookout()
         while True:
             view, leader = self.look(absences, lookout.callers)
-            view = lookout.completed(view, world.now / SECOND)
+            view = lookout.completed(view)
+            for rival in rivals(view) if view.own else ():
+                world.reach(self, rival.host).callers[self.entry.address("client")] = world.now
             step = choose_step(view)
             yield world.delay()  # the view ages
             self.step = step

@@ -119,6 +119,18 @@ def test_a_request_names_the_generation_that_it_was_decided_on(cell: Cell, tmp_p
     assert [(request["id"], request.get("generation")) for request in cell.requests] == [(2, 4)]
 
 
+def test_a_machine_introduces_itself_to_a_rival(cell: Cell, tmp_path: Path) -> None:
+    """The rival's list may name no other machine, and its replica may get no hello."""
+    machine, introduced = one_round(tmp_path), []
+    disk, rival = machine._directory.disk, Entry("127.0.0.1", 4000)
+    own = Report(cell=disk.cell._replace(origin=ORIGIN), has_data=True, is_refused=False, votes=False, members=3)
+    cell.reports = {disk.entry: own, rival: replace(own, cell=own.cell._replace(origin="02"), members=1)}
+    cell.introduce = lambda entry, to: introduced.append((entry, to))
+    machine._replica = SimpleNamespace(is_running=True)
+    machine._round()
+    assert introduced == [(disk.entry, rival)]
+
+
 @pytest.mark.usefixtures("cell")
 def test_a_corrected_list_formats_a_blank_disk_but_not_one_with_an_origin(tmp_path: Path) -> None:
     """The origin is read from the log, because the replica may have taken it after its last report."""

@@ -7,8 +7,7 @@ from dataclasses import replace
 import pytest
 
 from machine.test_machine_steps import CELL, DISK, HOLDS, OLD_ID, RESTORED, VOTES, A, B, C, F, members, step, waits
-from synod.machine import parse_list
-from synod.machine._one_cell import RIVAL_S, Lookout, short_list_warning
+from synod.machine._one_cell import short_list_warning
 from synod.machine._steps import CLOCK_BEHIND
 from synod.machine._view import Step, View
 
@@ -63,23 +62,18 @@ def test_the_smaller_of_two_cells_halts() -> None:
     assert waits(step(disk=DISK, halted_by="a"), "in favor of the cell at a")
 
 
-def test_the_larger_cell_pauses_while_the_smaller_one_keeps_serving() -> None:
-    """Version 0.3.0 never halts."""
+def test_the_larger_cell_never_yields() -> None:
+    """It serves beside a smaller cell that does not halt, and starts a replica that has stopped."""
     seen = {"disk": DISK, "members": members(), "reports": {A: replace(SERVES, cell=OTHER, members=1)}}
-    assert step(**seen, own=SERVES, rival_s=RIVAL_S - 1).is_ready
-    assert waits(step(**seen, own=SERVES, rival_s=RIVAL_S), "keeps serving at a")
-    assert waits(step(**seen, rival_s=RIVAL_S), "keeps serving at a")
-    assert step(disk=DISK, rival_s=RIVAL_S).action == "serve"
-    lookout, view = Lookout(), View(listed=parse_list("a,b,c"), me=C, **seen)
-    rounds = enumerate([view, view, view, replace(view, reports={}), view])
-    assert [lookout.completed(each, now_s).rival_s for now_s, each in rounds][2::2] == [2, 0]
+    assert step(**seen, own=SERVES).is_ready
+    assert step(**seen).action == "serve"
 
 
 def test_a_stale_machine_stops_no_cell() -> None:
     """A cell from before a recovery is no rival, even if it is larger and serves."""
     old, own = replace(SERVES, cell=CELL._replace(id=OLD_ID), members=5), replace(SERVES, cell=RESTORED)
     disk = replace(DISK, cell=RESTORED)
-    assert step(disk=disk, own=own, members=members(cell=RESTORED), reports={A: old, B: old}, rival_s=1e6).is_ready
+    assert step(disk=disk, own=own, members=members(cell=RESTORED), reports={A: old, B: old}).is_ready
     assert own.preference(disk) > old.preference(disk)
     assert own.preference(None) > old.preference(None)
     lone = replace(HOLDS, cell=OTHER, members=5)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
 import subprocess
 import time
@@ -10,8 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from _cells import clean_environment, synod, wait_for
+from _cells import clean_environment, synod
 from machine.test_machine_processes import PATIENCE_S, Machines, machines
+from synod.certs import Keyring
+from synod.client import SessionInfo, Unavailable, connect
 
 __all__ = ["machines"]
 
@@ -64,6 +67,30 @@ def test_a_second_cell_from_a_rolled_back_list_halts(machines: Machines) -> None
     assert "value" in machines.command("get", "/kept")
 
 
+@pytest.mark.slow
+def test_an_empty_cell_halts_although_its_machine_had_another_id(machines: Machines) -> None:
+    """The other replicas reject its certificate, and send no hello. Until it halts, it refuses their clients."""
+    machines.begin()
+    tls = Keyring((machines.secret,)).context()
+
+    async def detached(session: SessionInfo | None, wait_s: float) -> SessionInfo:
+        async with connect(machines.list(), tls=tls, session=session, timeout=wait_s) as client:
+            return await client.detach()
+
+    session = asyncio.run(detached(None, PATIENCE_S))
+    hurry(machines, 0, 1, 2)
+    (machines.path / "data-1").rename(machines.path / "lost")
+    machines.start(1, listed="1")
+    machines.ready(1)
+    with pytest.raises(Unavailable):
+        asyncio.run(detached(session, 5))
+    machines.says(1, "comes from a larger cell")
+    for number in (0, 2):
+        machines.start(number)
+    machines.says(1, "has halted its replica")
+    assert "value" in machines.command("get", "/kept")
+
+
 @pytest.mark.thorough
 def test_a_learner_has_the_data_when_the_only_voter_is_lost(machines: Machines) -> None:
     """The other learner keeps calling the recovered cell of one machine, and does not stop it."""
@@ -84,7 +111,9 @@ def test_a_learner_has_the_data_when_the_only_voter_is_lost(machines: Machines) 
 
 @pytest.mark.thorough
 @pytest.mark.timeout(600)
-def test_a_machine_of_version_0_3_0_holds_back_votes_and_pauses_the_cell(machines: Machines, monkeypatch) -> None:
+def test_a_machine_of_version_0_3_0_holds_back_votes_and_does_not_stop_the_cell(
+    machines: Machines, monkeypatch
+) -> None:
     """It reports no list, and never halts. Once upgraded and emptied, it finds the cell even with its short list."""
     (machines.path / "old").mkdir()
     subprocess.run(
@@ -110,8 +139,8 @@ def test_a_machine_of_version_0_3_0_holds_back_votes_and_pauses_the_cell(machine
     hurry(machines, 0, 1, 2)
     (machines.path / "data-0").rename(machines.path / "lost")
     start_old()
-    logs = [machines.path / f"{number}.log" for number in (1, 2)]
-    wait_for(lambda: any("keeps serving at" in log.read_text() for log in logs), "the pause", PATIENCE_S)
+    machines.says(1, "two cells have met")
+    machines.ready(1, 2)
     machines.stop(0, wipe=True)
     machines.command("create", "/resumed", "value", done_if="exists")
     machines.start(0, "up", "--set", "timing.first_wait_ms=30000", listed="0")

@@ -171,7 +171,7 @@ class ReplicaStatus(CoreStatus):
             cell on an empty disk, and is empty after the secret's deadline. `restores` says whether that cell would
             begin from `--restore`.
         unknown_callers: The client addresses of up to 16 replicas with this cell's id that called in the last 10 s, and
-            were rejected or are not known as members.
+            were rejected or are not known as members. Machines of a second cell that introduced themselves count too.
     """
 
     http: str

@@ -63,6 +63,7 @@ from synod.wire import (
     OP_EXTENSION,
     OP_PING,
     OP_REMOVE_WATCHES,
+    PASSWORD_BYTES,
     READ_ONLY_ALWAYS,
     STATE_CLOSED,
     STATE_DISCONNECTED,
@@ -193,6 +194,7 @@ class Session:
         self.state: State = "connecting"
         self.session_id = session_id
         self.password = password
+        self._expired_password = bytes(PASSWORD_BYTES)  # names the cell, so that a second cell opens no new session
         self._alive = Keepalive(options.session_timeout_ms * MILLISECOND, now)
         self.last_zxid = options.last_zxid_seen
         self._event_zxids = EventZxids()
@@ -545,7 +547,7 @@ class Session:
             self.last_zxid,
             self.options.session_timeout_ms,
             0 if self._is_local else self.session_id,
-            self.password or bytes(16),
+            self.password or self._expired_password,
             READ_ONLY_ALWAYS if self.options.read_only else 0,
         )
         self._out = [framed(encode_connect_request(asked))]
@@ -880,6 +882,7 @@ class Session:
             return
         ended = self.session_id
         self._expire_lease()
+        self._expired_password = self.password if len(self.password) == PASSWORD_BYTES else bytes(PASSWORD_BYTES)
         self.session_id, self.password = 0, b""
         self._alive.timeout = self.options.session_timeout_ms * MILLISECOND
         self._has_ephemerals = False

@@ -191,6 +191,9 @@ class Machine:
         self._check_replica()
         view, leader = self._look()
         self._check_restore(view)
+        if view.disk is not None and view.own is not None:
+            for rival in rivals(view):
+                self._surveyor.introduce(view.disk.entry, to=rival)
         step = choose_step(view)
         if self._directory.loss and view.members is None:
             step = Step(
@@ -289,7 +292,7 @@ class Machine:
             fingerprint=self._keyring.signer.fingerprint,
             directory=str(self.data_dir),
         )
-        return self._lookout.completed(view, time.monotonic()), found.leader
+        return self._lookout.completed(view), found.leader
 
     def _check_restore(self, view: View) -> None:
         """Refuse to start with `--restore` in a cell that would serve other data than was asked for.

@@ -12,11 +12,13 @@ and the one with more members wins.
     --------------------  ----------------------------------------------------------  -----------------------------
     has no leader         any                                                         runs, and says why it waits
     serves, and loses     serves, or has data on as many machines as this cell has    halts until an operator acts
-    serves, and wins      still serves after `RIVAL_S`, so it has not seen this cell  pauses while the rival serves
     serves                any other case, such as one stale machine                   serves, and warns
 
+The winner never yields, even to a loser that keeps serving: that would leave clients with only the empty cell.
+
 Each replica reports its machine's list. A first member that does not is assumed to have its first list. A machine with
-a short list learns of a rival from the hellos that its replica rejects.
+a short list learns of a rival from the hellos that its replica rejects. No hello arrives if the two cells give the machine
+different ids, so a machine that sees a rival also introduces itself to that rival over HTTPS.
 """
 
 from __future__ import annotations
@@ -30,33 +32,25 @@ from synod.certs import is_older, is_superseded
 from ._list import Entry, entry_at
 from ._view import CellKey, Members, Report, Step, View, names
 
-RIVAL_S: Final = 10.0
-"""Time for a losing rival to halt. Its machines need about two rounds to notice the calls of this cell's replicas."""
-
 _PROCEDURE: Final = 'Nothing was deleted. Follow "Two cells have met" in docs/operations/machines.md'
 
 
 class Lookout:
-    """Remembers between rounds which unlisted machines to ask, and since when a rival serves."""
+    """Remembers between rounds which unlisted machines to ask, and whether a rival was seen."""
 
     def __init__(self) -> None:
         self.callers: tuple[Entry, ...] = ()
         self.sees_rival = False
-        self._rival_since_s: float | None = None
 
-    def completed(self, view: View, now_s: float) -> View:
-        """Return the view with `rival_s`, and without what callers that have no data would add to it."""
+    def completed(self, view: View) -> View:
+        """Return the view without what callers that have no data would add to it."""
         if view.own is not None:  # a stopped replica gets no calls, so its last callers are kept
             self.callers = view.own.callers
-        found = rivals(view)
-        self.sees_rival = bool(found)
-        since_s = now_s if self._rival_since_s is None else self._rival_since_s
-        self._rival_since_s = since_s if any(report.is_serving for report in found.values()) else None
+        self.sees_rival = bool(rivals(view))
         return replace(
             view,
             reports={at: report for at, report in view.reports.items() if at in view.listed or report.has_data},
             silent={at: why for at, why in view.silent.items() if at in view.listed},
-            rival_s=now_s - since_s,
         )
 
 
@@ -114,12 +108,6 @@ def meet_rival(view: View) -> Step | None:
     is_outranked = own is not None and own.is_serving and any(report.rank > own.rank for report in found.values())
     if own is not None and is_outranked and (is_serving or len(found) >= own.members):
         return Step("halt", _halted(view, others))
-    if is_serving and view.rival_s >= RIVAL_S and (own is None or own.is_serving):
-        return Step(
-            "wait",
-            f"two cells have met, and the other one keeps serving at {others}. This machine runs no replica until that "
-            f"cell stops. {_PROCEDURE}.",
-        )
     return None
 
 

@@ -121,6 +121,11 @@ class Surveyor:
         status = self._status(entry, address)
         return not isinstance(status, Findings) and bool(Report.of(status).callers)
 
+    def introduce(self, entry: Entry, *, to: Entry) -> None:
+        """Make a machine one of the `Report.callers` of another machine. Versions before 0.5.0 refuse the request."""
+        with contextlib.suppress(*REQUEST_ERRORS, SynodError), self._connect(to.address("http")) as client:
+            client.operate("introduce", {"client": entry.address("client")})
+
     def change(self, leader: str, action: str, request: Mapping[str, object]) -> ChangedMembers | str:
         """Ask for a change of the members. Returns the leader's answer, or why the change may not have been made."""
         try:

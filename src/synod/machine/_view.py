@@ -161,7 +161,6 @@ class View:
         no_new_cell: why the secret may not create a cell, or empty.
         secret_id: the id of the cell that the secret would create.
         is_before_deadline: whether the secret may create a cell now or later.
-        rival_s: for how long a rival has been seen to serve; see `_one_cell`.
         halted_by: the machines in whose favor this one has halted, or empty.
     """
 
@@ -178,7 +177,6 @@ class View:
     no_new_cell: str = ""
     secret_id: str = ""
     is_before_deadline: bool = True
-    rival_s: float = 0.0
     halted_by: str = ""
     fingerprint: str = ""
     directory: str = "the data directory"

@@ -34,9 +34,12 @@ class UnknownCallers:
 
     def note(self, hello: Hello | None) -> None:
         """Record a hello, unless it is of another cell id, such as the one before a recovery."""
-        if hello is None or hello.cell_id != self._cell_id or not hello.client:
-            return
-        self._called_at[hello.client] = time.monotonic()
+        if hello is not None and hello.cell_id == self._cell_id and hello.client:
+            self.add(hello.client)
+
+    def add(self, client_address: str) -> None:
+        """Record a caller."""
+        self._called_at[client_address] = time.monotonic()
         if len(self._called_at) > CALLERS_MAX:
             del self._called_at[min(self._called_at, key=self._called_at.__getitem__)]
 

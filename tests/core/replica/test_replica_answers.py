@@ -47,6 +47,7 @@ from synod.wire import (
     Reconfig,
     SetACL,
     SetData,
+    decode_connect_response,
     encode_connect_request,
     encode_request,
     framed,
@@ -729,9 +730,10 @@ def test_an_abandoned_attachment_does_not_take_the_session(cut_off: str) -> None
 
     This must not depend on whether the replica knew that it had no leader when the client came.
     """
-    leader = serving()
-    (session,) = leader.replica.tree.sessions
-    password = leader.output.get(1, b"") or bytes(16)
+    leader = Driven()
+    leader.lead()
+    leader.connect(1)
+    _, session, password, _ = decode_connect_response(leader.output[1][4:])
     other = Driven(*entries(1), id_=3)
     beat = Heartbeat(Ballot(2, 1), 0, 1, quorum_connected=True, read_only=False)
     other.meet(hello(1), hello(2))
@@ -740,7 +742,7 @@ def test_an_abandoned_attachment_does_not_take_the_session(cut_off: str) -> None
     if cut_off == "before":
         lose_peers(other)
     other.replica.client_opened(5, other.now)
-    other.say(5, framed(encode_connect_request(ConnectRequest(0, 1_000, session, password[:16]))))
+    other.say(5, framed(encode_connect_request(ConnectRequest(0, 1_000, session, password))))
     if cut_off == "after":
         lose_peers(other)
     other.replica.client_closed(5, other.now)

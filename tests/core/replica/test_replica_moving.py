@@ -46,6 +46,7 @@ class Mover:
         self.driven, self.java, self.logs_in, self.at_once = driven, java, logs_in, at_once
         self.conn = 1
         self.session = self.last_zxid = self.seen = 0
+        self.password = bytes(16)
         self.watched: list[str] = []
         self.heard: list[str] = []
 
@@ -53,7 +54,7 @@ class Mover:
         """Attach the session to a new connection."""
         self.conn, self.seen = self.conn + 1, 0
         self.driven.replica.client_opened(self.conn, self.driven.now)
-        request = ConnectRequest(self.last_zxid, 10_000, self.session, bytes(16))
+        request = ConnectRequest(self.last_zxid, 10_000, self.session, self.password)
         self.driven.say(self.conn, framed(encode_connect_request(request)))
 
     def connect(self) -> None:
@@ -83,7 +84,8 @@ class Mover:
         frames = self.frames()[:upto]
         for one in frames[self.seen :]:
             if one is frames[0]:
-                self.session = decode_connect_response(one).session_id
+                granted = decode_connect_response(one)
+                self.session, self.password = granted.session_id, granted.password
                 continue
             xid, zxid, _ = struct.unpack_from(">iqi", one)
             if zxid > 0 and not (self.java and xid in (XID_PING, XID_AUTH, XID_NOTIFICATION)):

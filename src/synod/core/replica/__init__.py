@@ -12,6 +12,7 @@ from synod.core.tree import Tree, UnknownCommand
 
 from ._age import JUMP_MS
 from ._backup import Backup
+from ._cell_mark import OF_LARGER_CELL
 from ._clock import CellClock
 from ._connection import Connection
 from ._liveness import SessionDeadlines
@@ -53,6 +54,7 @@ __all__ = [
     "JUMP_MS",
     "KIND_FIRST",
     "METRICS",
+    "OF_LARGER_CELL",
     "PEER_PROTOCOL_VERSION",
     "READ",
     "USERS",

@@ -69,12 +69,14 @@ from synod.wire import (
 )
 
 from ._age import StateAge
+from ._cell_mark import OF_LARGER_CELL, CellMark
 from ._client_reads import ClientReads
 from ._connection import AHEAD, ATTACHING, CLOSED, MOVED, NEW, OPEN, PENDING, REFUSED, Connection, Reads
 from ._connection_table import (
     ANSWER_BYTES_MAX,
     HEAD,
     LENGTH,
+    NO_PASSWORD,
     REPLY,
     REPLY_BYTES,
     ConnectionTable,
@@ -130,6 +132,7 @@ class Frontend:
         origin: this replica's id.
         boot: the boot count, which distinguishes this process's groups from those of earlier processes.
         draw_secret: returns the given number of unpredictable bytes, for session passwords.
+        mark: tells the sessions of this cell from those of a second cell; None leaves passwords unmarked.
     """
 
     def __init__(
@@ -140,6 +143,7 @@ class Frontend:
         tree: Tree,
         options: ReplicaOptions,
         draw_secret: Callable[[int], bytes],
+        mark: CellMark | None = None,
         age: StateAge | None = None,
         now: Micros = 0,
     ) -> None:
@@ -160,6 +164,7 @@ class Frontend:
         """Whether the whole cell is read-only, because a majority of its disks is full."""
         self._super_users: frozenset[bytes] = frozenset()
         self.draw_secret = draw_secret
+        self._mark = mark
         self._left = ""
         self.items: list[bytes] = []
         self.outbox = Outbox(origin, boot, draw_secret)
@@ -637,6 +642,9 @@ class Frontend:
         except RemoteProtocolError as broken:
             self.table.refuse(c, str(broken))
             return False
+        if self._mark is not None and self._mark.is_of_larger_cell(request.password):
+            self.table.close(c, OF_LARGER_CELL)
+            return False
         c.read_only_asked = request.read_only
         low, high = self._options.session_timeout_ms_min, self._options.session_timeout_ms_max
         c.timeout_ms = min(max(request.timeout_ms, low), high)
@@ -654,7 +662,7 @@ class Frontend:
 
     def _attach(self, c: Connection) -> None:
         if not self._left and self.read_only_sessions.is_wanted_by(c):
-            self.read_only_sessions.open(c)
+            self.read_only_sessions.open(c, self._marked(NO_PASSWORD))
             return
         if self.read_only or self._left:
             self.table.close(c, self._left or READ_ONLY)
@@ -663,13 +671,16 @@ class Frontend:
         c.connect_frame = b""
         c.state = ATTACHING
         if request.session_id == 0:
-            c.password = self.draw_secret(16)
+            c.password = self._marked(self.draw_secret(16))
             self.items.append(encode_create_session(c.id, c.timeout_ms, hash_password(c.password)))
         else:
             c.password = request.password
             c.attachment = encode_attach(c.id, request.session_id, hash_password(c.password), c.timeout_ms)
             c.sealed_before = self.outbox.last
             self.items.append(c.attachment)
+
+    def _marked(self, password: bytes) -> bytes:
+        return password if self._mark is None else self._mark.marked(password)
 
     def admit_ahead(self, now: Micros) -> None:
         """Attach clients whose last state this replica has reached; disconnect those that have waited for too long."""

@@ -52,7 +52,7 @@ from synod.wire import (
 
 from ._client_reads import CONFIRMED, ClientReads
 from ._connection import ATTACHING, OPEN, REFUSED, TOO_OLD, Connection, Reads
-from ._connection_table import LENGTH, NO_PASSWORD, ConnectionTable, framed
+from ._connection_table import LENGTH, ConnectionTable, framed
 from ._gate import Gate
 from ._login import proved
 from ._options import ReplicaOptions
@@ -109,8 +109,8 @@ class ReadOnlySessions:
         """Whether this client gets a read-only session."""
         return c.read_only_asked == READ_ONLY_ALWAYS or (bool(c.read_only_asked) and self.isolated)
 
-    def open(self, c: Connection) -> None:
-        """Answer a connect request by a read-only session."""
+    def open(self, c: Connection, password: bytes) -> None:
+        """Answer a connect request by a read-only session. It cannot be resumed, so its password is no secret."""
         if self.cannot_serve:
             self._reads.request_round()  # the answer may show that the state is up to date, and the client comes again
             self._table.close(c, self.cannot_serve)
@@ -132,7 +132,7 @@ class ReadOnlySessions:
         if c.subject and self._reads.tree.feature_level >= X509_LEVEL:
             identities.append((X509, c.subject))
         self._reads.tree.visitors[c.session] = identities
-        c.out.append(framed(encode_connect_response(c.timeout_ms, c.session, NO_PASSWORD, c.read_only_asked)))
+        c.out.append(framed(encode_connect_response(c.timeout_ms, c.session, password, c.read_only_asked)))
         self._table.mark(c)
         if c.buffer:
             self._table.defer(c)
