@@ -5,7 +5,8 @@ An instance shuts down in steps, so that no request fails:
     1. Its jobs stop. Its keys move to other instances, and every response tells the caller to close the connection.
     2. After `linger` seconds, it stops accepting connections. Queued connections go to the other instances on the machine. If
        all instances are shutting down, this one accepts the queued connections first.
-    3. It waits briefly for requests on newly accepted connections, and then closes the idle connections.
+    3. It waits up to `HEAD_S` for the first request of each connection, and for headers that are incomplete. Then it closes the
+       idle connections.
     4. In-flight requests finish, within `drain` seconds.
 
 There is a warning if `--drain` is shorter than the `run_s` of a route. When a shutdown cancels requests, one log line
@@ -35,13 +36,18 @@ from synod.framework.service.owned_keys import http_entry, served_directly, stop
 from synod.system.platform import after_fork_in_child
 
 from ._application import load, other_services
+from ._handover import handover_pipe, receive_connections
 from ._heartbeat import HeartbeatSender
 from ._http_protocol import PublicProtocol
 from ._logging import configure_instance, enable_loggers_again
 from ._options import InstanceOptions
 
 SETTLE_S: Final = 0.25
-"""Time for the first request on a connection that was just accepted."""
+"""Time for a request that is in transit, and the interval at which a leaving instance checks its connections."""
+
+HEAD_S: Final = 5.0
+"""Longest wait of a leaving instance for the headers of a request, unless its drain time is shorter. It covers a busy client, and
+several retransmissions of a lost packet. Browsers open connections that they never use, so there must be a limit."""
 
 YOUNG_OBJECTS_MAX: Final = 10_000
 """The garbage collector's first threshold. With Python's default of 700 or 2,000, a few dozen requests in flight start one
@@ -117,6 +123,7 @@ class Instance(uvicorn.Server):
         linger_s: how long new requests are still accepted after the shutdown signal.
         others: the application's other services.
         heartbeat: reports whether the event loop keeps running.
+        handover: brings the connections that the supervisor has accepted during the start.
     """
 
     def __init__(
@@ -128,9 +135,12 @@ class Instance(uvicorn.Server):
         linger_s: float,
         others: Iterable[Service] = (),
         heartbeat: HeartbeatSender | None = None,
+        handover: socket.socket | None = None,
     ) -> None:
         super().__init__(config)
         self._heartbeat = heartbeat or HeartbeatSender()
+        self._handover = handover
+        self._adopting: asyncio.Task[None] | None = None
         self._service = service
         self._others = list(others)
         self._listening = listening
@@ -167,7 +177,16 @@ class Instance(uvicorn.Server):
         self.config.timeout_graceful_shutdown = math.ceil(drain_s) if math.isfinite(drain_s) else None
         if self.started and not self.should_exit:
             self._heartbeat.loop = self._loop
-            supervisor.tell("ready", drain_s=drain_s, run_s=max(service.longest_run_s or 0 for service in services))
+            if self._handover is not None:
+                self._loop.add_reader(self._handover, self._take_over, self._handover)
+            run_s = max(service.longest_run_s or 0 for service in services)
+            supervisor.tell("ready", drain_s=drain_s, run_s=run_s, takes_connections=self._handover is not None)
+
+    def _take_over(self, handover: socket.socket) -> None:
+        """Serve the supervisor's connections. It sends them at most once."""
+        asyncio.get_running_loop().remove_reader(handover)
+        with handover:
+            self._adopting = asyncio.create_task(self._adopt(receive_connections(handover)))
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
         """Wait for the requests in flight, and end the application."""
@@ -210,9 +229,18 @@ class Instance(uvicorn.Server):
                 steps.create_task(asyncio.sleep(self._linger_s))
             supervisor.tell("left")
             await self._close_port()
-            await asyncio.sleep(SETTLE_S)
+            await self._wait_for_heads()
         finally:
             self.should_exit = True
+
+    async def _wait_for_heads(self) -> None:
+        """Wait for the requests that callers owe. uvicorn takes such a connection for idle, and would close it."""
+        await asyncio.sleep(SETTLE_S)
+        connections = self.server_state.connections
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(min(HEAD_S, self._service.drain_s)):
+                while any(isinstance(each, PublicProtocol) and each.awaits_head for each in connections):  # noqa: ASYNC110
+                    await asyncio.sleep(SETTLE_S)
 
     async def _close_port(self) -> None:
         """Accept no more connections. If no other instance does, take those that wait: the kernel would break them off."""
@@ -223,8 +251,13 @@ class Instance(uvicorn.Server):
                     waiting.append(self._listening.accept()[0])
         for server in self.servers:
             server.close()
-        for connection in waiting:
-            await asyncio.get_running_loop().connect_accepted_socket(self._make_protocol, connection)
+        await self._adopt(waiting)
+
+    async def _adopt(self, connections: list[socket.socket]) -> None:
+        """Serve connections that uvicorn has not accepted itself."""
+        for connection in connections:
+            with contextlib.suppress(OSError):  # the caller has left
+                await asyncio.get_running_loop().connect_accepted_socket(self._make_protocol, connection)
 
     def _make_protocol(self) -> asyncio.Protocol:
         """Return uvicorn's side of a connection."""
@@ -253,6 +286,7 @@ def run_instance(options: InstanceOptions, *, socket_fd: int) -> int:
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # it is meant for the supervisor
     heartbeat = HeartbeatSender()
     heartbeat.start()
+    handover = handover_pipe()
     listening = socket.socket(fileno=socket_fd)
     listening.set_inheritable(False)  # a subprocess that goes on would keep the port
     after_fork_in_child(listening.close)
@@ -270,7 +304,9 @@ def run_instance(options: InstanceOptions, *, socket_fd: int) -> int:
         for each in (service, *others):
             each.drain_s = options.drain
     config = config_for(as_served(app, service, others))
-    instance = Instance(service, config, listening, linger_s=options.linger, others=others, heartbeat=heartbeat)
+    instance = Instance(
+        service, config, listening, linger_s=options.linger, others=others, heartbeat=heartbeat, handover=handover
+    )
     logging.getLogger("uvicorn.error").addFilter(instance.is_worth_logging)
     try:
         instance.run(sockets=[listening])

@@ -18,6 +18,8 @@ from synod.client import SessionInfo, connect
 from synod.framework.service import SUPERVISOR_PIPE
 from synod.processes import dying_with_parent, parent_environment
 
+from ._handover import PIPE as HANDOVER_PIPE
+from ._handover import send_connections
 from ._heartbeat import PIPE as HEARTBEAT_PIPE
 from ._heartbeat import HeartbeatReceiver
 
@@ -48,6 +50,8 @@ class InstanceProcess:
         self._public = public
         self._process: asyncio.subprocess.Process | None = None
         self._channel: socket.socket | None = None
+        self._handover: socket.socket | None = None
+        self._takes_connections = False  # after a rollback, it may run an earlier version of synod
         self._sessions: dict[int, dict[str, Any]] = {}
         self.began = time.monotonic()
         self.is_ready = False
@@ -90,14 +94,18 @@ class InstanceProcess:
             self._channel, other = socket.socketpair()
             ours.enter_context(self._channel)
             theirs.enter_context(other)
+            self._handover, receiving = socket.socketpair()
+            ours.enter_context(self._handover)
+            theirs.enter_context(receiving)
             reading, writing = os.pipe()
             self.pulse = ours.enter_context(contextlib.closing(HeartbeatReceiver(reading)))
             theirs.callback(os.close, writing)
-            pipes = {SUPERVISOR_PIPE: str(other.fileno()), HEARTBEAT_PIPE: str(writing)}
+            descriptors = {SUPERVISOR_PIPE: other.fileno(), HEARTBEAT_PIPE: writing, HANDOVER_PIPE: receiving.fileno()}
+            pipes = {name: str(descriptor) for name, descriptor in descriptors.items()}
             self._process = await asyncio.create_subprocess_exec(
                 *self._command,
                 cwd=self._directory,
-                pass_fds=(self._public.fileno(), other.fileno(), writing),
+                pass_fds=(self._public.fileno(), *descriptors.values()),
                 # Ctrl-C then reaches only this process, which ends the others in order. A mere process group would do that
                 # too, but job control would stop the instance as soon as a debugger in it used the terminal.
                 start_new_session=True,
@@ -123,6 +131,7 @@ class InstanceProcess:
                     self._sessions.pop(event["id"], None)
                 elif event["event"] == "ready":
                     self.drain_s, self.run_s = event.get("drain_s", DRAIN_S), event.get("run_s", 0.0)
+                    self._takes_connections = event.get("takes_connections", False)
                     self.is_ready = True
                     self.settled.set()
                 elif event["event"] == "failed":
@@ -144,6 +153,8 @@ class InstanceProcess:
         await asyncio.wait([self._listening], timeout=1.0)  # the pipe's end: everything was read
         self._listening.cancel()
         self.pulse.close()
+        if self._handover is not None:
+            self._handover.close()
         self.settled.set()
         self.left.set()
         return code
@@ -151,6 +162,14 @@ class InstanceProcess:
     async def end_sessions(self, hosts: str) -> None:
         """End the sessions that a dead instance has left, so that others get its keys immediately."""
         await asyncio.gather(*(_end_session(hosts, session) for session in self._sessions.values()))
+
+    def take_connections(self, connections: list[socket.socket]) -> bool:
+        """Pass accepted connections to the instance, once it is ready. Return whether that was possible."""
+        if self._handover is not None and self._takes_connections:
+            with contextlib.suppress(OSError):  # it has ended
+                send_connections(self._handover, connections)
+                return True
+        return False
 
     def tell_leaving(self) -> None:
         """Tell the instance that the others of this machine leave too."""

@@ -16,6 +16,8 @@ The order in the last row matters: an instance's sessions must stay open as long
 If the first start fails, the supervisor exits, unless the machine runs a replica. The cell needs that replica's vote, so the
 supervisor then retries for as long as it takes, and responds with 503 while no instance is ready.
 
+While no instance is ready, the supervisor answers health checks itself; see `_unavailable`.
+
 When all instances shut down, the supervisor closes its own copy of the socket first. The port then refuses connections as soon as
 the last instance stops accepting them, while requests are still in flight. Otherwise the kernel would accept connections that no
 process serves.
@@ -207,10 +209,16 @@ class Supervisor:
             log.error("the application is not running: %s; retrying, while the replica keeps running", failure)
             self.unavailable.start(f"the application is not running: {failure}. See the log of `synod run`.")
 
+    def _answer_health_checks(self) -> None:
+        """Take over the public port if no instance serves it."""
+        if not (self._serving() or self.is_stopping):
+            self.unavailable.hold()
+
     async def _start(self) -> bool:
         """Start one instance, and return whether it became ready. Run this with `_spawn`: it must not be cancelled."""
         if self.is_stopping:
             return False
+        self._answer_health_checks()
         release = self._releases.current()
         process = InstanceProcess([release.python, *self._arguments], self.public, release.directory, release.variables)
         self._running.append(process)
@@ -230,7 +238,8 @@ class Supervisor:
         await process.settled.wait()
         if process.is_ready:
             log.info("instance %d is ready after %.1f s", process.pid, time.monotonic() - process.began)
-            self.unavailable.stop()
+            if process in self._serving():
+                self.unavailable.hand_over(process.take_connections)
         else:
             self._record_failure(process.failure or f"an instance exited during its start ({process.exit_cause})")
         return process.is_ready
@@ -254,6 +263,7 @@ class Supervisor:
         if process.is_ready and not process.is_stopping and not self.is_stopping:
             what = f"exited ({process.exit_cause})" if ending.done() else "was told to stop by another process"
             log.warning("instance %d %s; starting another one", process.pid, what)
+            self._answer_health_checks()
             if time.monotonic() - process.began > HEALTHY_S:
                 self._pause_s = RESTART_DELAY_S
             elif ending.done() and self._pause_s >= CRASH_LOOP_DELAY_S:
@@ -419,6 +429,7 @@ class Supervisor:
     def _leave(self) -> None:
         """Ask all instances to leave, and give the port up."""
         self.unavailable.stop()
+        self.unavailable.refuse_held("this machine is shutting down")
         self.is_stopping = True
         self.public.close()
         for process in self._running:
