@@ -111,7 +111,7 @@ spec:
           lifecycle:
             preStop:  # delays the pod's shutdown for up to ten minutes, until the other replicas form a majority
               exec:
-                command: [synod, stoppable, /etc/synod/replica.toml, --wait, "600"]
+                command: [synod, stoppable, /etc/synod/replica.toml, --reserve, --wait, "600"]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

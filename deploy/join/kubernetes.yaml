@@ -96,9 +96,9 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
           lifecycle:
-            preStop:  # Kubernetes may replace this pod while another voter is down
+            preStop:  # Kubernetes may replace this pod while another voter is down, or is about to stop
               exec:
-                command: [synod, stoppable, --unless-down, --wait, "300"]
+                command: [synod, stoppable, --reserve, --unless-down, --wait, "300"]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -64,6 +64,7 @@ def test_a_stop_waits_for_the_other_voters_as_long_as_the_manual_says(command: l
     assert (Path(command[0]).name, command[1]) == ("synod", "stoppable")
     options = stoppable.make_context("stoppable", command[2:]).params
     assert options["unless_down"]
+    assert options["reserve"]
     assert options["wait"] < int(setting("TimeoutStopSec"))
     assert f"up to {options['wait']:g} s" in page("operations/containers")
 

@@ -117,7 +117,7 @@ def test_probes_use_https_and_wait_for_the_log():
 def test_a_pod_waits_until_it_may_stop():
     """This wait is shorter than the grace period."""
     *command, wait = CONTAINER["lifecycle"]["preStop"]["exec"]["command"]
-    assert command == ["synod", "stoppable", "/etc/synod/replica.toml", "--wait"]
+    assert command == ["synod", "stoppable", "/etc/synod/replica.toml", "--reserve", "--wait"]
     assert int(wait) + 30 <= POD["terminationGracePeriodSeconds"]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -31,11 +32,33 @@ def test_a_stop_waits_only_while_it_would_end_the_majority(machines: Machines, m
 
 
 @pytest.mark.slow
+def test_only_one_of_two_machines_may_reserve_its_stop(machines: Machines) -> None:  # noqa: F811
+    """The plain check reserves nothing. A reservation outlasts a change of leader, and ends with a restart."""
+    machines.begin()
+    assert [exit_code(machines, number, "--wait=100") for number in range(3)] == [0, 0, 0]
+
+    def race() -> list[int]:
+        with ThreadPoolExecutor() as pool:
+            codes = pool.map(lambda number: exit_code(machines, number, "--reserve"), (1, 2))
+        return [number for number, code in zip((1, 2), codes, strict=True) if code == 0]
+
+    [first] = wait_for(race, "a reservation")
+    second = 3 - first
+    machines.command("transfer-leader")
+    assert exit_code(machines, second, "--wait=100") == 0
+    assert exit_code(machines, second, "--reserve") == 1
+    machines.stop(first)
+    machines.start(first)
+    assert exit_code(machines, second, "--reserve", "--wait=100") == 0
+
+
+@pytest.mark.slow
 def test_the_only_voter_and_an_unlisted_machine_do_not_wait(machines: Machines) -> None:  # noqa: F811
     for number in (0, 1):
         machines.start(number, listed="0")
     machines.ready(0, 1)
     assert (exit_code(machines, 0), exit_code(machines, 1)) == (0, 0)
+    assert (exit_code(machines, 0, "--reserve"), exit_code(machines, 1, "--reserve")) == (0, 0)
 
 
 @pytest.mark.parametrize("arguments", [(), (".",), ("missing",)])

@@ -30,6 +30,7 @@ from ._https import AuthMiddleware, Https, metrics_view_of, view_of
 from ._metrics import FAMILIES, Histogram
 from ._operator import is_from_here, names_this_replica, operator_routes
 from ._peer_survey import PeerSurvey
+from ._reservation import StopReservation
 from ._status import host_status, peer_status, status_document, why_not_ready
 
 if TYPE_CHECKING:
@@ -178,15 +179,16 @@ def admin_server(
         edit: see `PageActions`.
     """
     process = ProcessCollector(registry=None)
+    reservation = StopReservation(host)
 
     async def healthz(_: Request) -> Response:
         return PlainTextResponse("ok\n")
 
     async def readyz(_: Request) -> Response:
         if host.replica.can_read:
-            return PlainTextResponse("ready\n")
+            return PlainTextResponse("ready\n", headers=reservation.headers)
         reasons = [why_not_ready(host.replica), *host.damage]
-        return PlainTextResponse("".join(f"{reason}\n" for reason in reasons), status_code=503)
+        return PlainTextResponse("".join(f"{reason}\n" for reason in reasons), 503, reservation.headers)
 
     async def stoppable(request: Request) -> Response:
         return _stoppable(host, request)
@@ -221,6 +223,7 @@ def admin_server(
             Route("/healthz", healthz),
             Route("/readyz", readyz),
             Route("/stoppable", stoppable),
+            Route("/stoppable", reservation.respond, methods=["POST"]),
             Route("/metrics", metrics),
             Route("/status", status),
             *page_routes(authorize, shared),

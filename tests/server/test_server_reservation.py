@@ -1,0 +1,106 @@
+"""Of the voters that ask to stop, only one gets the reservation. `tests/machine/test_machine_stoppable.py` has real machines."""
+
+from __future__ import annotations
+
+import asyncio
+from http import HTTPStatus
+from types import SimpleNamespace
+
+import pytest
+
+from _cells import PATIENCE_S, Replica, synod
+from _tls import client_context, serving, user_files
+from synod.admin import AdminClient, AdminResponse, AsyncAdminClient
+from synod.server import _reservation
+from synod.server._reservation import StopReservation
+
+
+class Voters:
+    """Replicas whose `/readyz` is a call. A replica that is not in `running` refuses connections."""
+
+    def __init__(self, count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.ids = tuple(range(1, count + 1))
+        self.running: dict[int, StopReservation] = {}
+        self.unready: set[int] = set()
+        for id_ in self.ids:
+            self.start(id_)
+        monkeypatch.setattr(_reservation, "peer_status", self._peers)
+        monkeypatch.setattr(_reservation, "AsyncAdminClient", self._client)
+        monkeypatch.setattr(_reservation, "POLL_S", 0)
+        monkeypatch.setattr(_reservation, "YIELD_S", 0)
+
+    def start(self, id_: int) -> None:
+        replica = SimpleNamespace(id=id_, configuration=SimpleNamespace(voters=self.ids))
+        self.running[id_] = StopReservation(SimpleNamespace(replica=replica, security=None))
+
+    async def granted(self, *ids: int) -> list[int]:
+        """Let these replicas ask at the same time."""
+        refusals = await asyncio.gather(*(self.running[id_].reserve() for id_ in ids))
+        return [id_ for id_, refusal in zip(ids, refusals, strict=True) if refusal is None]
+
+    def _peers(self, replica: SimpleNamespace) -> list[dict]:
+        return [{"id": id_, "connected": True, "http": str(id_)} for id_ in self.ids if id_ != replica.id]
+
+    def _client(self, address: str) -> SimpleNamespace:
+        async def request(_path: str, **_options: object) -> SimpleNamespace:
+            if (id_ := int(address)) not in self.running:
+                raise ConnectionRefusedError
+            response = SimpleNamespace(status=503 if id_ in self.unready else 200, headers=self.running[id_].headers)
+            await asyncio.sleep(0)
+            return response
+
+        return SimpleNamespace(request=request, close=lambda: None)
+
+
+@pytest.mark.parametrize(("count", "asking"), [(3, (1, 2)), (3, (3, 2)), (3, (2, 3, 1)), (5, (5, 4))])
+async def test_exactly_one_of_simultaneous_requests_is_granted(count, asking, monkeypatch):
+    voters = Voters(count, monkeypatch)
+    monkeypatch.setattr(_reservation, "YIELD_S", PATIENCE_S)
+    assert await voters.granted(*asking) == [min(asking)]
+
+
+async def test_the_next_voter_waits_until_the_first_is_ready_again(monkeypatch):
+    """The first voter may ask again, as when an operator's check precedes the unit's."""
+    voters = Voters(3, monkeypatch)
+    assert await voters.granted(2) == [2]
+    assert await voters.granted(1, 3) == []
+    assert await voters.granted(1, 2) == [2]
+    del voters.running[2]
+    assert await voters.granted(1) == []
+    voters.start(2)
+    voters.unready.add(2)
+    assert await voters.granted(1) == []
+    voters.unready.clear()
+    assert await voters.granted(3) == [3]
+
+
+async def test_the_reservation_of_a_replica_that_does_not_stop_expires(monkeypatch):
+    voters = Voters(3, monkeypatch)
+    monkeypatch.setattr(_reservation, "RESERVED_S", 0)
+    assert [await voters.granted(id_) for id_ in (1, 2)] == [[1], [2]]
+
+
+async def test_a_reservation_needs_the_key_of_the_replica(tmp_path):
+    """The route is open for the plain check, and a stranger must not be able to delay a deploy."""
+    async with serving(tmp_path / "cell", alone=True) as server:
+        client = AsyncAdminClient(server.config.http_address)
+        for files, status in ((user_files(tmp_path / "user"), 403), (server.config.tls, 200)):
+            assert (await client.request("/stoppable", {}, tls=client_context(files))).status == status
+        client.close()
+
+
+@pytest.mark.slow
+def test_a_replica_of_an_earlier_version_can_be_stopped_with_a_warning(tmp_path, monkeypatch):
+    """During an upgrade, the new command asks the old replica. Without TLS, a web page cannot reserve either."""
+    with Replica(tmp_path) as replica:
+        config = str(replica.config)
+        done = synod("stoppable", config, "--reserve", "--wait=60")
+        assert (done.returncode, done.stderr) == (0, "")
+        with AdminClient(f"127.0.0.1:{replica.http_port}", 60) as client:
+            assert client.request("/stoppable", {}, headers={"Content-Type": "text/plain"}).status == 403
+
+        request, refused = AdminClient.request, AdminResponse(HTTPStatus.METHOD_NOT_ALLOWED, {}, b"")
+        monkeypatch.setattr(AdminClient, "request", lambda *given: refused if given[2:] else request(*given))
+        done = synod("stoppable", config, "--reserve")
+        assert done.returncode == 0
+        assert "cannot reserve" in done.stderr
