@@ -34,15 +34,15 @@ REQUEST_S: Final = 3.0
 MEMBERS_MAX: Final = 12
 """Maximum number of loads or saves in a batch. So many of the largest states and stored responses fit into a frame."""
 
-Found = tuple[bytes, int] | None
-"""The value and the version of a znode, or None if it does not exist."""
+Found = tuple[bytes, int, int, int] | None
+"""The value, the version, the `mtime` and the owner of a znode, or None if it does not exist."""
 
 _Read = tuple[asyncio.Future[list[Found]], list[str]]
 _Commit = tuple[asyncio.Future[bool], Holder, list[Change]]
 _Member = TypeVar("_Member", _Read, _Commit)
 
 _RESULT: Final = struct.Struct(">i5xi")  # of one read: the operation, and the length of the value or an error code
-_VERSION: Final = struct.Struct(">32xi32x")  # a `Stat`
+_STAT: Final = struct.Struct(">24xqi8xq16x")  # its `mtime`, version and owner
 
 
 class Batches:
@@ -179,8 +179,9 @@ def _take_values(count: int, reader: Reader) -> list[Found] | int:
             at += _RESULT.size
             if op == OP_GET_DATA:
                 end = at + number if number > 0 else at
-                values.append((data[at:end], _VERSION.unpack_from(data, end)[0]))
-                at = end + _VERSION.size
+                mtime_ms, version, owner = _STAT.unpack_from(data, end)
+                values.append((data[at:end], version, mtime_ms, owner))
+                at = end + _STAT.size
             elif op != OP_ERROR:
                 raise RemoteProtocolError(f"a multiRead has a result of the unknown type {op}")
             elif number == ERR_NO_NODE:

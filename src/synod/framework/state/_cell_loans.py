@@ -25,6 +25,7 @@ from synod.formats.state import Layout
 from synod.wire import CREATE_TTL, Change, Check, Create, SetData
 
 from ._batches import REQUEST_S, Batches
+from ._cell_expiry import has_expired
 
 
 class Terms(NamedTuple):
@@ -49,9 +50,11 @@ async def revoke(cell: Cell, terms: Terms) -> None:
         await cell.multi([change], timeout=REQUEST_S)
 
 
-async def would_pass(batches: Batches, checks: list[Check]) -> bool:
-    """Return whether all checks hold, without a write to the cell's log."""
+async def would_pass(cell: Cell, batches: Batches, checks: list[Check]) -> bool:
+    """Return whether all checks hold and none of their keys has expired, without a write to the cell's log."""
     values = await asyncio.gather(*[batches.read([check.path]) for check in checks])
+    if any(has_expired(cell, found) for [found] in values):
+        return False
     return all(found and check.version in (-1, found[1]) for check, [found] in zip(checks, values, strict=True))
 
 

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from typing import Final, Protocol
 
 from synod.base import SynodError
 
+from ._cell_expiry import expires_at
 from ._cell_store import CellStore
 from ._location import LocatedStore
 from ._postgres_pool import CONNECTIONS_MAX
@@ -27,6 +29,9 @@ POLL_S: Final = 0.2
 
 RETRY_S: Final = 1.0
 """Time after which a failed read or a refused watch is tried again."""
+
+_EXPIRY_S: Final = 1.2
+"""Time after the end of a key's lifetime by which the cell has deleted its znode, or shows that it has expired."""
 
 _WRITE_IDS: Final = f"SELECT id, write_id FROM synod_state WHERE name = $1 AND id = ANY ($2) AND {IS_LIVE}"  # noqa: S608 -- constants
 
@@ -58,11 +63,17 @@ class CellSignals:
     async def follow(self, listener: Listener) -> None:
         """Signal once the key is watched, and after its changes, until cancelled."""
         path = self._store.layout.key_path(listener.key)
+        loop = asyncio.get_running_loop()
         while True:
-            with contextlib.suppress(SynodError):  # the read reports a failure that concerns the watchers
+            # The read reports a failure that concerns the watchers.
+            with contextlib.suppress(SynodError), contextlib.ExitStack() as timer:
                 async with contextlib.aclosing(self._store.cell.watch(path)) as changes:
-                    async for _ in changes:
+                    async for change in changes:
                         listener.refresh()
+                        timer.close()
+                        if change.stat and (end := expires_at(change.data or b"", change.stat.mtime)):
+                            # No watch fires while an expired znode waits for its deletion.
+                            timer.callback(loop.call_later(end + _EXPIRY_S - time.time(), listener.refresh).cancel)
                         await asyncio.sleep(PAUSE_S)
             listener.refresh()
             await asyncio.sleep(RETRY_S)

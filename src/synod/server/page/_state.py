@@ -104,7 +104,9 @@ def state_of(view: AuthorizedView, root: str, key: str) -> Document | None:
     """
     keys, name = f"{root}/keys".encode(errors="surrogatepass"), f"/{state_znode_name(key)}".encode()
     for path in (keys + bucket + name for bucket in _BUCKETS):
-        if (value := view.value(path)) is not None and not is_overdue(view.tree.nodes[path], view.tree.cell_time_ms):
+        if (value := view.value(path)) is not None:
+            if is_overdue(view.tree.nodes[path], view.tree.cell_time_ms):
+                return None
             try:
                 shown = StateValue.of(text(path), value).state
             except UserError:
