@@ -20,6 +20,8 @@ from synod.core.replica import Replica
 SUSPICION: Final = "its disk was wiped or rolled back"
 """Part of each reason for a rejection that a late hello of a healthy replica can cause as well. Every version sends these words."""
 
+_REMOVED: Final = "was removed from this cell"
+
 CONFIRM_S: Final = 10.0
 """Time for a suspected replica to connect again. A healthy one needs less than a second, unless its machine is overloaded."""
 
@@ -38,16 +40,22 @@ class Rejections:
     Args:
         replica: this replica.
         report: counts and logs a rejection.
+
+    Attributes:
+        expects_removed: whether this process stops a removed replica itself, so that rejecting one needs no report.
     """
 
     def __init__(self, replica: Replica, report: Callable[[str], None]) -> None:
         self._replica = replica
         self._report = report
+        self.expects_removed = False
         self._reasons: dict[Member, str] = {}  # a replaced or moved member is another key
         self._suspects: dict[int, asyncio.TimerHandle] = {}
 
     def note(self, peer: int | None, reason: str) -> None:
         """Record that a connection was rejected. `peer` is None if it is not known who was at the other end."""
+        if self.expects_removed and _REMOVED in reason:
+            return
         if peer is None or SUSPICION not in reason:
             self._keep(peer, reason)
         elif peer not in self._replica.peers.connected and peer not in self._suspects:

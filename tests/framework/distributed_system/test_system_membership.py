@@ -21,6 +21,8 @@ import pytest
 from _cells import PATIENCE_S, wait_for
 from synod import DistributedSystem, Request
 from synod.base import DataDirError, NotApplied, UserError
+from synod.framework.distributed_system.replicas import OwnCell
+from synod.server._peer_troubles import Rejections
 from synod.server.embedded import _member_changes
 from synod.service import AsyncDistributedSystem
 
@@ -192,8 +194,8 @@ def test_an_unsafe_change_is_refused_and_changes_nothing(make, tmp_path):
     system.stop_node("node3")
     for method, arguments, message in [
         (system.remove_node, ["node9"], "there is no node"),
-        (system.add_node, ["node3"], "listed twice"),
-        (system.add_node, [a], "List only names"),
+        (system.add_node, ["node3"], "already a node"),
+        (system.add_node, [a], "'a' cannot join named nodes"),
         (system.add_node, ["db:2181"], "looks like an address"),
         (system.add_node, ["node4", -1], "non-negative"),
         (system.add_node, ["photos"], "is not empty"),
@@ -267,6 +269,57 @@ def test_a_data_dir_opens_with_either_list_after_a_crash_in_a_change(tmp_path, s
 
 
 @pytest.mark.slow
+def test_the_old_list_opens_until_a_new_node_serves(tmp_path, monkeypatch):
+    """A crash while `add_node` waits for the new node's first response leaves a directory that the old list opens."""
+    wait_serving = OwnCell._wait_serving
+
+    async def copy_as_a_crash_would(cell):
+        await wait_serving(cell)
+        stored.append((tmp_path / "nodes.json").read_bytes())
+
+    stored = []
+    with DistributedSystem(["node1"], data_dir=tmp_path) as system, monkeypatch.context() as patch:
+        write(system, "key", 1)
+        patch.setattr(OwnCell, "_wait_serving", copy_as_a_crash_would)
+        system.add_node("node2")
+    with pytest.raises(DataDirError, match="holds the data of the nodes node1, node2"):
+        DistributedSystem(["node1"], data_dir=tmp_path)
+    (tmp_path / "nodes.json").write_bytes(*stored)
+    with DistributedSystem(["node1"], data_dir=tmp_path) as system:
+        assert copies(system, "key") == {"node1": 1}
+
+
+@pytest.mark.slow
+def test_removing_a_running_node_logs_no_advice_to_stop_it(caplog, monkeypatch):
+    """The removed replica reconnects until it is stopped. Its rejection is expected, and the user has nothing to do."""
+    note, remove, rejected = Rejections.note, _member_changes.MemberChanges.remove, threading.Event()
+
+    def note_and_tell(rejections, peer, reason):
+        note(rejections, peer, reason)
+        if "was removed" in reason:
+            rejected.set()
+
+    async def remove_and_linger(changes, id_):
+        await remove(changes, id_)
+        assert await asyncio.to_thread(rejected.wait, PATIENCE_S)
+
+    monkeypatch.setattr(Rejections, "note", note_and_tell)
+    monkeypatch.setattr(_member_changes.MemberChanges, "remove", remove_and_linger)
+    with DistributedSystem(NAMES) as system:
+        system.remove_node(leader(system))
+    assert "was removed" not in caplog.text
+
+
+@pytest.mark.slow
+def test_an_item_of_nodes_can_be_stopped_and_started(make):
+    system = make(["node1"])
+    system.stop_node(system.nodes[0])
+    assert system.nodes[0].state == "stopped"
+    system.start_node(system.nodes[0])
+    assert write(system, "key", 1)
+
+
+@pytest.mark.slow
 def test_a_canceled_change_finishes():
     async def main():
         async with AsyncDistributedSystem(["node1"]) as system:
@@ -320,6 +373,9 @@ def test_urls_come_and_go(make):
         url = f"http://127.0.0.1:{server.server_port}"
         system = make([a], cell="local")
         system.add_node(url)
+        for again in (url, f"{url}/"):  # a second entry would still get requests after remove_node
+            with pytest.raises(UserError, match="already a node"):
+                system.add_node(again)
         assert {read(system, "key").node for _ in range(2)} == {a, url}
         system.remove_node(url)
         assert served(system, 2) == {"a": 2}

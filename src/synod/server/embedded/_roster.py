@@ -3,7 +3,7 @@
 A directory whose nodes never changed has no roster: its ids follow the sorted names. The first change writes `nodes.json`.
 
 A membership change takes several steps, and a crash can come between any two. So a node is the *spare* from before it is added
-until it votes, and from before it is removed until its data is deleted. A spare may or may not be a member of the cell, and the
+until it serves, and from before it is removed until its data is deleted. A spare may or may not be a member of the cell, and the
 cell may need its vote. Recovery has one rule: start the spare, and remove it. That undoes an addition, and completes a removal.
 """
 
