@@ -7,6 +7,7 @@ import contextlib
 import itertools
 import json
 import shlex
+import threading
 
 import psycopg
 import pytest
@@ -18,17 +19,21 @@ from state_databases import server, sql, url
 import synod
 from _docs import example, page
 from _peers import JVM, ZooKeeper
+from synod.base import NoNode
 from synod.framework.state import (
     Database,
+    Row,
     StateAdmin,
     _admin,
     _cell_rows,
     _location,
     _postgres_tables,
+    _progress,
     open_store,
     options_of,
     parse_lines,
 )
+from synod.tools.cli import _state
 from synod.tools.cli._app import app
 
 LINES = '{"key":"/items/a","state":{"z":1,"a":"苹果\u2028\\"\\\\"}}\n{"key":"/items/b","state":{"stock":2}}\n'
@@ -219,8 +224,8 @@ def interrupt(monkeypatch, step):
     steps = itertools.count()
 
     def failing(method):
-        async def call(*given):
-            await method(*given)
+        async def call(*given, **named):
+            await method(*given, **named)
             if next(steps) == step:
                 raise synod.OutcomeUnknown("interrupted")
 
@@ -248,7 +253,7 @@ def test_an_interrupted_move_is_completed_or_undone(run, url, step):
     run("shop", "--import", "-", stdin=LINES)
     for begun, ended in (("postgresql", "cell"), ("postgresql",) * 2, ("cell", "postgresql"), ("cell",) * 2):
         with pytest.MonkeyPatch.context() as patch:
-            interrupt(patch, step)
+            interrupt(patch, step if begun == "cell" else min(step, 3))  # the next step ends a move to PostgreSQL
             run("shop", "--move-to", begun, "--database", url, code=3)
         for state in (True, url):
             with pytest.raises(synod.UserError, match="was interrupted"):
@@ -256,6 +261,113 @@ def test_an_interrupted_move_is_completed_or_undone(run, url, step):
         run("shop", "--move-to", ended, "--database", url)
         assert exported(run, *(() if ended == "cell" else ("--database", url))) == sorted(LINES.split("\n"))
         assert asyncio.run(start(ended == "cell" or url)) == b'{"stock":2}'
+
+
+@with_postgres
+def test_the_service_runs_while_a_move_deletes_the_original(run, url, monkeypatch):
+    """An interrupted deletion is reported, and is completed without stopping the service."""
+    move = ("shop", "--move-to", "postgresql", "--database", url)
+    run("shop", "--import", "-", stdin=LINES)
+    found = []
+
+    async def clear(*_, **__):
+        found.append(await start(url))
+        raise synod.OutcomeUnknown("interrupted")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(_cell_rows.CellRows, "clear", clear)
+        said = run(*move, code=3).stderr
+    assert found == [b'{"stock":2}']
+    assert "you can start it now. Deleting the original" in said
+    assert "repeat this command" in said
+    assert "still holds 2 keys" in run("shop").stderr
+    with shop(url) as client:
+        assert client.post("/items/b").json() == {"stock": 3}
+        assert json.loads(run(*move, "--json").stdout) == {"store": "postgresql", "moved": None}
+        assert client.post("/items/b").json() == {"stock": 4}
+    assert run("shop").stderr == run(*move).stderr == ""
+
+
+@with_postgres
+@pytest.mark.parametrize("paused_in", ["is_empty", "check_held"])
+async def test_a_late_deletion_of_the_original_spares_a_state_that_has_moved_back(url, synod_cell, paused_in):
+    """The command pauses before it keeps other commands away, or loses its znode just before a deletion."""
+    async with synod.connect() as cell, synod.connect() as operator:
+        with contextlib.closing(Database(url)) as database:
+            await StateAdmin(cell, "shop").import_rows(parse_lines(LINES.encode(), ""), overwrite=False)
+            late, other = StateAdmin(cell, "shop", database), StateAdmin(operator, "shop", database)
+            await late.move("postgresql")
+            part = late.in_cell if paused_in == "is_empty" else late.locator
+            method = getattr(part, paused_in)
+
+            async def paused(*fence):
+                setattr(part, paused_in, method)
+                result = await method(*fence)
+                if fence:
+                    with pytest.raises(synod.UserError, match="in use"):
+                        await other.move("cell")
+                    await operator.delete(*fence)
+                await other.move("cell")
+                return result
+
+            setattr(part, paused_in, paused)
+            with contextlib.suppress(NoNode):
+                await late.delete_original(lambda: None)
+    assert await start(True) == b'{"stock":2}'
+
+
+@with_postgres
+def test_long_commands_report_their_progress_only_on_stderr(run, url, monkeypatch):
+    assert run("quiet", "--import", "-", stdin=LINES).stderr.count("\n") == 1  # that the state is new
+    monkeypatch.setattr(_progress, "REPORT_S", 0)
+    lines = [f'{{"key":"/items/{number}","state":{{"a":1}}}}' for number in range(450)]
+    imported = run("shop", "--import", "-", "--json", stdin="\n".join(lines))
+    assert json.loads(imported.stdout) == {"created": 450, "replaced": 0, "unchanged": 0, "expired": 0}
+    export = run("shop", "--export")
+    assert sorted(export.stdout.splitlines()) == sorted(lines)
+    moved = run("shop", "--move-to", "postgresql", "--database", url, "--json")
+    assert json.loads(moved.stdout) == {"store": "postgresql", "moved": 450}
+    assert "reading lines: 200\n" in imported.stderr
+    for step in ("importing keys", "exporting keys", "copying keys", "deleting keys from the cell"):
+        for count in (200, 450):
+            assert f"synod: {step}: {count} of 450\n" in imported.stderr + export.stderr + moved.stderr
+
+
+async def test_an_import_lets_its_session_send_heartbeats(synod_cell):
+    """The event loop gets a turn after every page, in each pass over the keys or states of the input."""
+    loop, since_turn, longest = asyncio.get_running_loop(), set(), 0
+
+    class Watched(Row):
+        def __getattribute__(self, name):
+            nonlocal longest
+            if name in ("key", "value"):
+                if not since_turn:
+                    loop.call_soon(since_turn.clear)
+                since_turn.add(id(self))
+                longest = max(longest, len(since_turn))
+            return super().__getattribute__(name)
+
+    async with synod.connect() as cell:
+        for value in (b'{"a":10}', b'{"a":2}'):
+            rows = [Watched(f"/items/{number}", value) for number in range(3 * _admin.PAGE_ROWS)]
+            await _state._import(rows, StateAdmin(cell, "shop"), [], None, overwrite=True)
+    assert 0 < longest <= 2 * _admin.PAGE_ROWS
+
+
+async def test_an_export_keeps_its_session_while_its_reader_is_slow(synod_cell, monkeypatch):
+    loop, served = asyncio.get_running_loop(), []
+
+    def write(_):
+        turn = threading.Event()
+        loop.call_soon_threadsafe(turn.set)
+        served.append(turn.wait(10))
+
+    monkeypatch.setattr(_state, "_write", write)
+    monkeypatch.setattr(_state, "_WRITE_BYTES", 1)
+    async with synod.connect() as cell:
+        await (admin := StateAdmin(cell, "shop")).import_rows([Row("/items/a", b'{"a":1}')], overwrite=False)
+        await _state._export(admin)
+    assert served == [True, True]
 
 
 @with_postgres

@@ -4,8 +4,11 @@ Each change has the same steps, so that it can be interrupted anywhere and then 
 
 1. Keep instances away (`Locator.exclusive`), and check everything that can be checked. A refusal changes nothing.
 2. Record the command as unfinished. From here on no instance starts, even if this process dies.
-3. Change the data. A move switches the location once the copy is complete, and only then deletes the original.
+3. Change the data. A move switches the location once the copy is complete.
 4. Record the command as finished.
+
+After a move to PostgreSQL, `delete_original` empties the cell while instances may already run. Nothing reads those rows
+anymore, and a move back begins by deleting what is left of them.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from typing import Final, NamedTuple
 
 from synod.base import STATE_PATH, NoNode, QuotaExceeded, UserError, counted
@@ -26,6 +29,7 @@ from ._cell_rows import CellRows
 from ._location import Locator
 from ._postgres_pool import Database
 from ._postgres_tables import PostgresRows
+from ._progress import Progress
 from ._rows import CALLS, KEYS, KINDS, PAGE_ROWS, RESPONSES, Kind, Row, Rows
 from ._shapes import recorded_shapes
 
@@ -76,12 +80,22 @@ class StateAdmin:
         name: of the service, or `system:NAMESPACE`.
         database: where the state is, or where it goes; None if only the cell is involved.
         chroot: of the state, for a client that has no chroot itself.
+        progress: of the command.
     """
 
-    def __init__(self, cell: Cell, name: str, database: Database | None = None, *, chroot: str = "") -> None:
+    def __init__(
+        self,
+        cell: Cell,
+        name: str,
+        database: Database | None = None,
+        *,
+        chroot: str = "",
+        progress: Progress | None = None,
+    ) -> None:
         self.name = name
+        self.progress = progress or Progress()
         self.locator = Locator(cell, name, chroot=chroot)
-        self.in_cell = CellRows(self.locator)
+        self.in_cell = CellRows(self.locator, self.progress)
         self._cell = cell
         self._in_database = (
             None if database is None else PostgresRows(database, cell.chroot, name, self.locator.check_exclusive)
@@ -136,6 +150,13 @@ class StateAdmin:
             )
         return self.in_cell
 
+    async def pages(self, rows: Rows, kind: Kind, verb: str) -> AsyncIterator[list[Row]]:
+        """Yield all rows of a kind, as a step of the command. PostgreSQL gives no total, which would take a scan."""
+        advance = self.progress.step(f"{verb} {kind}", await self.in_cell.count(kind) if rows is self.in_cell else None)
+        async for page in rows.pages(kind):
+            yield page
+            advance(len(page))
+
     def _database(self, location: Location) -> PostgresRows:
         if self._in_database is None:
             raise UserError(f"the state of {self.name} is in {location}. Nothing was changed. Add --database URL.")
@@ -169,7 +190,11 @@ class StateAdmin:
             QuotaExceeded: the keys or calls would not fit.
         """
         now = time.time()
-        wanted = {row.key: row for row in given if row.expires_at is None or row.expires_at > now}
+        wanted = {
+            row.key: row
+            async for row in self.progress.each("checking expiry times", given)
+            if row.expires_at is None or row.expires_at > now
+        }
         expired, unchanged = len(given) - len(wanted), 0
         async with self.locator.exclusive():
             location = await self.find() or await self._new_location()
@@ -177,7 +202,7 @@ class StateAdmin:
                 self.locator.check_finished(location)
             rows = await self.rows(location)
             replaced: list[Row] = []
-            async for page in rows.pages(KEYS):
+            async for page in self.pages(rows, KEYS, "comparing stored"):
                 for old in page:
                     if (new := wanted.get(old.key)) is None:
                         continue
@@ -195,34 +220,40 @@ class StateAdmin:
             if new_calls:
                 await rows.calls.prepare()
             if rows is self.in_cell:
-                await self._check_import_fits(KEYS, list(wanted.values()), replaced)
+                await self._check_import_fits(KEYS, wanted.values(), replaced)
                 await self._check_import_fits(CALLS, new_calls, [])
             await self.locator.record(location._replace(unfinished=_IMPORT))
             # Keys that shrink go first, so that the quota is not exceeded on the way.
-            sizes = {old.key: len(old.value) for old in replaced}
-            ordered = sorted(wanted.values(), key=lambda row: len(row.value) > sizes.get(row.key, 0))
-            by_kind: dict[Kind, list[Row]] = {KEYS: ordered, CALLS: new_calls}
+            shrinking = [
+                wanted.pop(old.key)
+                async for old in self.progress.each("ordering keys", replaced)
+                if len(wanted[old.key].value) <= len(old.value)
+            ]
+            by_kind: dict[Kind, list[Row]] = {KEYS: [*shrinking, *wanted.values()], CALLS: new_calls}
             for kind, added in by_kind.items():
+                advance = self.progress.step(f"importing {kind}", len(added))
                 for start in range(0, len(added), PAGE_ROWS):
-                    await rows.put(kind, added[start : start + PAGE_ROWS])
+                    await rows.put(kind, page := added[start : start + PAGE_ROWS])
+                    advance(len(page))
             if calls:  # last, so that an interrupted import does not make the state count as used
                 await self.locator.mark_calls(has_calls=True)
             await self.locator.record(location._replace(unfinished=""))
             await self._report_calls()
-        return Imported(len(wanted) - len(replaced), len(replaced), unchanged, expired, call_counts)
+        return Imported(len(by_kind[KEYS]) - len(replaced), len(replaced), unchanged, expired, call_counts)
 
     async def _choose_calls(
         self, rows: Rows, location: Location, calls: Sequence[StoredCall], *, adds_calls: bool | None
     ) -> tuple[list[Row], ImportedCalls]:
-        pending = {StoredCall(name).id for name in await rows.calls.names()}
-        missing = [call for call in calls if call.id not in pending]
+        each = self.progress.each
+        pending = {StoredCall(name).id async for name in each("listing pending calls", await rows.calls.names())}
+        missing = [call async for call in each("comparing calls", calls) if call.id not in pending]
         if missing and adds_calls is None and await self._is_used(rows, location):
             raise UserError(
                 f"{self.name} lacks {counted(len(missing), 'call')} of the input, such as {missing[0].id}. A call that "
                 "has run since the export would be applied twice. Nothing was imported. Add `--missing-calls skip` if "
                 "they have run, or `--missing-calls add` if not. To return to the export, --delete the state first."
             )
-        new = [] if adds_calls is False else [Row(*call) for call in missing]
+        new = [] if adds_calls is False else [Row(*call) async for call in each("preparing calls", missing)]
         unchanged = len(calls) - len(missing)
         return new, ImportedCalls(len(new), unchanged, len(missing) - len(new), len(pending) - unchanged)
 
@@ -234,15 +265,19 @@ class StateAdmin:
         rows = self._in_database
         return Location(CELL) if rows is None else Location(POSTGRESQL, rows.database.address, await rows.ensure_id())
 
-    async def _check_import_fits(self, kind: Kind, wanted: list[Row], replaced: list[Row]) -> None:
+    async def _check_import_fits(self, kind: Kind, wanted: Collection[Row], replaced: list[Row]) -> None:
         await self.in_cell.prepare()
         usage = await self.in_cell.usage(kind)
-        added = sum(self.in_cell.counted_size(kind, row) for row in wanted)
-        removed = sum(self.in_cell.counted_size(kind, row) for row in replaced)
+        added, removed = await self._counted_size(kind, wanted), await self._counted_size(kind, replaced)
         if wanted:
             await self.check_fits(
                 kind, entries=usage.entries + len(wanted) - len(replaced), size=usage.size + added - removed
             )
+
+    async def _counted_size(self, kind: Kind, rows: Collection[Row]) -> int:
+        return sum(
+            [self.in_cell.counted_size(kind, row) async for row in self.progress.each(f"measuring {kind}", rows)]
+        )
 
     async def check_fits(self, kind: Kind, *, entries: int, size: int) -> None:
         """Raise `QuotaExceeded` unless the cell may hold this much of a kind."""
@@ -258,12 +293,15 @@ class StateAdmin:
     async def move(self, store: str) -> int | None:
         """Move the keys, responses and calls. After an interruption, either store completes or undoes the move.
 
+        After a move to PostgreSQL, call `delete_original`.
+
         Returns:
             The number of keys in the store afterward, or None if the state was already there.
         """
         assert self._in_database is not None, "the command requires --database"
         database = self._in_database
-        await self.locate()
+        if store == POSTGRESQL and await self._is_in_database():  # instances may be running
+            return None
         async with self.locator.exclusive():
             location = await self.locate()
             if not location.unfinished.startswith(MOVE):
@@ -285,10 +323,9 @@ class StateAdmin:
             await self.locator.record(location)
             if location.store != store:
                 await database.set_open(is_open=False)
-                await _copy(source, target)
+                await _copy(lambda kind: self.pages(source, kind, "copying"), target)
                 await self.locator.record(location := location._replace(store=store))
             if store == POSTGRESQL:
-                await self.in_cell.clear()
                 await database.set_open(is_open=True)
             elif await database.find_id() == location.state_id:
                 await database.drop()
@@ -296,10 +333,34 @@ class StateAdmin:
             await self._report_calls()
             return (await target.usage(KEYS)).entries
 
+    async def _is_in_database(self) -> bool:
+        """Return whether the state is complete and in PostgreSQL. Raise `UserError` if that is another database."""
+        location = await self.locate()
+        if location.store != POSTGRESQL or location.unfinished:
+            return False
+        await self.locator.check_database(location, self._database(location))
+        return True
+
+    async def delete_original(self, announce: Callable[[], None]) -> None:
+        """Delete the rows that a move to PostgreSQL has left in the cell. Instances can start and run meanwhile.
+
+        Each deletion checks the znode of `shared`. While that exists, no command can make the cell the location again.
+
+        Args:
+            announce: is called before the first deletion, if there is one.
+        """
+        if await self.in_cell.is_empty():
+            return
+        async with self.locator.shared() as fence:
+            if await self._is_in_database():
+                announce()
+                await self.in_cell.clear(fence=fence)
+
     async def _before_move_to_cell(self, location: Location, database: PostgresRows) -> Location:
         await self.in_cell.prepare()
         for kind in KINDS:
-            sizes = [self.in_cell.counted_size(kind, row) async for page in database.pages(kind) for row in page]
+            pages = self.pages(database, kind, "measuring")
+            sizes = [self.in_cell.counted_size(kind, row) async for page in pages for row in page]
             await self.check_fits(kind, entries=sum(map(bool, sizes)), size=sum(sizes))
         return location
 
@@ -343,9 +404,9 @@ class StateAdmin:
         await self.in_cell.remove_root()
 
 
-async def _copy(source: Rows, target: Rows) -> None:
+async def _copy(pages: Callable[[Kind], AsyncIterator[list[Row]]], target: Rows) -> None:
     await target.clear()  # what an interrupted move has left
     for kind in KINDS:
-        async for page in source.pages(kind):
+        async for page in pages(kind):
             if page:
                 await target.put(kind, page)

@@ -18,12 +18,16 @@ from ._calls import CallTable
 from ._cell_calls import CALL_BYTES_DEFAULT
 from ._cell_store import CellStore
 from ._location import Locator
+from ._progress import Progress
 from ._quotas import COUNT_DEFAULT, KEY_BYTES_DEFAULT, RESPONSE_BYTES_DEFAULT, Quotas
 from ._rows import CALLS, KEYS, PAGE_ROWS, RESPONSES, Kind, Row
 from ._store import EMPTY, RESPONSE_KEPT_S
 
 _TRANSACTION_BYTES: Final = 512 << 10
 """A transaction ends once it has this size, which keeps it below the protocol's limit of 1 MiB."""
+
+_BUCKETS_LISTED: Final = 8
+"""Buckets that are listed together. All 256 of a million keys would block the command and a replica for half a second."""
 
 _DELETION_S: Final = 1.0
 """The interval in which a running cell deletes expired znodes."""
@@ -44,13 +48,14 @@ class CellRows:
     """All keys, stored responses and calls of one service or system in the cell.
 
     Args:
-        locator: of the state. Rows can be changed only within its `exclusive`.
+        locator: of the state. Rows can be changed only within its `exclusive`, except by `clear` with a fence.
+        progress: of the command.
     """
 
-    def __init__(self, locator: Locator) -> None:
+    def __init__(self, locator: Locator, progress: Progress) -> None:
+        self._progress = progress
         self._locator = locator
         self._cell = locator.cell
-        self._fence = Check(locator.command_path)
         self._layout = layout = locator.layout
         self._quotas = Quotas(locator.cell)
         self.directories: dict[Kind, list[str]] = {
@@ -96,6 +101,20 @@ class CellRows:
         sizes = [self.counted_size(kind, row) async for page in self.pages(kind) for row in page]
         return Usage(sum(map(bool, sizes)), None, sum(sizes), None)
 
+    async def count(self, kind: Kind) -> int | None:
+        """Return the number of rows if a quota tells it. Some responses count against no quota."""
+        with contextlib.suppress(NoAuth):
+            if kind != RESPONSES and (usage := await self._quotas.usage(self.directories[kind][0])) is not None:
+                return usage.entries
+        return None
+
+    async def is_empty(self) -> bool:
+        """Return whether there are no rows of any kind."""
+        for kind in self.directories:
+            async for _ in self._paths(kind):
+                return False
+        return True
+
     async def set_limits(self, kind: Kind, *, entries_max: int | None, size_max: int | None) -> None:
         """Change the limits that are not None."""
         if kind == CALLS:
@@ -135,12 +154,19 @@ class CellRows:
         if batch:
             await self._replace(batch)
 
-    async def clear(self, below: str = "") -> None:
-        """Delete all rows, or those at and below a znode. The limits remain."""
+    async def clear(self, below: str = "", *, fence: str | None = None) -> None:
+        """Delete all rows, or those at and below a znode. The limits remain.
+
+        Args:
+            below: the znode.
+            fence: the znode of `shared`, for rows that are not the state's location.
+        """
         for kind in self.directories:
+            advance = self._progress.step(f"deleting {kind} from the cell", await self.count(kind))
             async for paths in self._paths(kind):
                 if chosen := [path for path in paths if f"{path}/".startswith(f"{below}/")]:
-                    await self._commit([], replacing=chosen)
+                    await self._commit([], replacing=chosen, fence=fence)
+                    advance(len(chosen))
 
     async def drop(self) -> None:
         """Delete all rows, their directories and their limits."""
@@ -150,7 +176,7 @@ class CellRows:
                 await self._quotas.remove(directory)
             if await self._cell.exists(directory):  # atomically, because `prepare` expects all buckets or none
                 buckets = map(Delete, await self._buckets(directory))
-                await self._cell.multi([self._fence, *buckets, Delete(directory)])
+                await self._cell.multi([Check(self._locator.command_path), *buckets, Delete(directory)])
 
     async def remove_root(self) -> None:
         """Delete the empty directories that remain of a deleted state, unless an instance has started."""
@@ -169,10 +195,17 @@ class CellRows:
             if await self._cell.exists(directory) is None:
                 continue
             buckets = await self._buckets(directory)
-            listed = await asyncio.gather(*map(self._cell.children, buckets))
-            paths = [f"{one}/{name}" for one, names in zip(buckets, listed, strict=True) for name in sorted(names)]
-            for start in range(0, len(paths), PAGE_ROWS):
-                yield paths[start : start + PAGE_ROWS]
+            page: list[str] = []
+            for start in range(0, len(buckets), _BUCKETS_LISTED):
+                group = buckets[start : start + _BUCKETS_LISTED]
+                for bucket, names in zip(group, await asyncio.gather(*map(self._cell.children, group)), strict=True):
+                    for name in sorted(names):
+                        page.append(f"{bucket}/{name}")
+                        if len(page) == PAGE_ROWS:
+                            yield page
+                            page = []
+            if page:
+                yield page
 
     async def _read(self, kind: Kind, path: str) -> Row | None:
         try:
@@ -208,14 +241,15 @@ class CellRows:
         except Unimplemented:
             raise UserError(_NO_EXPIRY) from None
 
-    async def _commit(self, znodes: Sequence[Change], *, replacing: list[str]) -> None:
+    async def _commit(self, znodes: Sequence[Change], *, replacing: list[str], fence: str | None = None) -> None:
         """Delete the paths that exist, and create the znodes. A znode may expire at any moment in between."""
+        fence = fence or self._locator.command_path
         while True:
-            await self._locator.check_exclusive()
+            await self._locator.check_held(fence)
             found = await asyncio.gather(*map(self._cell.exists, replacing))
             replacing = [path for path, stat in zip(replacing, found, strict=True) if stat is not None]
             try:
-                await self._cell.multi([self._fence, *map(Delete, replacing), *znodes])
+                await self._cell.multi([Check(fence), *map(Delete, replacing), *znodes])
             except NoNode:
                 if all(await asyncio.gather(*map(self._cell.exists, replacing))):
                     raise

@@ -23,6 +23,7 @@ from ._calls import CALL_BYTES_MAX, NEVER_MS
 from ._encoding import encode, to_text
 from ._errors import cause_of
 from ._options import TTL_S_MAX
+from ._progress import Progress
 from ._rows import Row
 from ._store import EMPTY
 
@@ -65,7 +66,7 @@ def _moment(seconds: float) -> bytes:
 
 
 def parse_lines(
-    data: bytes, source: str, ttl_s: float | None = None, *, has_paths: bool = False
+    data: bytes, source: str, ttl_s: float | None = None, *, has_paths: bool = False, progress: Progress | None = None
 ) -> list[Row | StoredCall]:
     """Return the keys and calls of a whole file.
 
@@ -74,6 +75,7 @@ def parse_lines(
         source: its name, for messages.
         ttl_s: after how long a key without `expires_at` expires; None keeps it.
         has_paths: whether the keys must be paths, as those of a service are. Only a service has calls.
+        progress: counts the lines.
 
     Raises:
         UserError: a line is invalid, or a key or call occurs twice. The message lists the first such lines.
@@ -82,7 +84,9 @@ def parse_lines(
     problems: list[str] = []
     numbers: dict[str, int] = {}
     expiry = None if ttl_s is None else time.time() + ttl_s
+    advance = (progress or Progress()).step("reading lines")
     for number, found in enumerate(_LINE.finditer(_decoded(data, source)), start=1):
+        advance(1)
         if len(problems) == _PROBLEMS_MAX:
             break
         if not (line := found[1].strip().lstrip("\ufeff")):  # files that were concatenated have several marks

@@ -39,21 +39,29 @@ async def respell(admin: StateAdmin, rows: list[Row], spellings: list[Spelling] 
     if spellings is None:
         spellings = await recorded_spellings(admin)
     by_key: dict[str, Row] = {}
-    for row in rows:
+    changed: list[str] = []
+    encoded = None
+    spelled: list[Row] = []
+    async for row in admin.progress.each("spelling keys", rows):
         key = spell_key(spellings, row.key)
         if (first := by_key.setdefault(key, row)) is not row:
             raise UserError(
                 f"{first.key!r:.100} and {row.key!r:.100} are both the key {key!r:.100} of {admin.name}. Nothing was "
                 "imported. Merge their lines, or remove one of them."
             )
-    if changed := [key for key, row in by_key.items() if key != row.key]:
+        if key != row.key:
+            changed.append(key)
+        if encoded is None and unquote(key) != key:
+            encoded = key
+        spelled.append(row if key == row.key else row._replace(key=key))
+    if changed:
         print_error(
             f"using the service's spelling for {counted(len(changed), 'key')}, such as {changed[0]!r:.100} for "
             f"{by_key[changed[0]].key!r:.100}"
         )
-    if encoded := next((key for key in by_key if unquote(key) != key), None):  # an ID may really contain %40
+    if encoded:  # an ID may really contain %40
         print_error(
             f"keys such as {encoded!r:.100} look percent-encoded, and are not decoded. A request for that path has the "
             f"key {unquote(encoded)!r:.100}. Unless the keys come from an export, decode them and import them again"
         )
-    return [row._replace(key=key) for key, row in by_key.items()]
+    return spelled
