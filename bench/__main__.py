@@ -9,16 +9,27 @@ import json
 import shutil
 import sys
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
-from ._bench import COMPILED, ETCD, OURS, QUICK, SMOKE, SYNOD, ZOOKEEPER, Bench, Effort
+from ._bench import COMPILED, ETCD, OURS, QUICK, SMOKE, SYNOD, ZOOKEEPER, Bench, Effort, python_of
 from ._growth import Sizes, growth
-from ._report import OVER_TLS, heading, markdown
+from ._report import OVER_TLS, heading, machine, markdown
 from ._rows import ROWS
 from .peers import COMPILED_PYTHON, zookeeper_command
 
 TLS_RUN: Final = (*OURS, ZOOKEEPER + OVER_TLS)
 """The systems that `--tls` compares."""
+
+SMOKE_SIZES: Final = Sizes(
+    znodes=(1_000, 10_000),
+    sessions=(10, 100),
+    watches=(0, 100),
+    turns=1,
+    steady_s=1.0,
+    keys=(1_000,),
+    memory_s=1.0,
+    expiry_s=5.0,
+)
 
 Settings = TypeVar("Settings", Effort, Sizes)
 
@@ -34,9 +45,15 @@ def main() -> int:
     parser.add_argument("--set", default="", help="change numbers of bench._bench.Effort: turns=3,measure_s=2")
     parser.add_argument("--replicas", type=int, default=3)
     parser.add_argument("--tls", action="store_true", help="compare synod with and without TLS, and ZooKeeper with TLS")
-    parser.add_argument("--growth", action="store_true", help="only synod, as znodes, sessions and watches grow")
+    parser.add_argument("--growth", action="store_true", help="only synod, as znodes, sessions, watches and keys grow")
+    parser.add_argument(
+        "--parts", default="", help="with --growth: some of cell,start,deploy,restart,backup,export,steady,expiry"
+    )
+    parser.add_argument("--keys", type=int, nargs="+", help="with --growth: the sizes of the service")
     parser.add_argument("--json", type=Path, help="write the report to this file as well")
     options = parser.parse_args()
+    if (options.parts or options.keys) and not options.growth:
+        parser.error("--parts and --keys need --growth")
     gc.freeze()
     gc.disable()  # the generator creates no cycles, and pauses for collection would look like latency of the servers
 
@@ -46,11 +63,10 @@ def main() -> int:
     if options.tls:
         names = [one for name in names for one in (name, name + OVER_TLS) if one in TLS_RUN]
     if options.growth:
-        sizes = Sizes(znodes=(1_000, 10_000), sessions=(10, 100), watches=(0, 100), turns=1, steady_s=1.0)
-        document = growth(names, adjusted(sizes if options.smoke else Sizes(), options.set))
+        document = measure_growth(names, options)
         if options.json:
             options.json.write_text(json.dumps(document, indent=1) + "\n")
-        print(json.dumps(document["growth"], indent=1))
+        print(json.dumps(document, indent=1))
         return 0
     effort = adjusted(SMOKE if options.smoke else QUICK if options.quick else Effort(), options.set)
     if options.faults is not None:
@@ -63,6 +79,27 @@ def main() -> int:
     print(heading(document), end="\n\n")
     print(markdown(document))
     return 0
+
+
+def measure_growth(names: list[str], options: argparse.Namespace) -> dict[str, Any]:
+    """Measure the chosen parts of `--growth`: the curves of the cell, and the operations on a service."""
+    from ._service_growth import PARTS, service_growth  # needs FastAPI, unlike the other measurements
+
+    known = ("cell", *PARTS)
+    parts = options.parts.split(",") if options.parts else known
+    if unknown := [part for part in parts if part not in known]:
+        raise SystemExit(f"--parts knows no {unknown[0]!r}; there are {', '.join(known)}")
+    sizes = adjusted(SMOKE_SIZES if options.smoke else Sizes(), options.set)
+    keys = options.keys or [size for size in sizes.keys if size <= sizes.largest]
+    if any(size < 1 for size in keys):
+        raise SystemExit("--keys must be positive")
+    document = growth(names, sizes) if "cell" in parts else {"machine": machine()}
+    name = next(name for name in names if name in OURS)
+    gc.enable()  # unlike the load generator, asyncio creates cycles
+    found = service_growth(
+        python_of(name), dataclasses.replace(sizes, keys=tuple(keys)), [part for part in parts if part != "cell"]
+    )
+    return document | {"service": {"system": name, "parts": found}}
 
 
 def adjusted(settings: Settings, changes: str) -> Settings:

@@ -53,6 +53,9 @@ class Sizes:
         largest: larger sizes are skipped.
         measure_s: length of the measurement of a point.
         steady_s: length of the steady load that finds pauses.
+        keys: of the service in `_service_growth`.
+        memory_s: length of the load under which that measures a replica's memory.
+        expiry_s: for how long that measures a mass expiry.
     """
 
     znodes: tuple[int, ...] = (1_000, 10_000, 100_000, 1_000_000)
@@ -63,6 +66,9 @@ class Sizes:
     warm_s: float = 0.4
     turns: int = 3
     steady_s: float = 20.0
+    keys: tuple[int, ...] = (100_000, 1_000_000)
+    memory_s: float = 180.0
+    expiry_s: float = 20.0
 
 
 def growth(names: Sequence[str], sizes: Sizes) -> dict[str, Any]:
@@ -95,7 +101,7 @@ def grow(name: str, directory: Path, sizes: Sizes) -> dict[str, Any]:
             filled[0] = count
             assert isinstance(system, SynodCell)
             _digest(system)
-            _rest(system)
+            rest(system)
             yield
 
         curves.append(_curve(cell, "znodes", sizes.znodes, sizes, znodes))
@@ -124,19 +130,19 @@ def _digest(cell: SynodCell) -> None:
                 client.ask(create(f"{ROOT}/digest", b""), allowed=(NODE_EXISTS,))
 
 
-def _rest(cell: Peer) -> None:
+def rest(cell: Peer, within_s: float = REST_S) -> None:
     """Wait until the replicas are idle: after a fill they write a snapshot and compute digests.
 
     Raises:
-        RuntimeError: they are still busy after `REST_S`.
+        RuntimeError: they are still busy after `within_s`.
     """
-    until = time.perf_counter() + REST_S
+    until = time.perf_counter() + within_s
     while time.perf_counter() < until:
         before, began = servers_cpu_s(cell), time.perf_counter()
         time.sleep(LOOK_S)  # no event signals an idle process, so its CPU use is sampled
         if servers_cpu_s(cell) - before < RESTING * (time.perf_counter() - began):
             return
-    raise RuntimeError(f"the replicas still had something to do {REST_S:.0f} s after they were filled")
+    raise RuntimeError(f"the replicas still had something to do {within_s:.0f} s after they were filled")
 
 
 def _curve(cell: Peer, what: str, counts: tuple[int, ...], sizes: Sizes, state: State) -> dict[str, Any]:

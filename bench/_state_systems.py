@@ -43,7 +43,7 @@ def accepts_writes(port: int) -> bool:
     return True
 
 
-class _Parents(Processes):
+class Parents(Processes):
     """Processes that must end their children themselves, which SIGKILL would leave running."""
 
     def kill(self, number: int) -> None:
@@ -79,7 +79,7 @@ class Postgres(Peer):
         data = str(self.directory / "data")
         initdb = [f"{self.programs()}/initdb", "--no-sync", "--no-locale", "-EUTF8", "-Atrust", "-Upostgres", data]
         subprocess.run(initdb, user=user, cwd=self.directory, check=True, capture_output=True)
-        self.processes = _Parents(self.directory)
+        self.processes = Parents(self.directory)
         self.processes.popen = partial(subprocess.Popen, user=user, cwd=self.directory)
         self.processes.add([f"{self.programs()}/postgres", "-D", data, "-h127.0.0.1", f"-p{self.ports[0]}", "-k", ""])
         self.processes.start(0)
@@ -160,7 +160,7 @@ class Restate(Peer):
             'default-num-partitions = 4\ndefault-journal-retention = "0s"\n'
             f"{bound(node)}[admin]\n{bound(self.admin_port)}[ingress]\n{bound(ingress)}"
         )
-        self.processes = _Parents(self.directory)  # npm's command is a script that starts the server
+        self.processes = Parents(self.directory)  # npm's command is a script that starts the server
         self.processes.add(app_command(self.app, "restate", self.app_port))
         self.processes.add(["restate-server", "--config-file", str(config)], {"DO_NOT_TRACK": "1"})
         self.processes.start(0)
