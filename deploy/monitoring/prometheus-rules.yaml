@@ -184,6 +184,48 @@ groups:
           summary: Service {{ $labels.service }} has {{ $value }} overdue stored calls.
           description: Run `synod doctor`, or open the Calls tab of the dashboard.
 
+  - name: synod-findings
+    rules:
+      # The findings of `synod doctor`, except for those that have their own alert. A replica that is not ready has old
+      # data. The minute of history bridges the gaps of an application that keeps crashing.
+      - record: synod:findings
+        expr: >
+          max by (job, cell, id, level, subject) (
+            max_over_time(synod_findings{id!~"majority-lost|no-leader|read-only|replica-down|disk-low|backup-old|state-calls-failing|state-calls-overdue"}[1m])
+            and on (job, instance) synod_ready == 1
+          )
+      - alert: SynodCriticalFinding
+        expr: synod:findings{level="critical"}
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The cell has the critical finding {{ $labels.id }} {{ $labels.subject }}."
+          description: Run `synod doctor`, which says what to do.
+      - alert: SynodFinding
+        expr: synod:findings{level="warning"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cell has the finding {{ $labels.id }} {{ $labels.subject }}."
+          description: Run `synod doctor`, which says what to do.
+      - alert: SynodResponsesFillingUp
+        expr: max by (job, cell, chroot, service) (predict_linear(synod_state_usage_ratio{of="responses"}[2m], 300)) > 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The stored responses of {{ $labels.service }} will reach their limit within minutes.
+          description: Writes with an Idempotency-Key then fail. Raise the limit with `synod state`.
+      - alert: SynodKeysFillingUp
+        expr: >
+          max by (job, cell, chroot, service) (
+            predict_linear(synod_state_usage_ratio{of="keys"}[1h], 86400) > 1 and synod_state_usage_ratio > 0.25
+          )
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The state of {{ $labels.service }} will reach its limit within a day.
+          description: Delete keys, or raise the limit with `synod state`.
+
   - name: synod-security
     rules:
       - alert: SynodCertificateExpiring

@@ -4,7 +4,7 @@
 
 rule_files: [../../deploy/monitoring/prometheus-rules.yaml]
 evaluation_interval: 1m
-group_eval_order: [synod-cell, synod-replicas, synod-performance, synod-security]
+group_eval_order: [synod-cell, synod-replicas, synod-performance, synod-findings, synod-security]
 
 tests:
   - name: a healthy cell is silent, also during a rolling restart
@@ -291,6 +291,40 @@ tests:
         exp_samples:
           - {labels: '{alertname="SynodCallsFailing", cell="prod"}', value: 1}
           - {labels: '{alertname="SynodCallsOverdue", cell="prod"}', value: 1}
+
+  - name: findings alert, unless they are notes, short, outdated, or have their own alert
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="a", id="service-store-failing", level="critical"}', values: 1x40}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="a", id="service-not-running", level="warning"}', values: 1x40}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="a", id="two-voters", level="note"}', values: 1x40}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="a", id="service-stalled", level="warning"}', values: _x13 1x2}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="a", id="disk-low", level="warning"}', values: 1x40}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="b", id="service-down", level="warning"}', values: 1x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="SynodCriticalFinding", cell="prod"}', value: 1}
+          - {labels: '{alertname="SynodFinding", cell="prod"}', value: 1}
+
+  - name: state that grows alerts before it is half full, and steady state does not
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_state_usage_ratio{job="synod", cell="prod", instance="a", service="shop", of="responses"}', values: 0x16 0.16+0.16x5}
+      - {series: 'synod_state_usage_ratio{job="synod", cell="prod", instance="a", service="shop", of="keys"}', values: 0.3+0.001x40}
+      - {series: 'synod_state_usage_ratio{job="synod", cell="prod", instance="a", service="calm", of="responses"}', values: 0.4x40}
+      - {series: 'synod_state_usage_ratio{job="synod", cell="prod", instance="a", service="calm", of="keys"}', values: 0.7x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 19m
+        exp_samples:
+          - {labels: '{alertname="SynodKeysFillingUp", cell="prod"}', value: 1}
+          - {labels: '{alertname="SynodResponsesFillingUp", cell="prod"}', value: 1}
 
   - name: two cells have the same labels
     interval: 1m

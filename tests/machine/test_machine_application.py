@@ -59,6 +59,12 @@ class Shop:
 
         return wait_for(response, f"{status} {text}", PATIENCE_S)[1]
 
+    def is_reported(self, reason: str = "") -> bool:
+        """Return whether `synod doctor` says that this machine serves no requests."""
+        login = {"SYNOD_SECRET": self.cell.secret.reveal()}
+        report = synod("doctor", "--json", cell=self.cell.list("0"), environment=login).stdout
+        return "service-not-running" in report and reason in report
+
     def reload(self) -> tuple[int, str]:
         done = synod("reload", str(self.cell.running[0].pid))
         return done.returncode, done.stderr
@@ -84,10 +90,12 @@ def test_a_member_outlives_broken_releases_and_starts_the_fixed_one(shop: Shop) 
     }.items():
         shop.deploy(source)
         assert "hunter2" not in shop.responds(503, reason)
+    wait_for(lambda: shop.is_reported("lifespan"), "the finding", PATIENCE_S)
     shop.cell.command("create", "/written", done_if="exists")
     shop.deploy(APP)
     shop.cell.says(0, "1 instance at")
     assert {http(shop.cell.public_port, "/")[0] for _ in range(20)} == {200}
+    wait_for(lambda: not shop.is_reported(), "the end of the finding", PATIENCE_S)
     shop.cell.stop(0)
 
 
@@ -96,6 +104,7 @@ def test_a_member_outlives_a_busy_port_and_a_start_that_hangs(shop: Shop) -> Non
     with socket.create_server(("127.0.0.1", shop.cell.public_port)):
         shop.start("--key=/items/{sku}", "--start=1")
         shop.cell.says(0, "cannot listen")
+        wait_for(lambda: shop.is_reported("Cannot listen"), "the finding", PATIENCE_S)
     shop.responds(503, "--start")
     shop.cell.stop(0)
 
@@ -112,6 +121,7 @@ def test_a_crash_loop_is_reported(shop: Shop) -> None:
     shop.deploy(APP.replace('"http":', '"http":\n        os._exit(7)'))
     shop.start("--key=/items/{sku}")
     shop.responds(503, "keep exiting soon after their start (exit code 7)", "/")
+    wait_for(lambda: shop.is_reported("keep exiting"), "the finding", PATIENCE_S)
 
 
 def test_state_is_changed_in_maintenance_mode(shop: Shop) -> None:

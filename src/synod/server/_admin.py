@@ -7,6 +7,7 @@ import functools
 import logging
 import socket
 import time
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -21,7 +22,16 @@ from starlette.routing import Route
 from uvicorn import Config as UvicornConfig
 from uvicorn import Server
 
-from synod.server.page import AuthorizedView, DashboardState, LogEvents, calls_list, page_routes
+from synod.admin.findings import Finding
+from synod.server.page import (
+    AuthorizedView,
+    DashboardState,
+    LogEvents,
+    calls_list,
+    latest_findings,
+    page_routes,
+    state_list,
+)
 from synod.system.version import __version__
 
 from ._callers import ask_callers
@@ -39,13 +49,19 @@ if TYPE_CHECKING:
 
 _FAMILIES = {"gauge": GaugeMetricFamily, "counter": CounterMetricFamily}
 
+_ABOUT_LOCKS = ("deadlock", "lock-wait")
+
 
 class _Collector(Collector):
     """Collects all metrics at the moment of the scrape. `FAMILIES` has their names and types."""
 
-    def __init__(self, host: Host, calls: list[dict[str, Any]]) -> None:
+    def __init__(
+        self, host: Host, *, calls: list[dict[str, Any]], state: list[dict[str, Any]], findings: list[Finding]
+    ) -> None:
         self._host = host
         self._calls = calls
+        self._state = state
+        self._findings = findings
 
     def collect(self) -> Iterable[Metric]:
         """Yield each family with its samples."""
@@ -82,6 +98,8 @@ class _Collector(Collector):
             "synod_ballots": (["outcome"], {(outcome,): count for outcome, count in measures.ballots.items()}),
             "synod_stalls": (["what"], {(what,): count for what, count in measures.stalls.items()}),
             "synod_refusals": (["what"], {(what,): count for what, count in measures.refusals.items()}),
+            "synod_state_usage_ratio": (["service", "chroot", "of", "unit"], _usage_ratios(self._state)),
+            "synod_findings": (["id", "level", "subject"], _finding_counts(self._findings)),
         }
         for count in ("pending", "overdue", "failing"):
             by_service: dict[tuple[str, ...], float] = {(row["name"], row["chroot"]): row[count] for row in self._calls}
@@ -111,6 +129,22 @@ class _Collector(Collector):
             for values, sample in samples.items():
                 family.add_metric(values, sample)
             yield family
+
+
+def _usage_ratios(state: list[dict[str, Any]]) -> dict[tuple[str, ...], float]:
+    return {
+        (row["name"], row["chroot"], part, unit): row[part][unit] / limit if limit else 1.0
+        for row in state
+        for part in ("keys", "responses")
+        for unit in ("count", "bytes")
+        if (limit := row[part][f"{unit}_max"]) is not None
+    }
+
+
+def _finding_counts(findings: list[Finding]) -> dict[tuple[str, ...], float]:
+    """Count the findings. The paths of locks are left out, because a user of the metrics may not read data."""
+    counts = Counter((one.id, one.level, "" if one.id in _ABOUT_LOCKS else one.subject) for one in findings)
+    return {labels: float(count) for labels, count in counts.items()}
 
 
 def _stoppable(host: Host, request: Request) -> Response:
@@ -194,9 +228,11 @@ def admin_server(
         return _stoppable(host, request)
 
     async def metrics(request: Request) -> Response:
-        calls = await calls_list(metrics_view_of(host, request.scope, time.time_ns() // 1_000_000), shared)
+        view = metrics_view_of(host, request.scope, time.time_ns() // 1_000_000).with_status(host_status(host))
+        findings = await latest_findings(view, shared)
+        calls, state = await calls_list(view, shared), await state_list(view, shared)
         registry = CollectorRegistry()
-        registry.register(_Collector(host, calls.document["calls"]))
+        registry.register(_Collector(host, calls=calls.document["calls"], state=state, findings=findings))
         registry.register(process)
         return Response(generate_latest(registry), media_type=CONTENT_TYPE_LATEST)
 

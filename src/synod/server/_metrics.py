@@ -53,6 +53,8 @@ FAMILIES: Final[dict[str, tuple[Kind, str]]] = {
     "synod_calls_pending": ("gauge", "Stored calls of a service that have not succeeded yet, including future timers"),
     "synod_calls_overdue": ("gauge", "Pending calls that were due more than a minute ago"),
     "synod_calls_failing": ("gauge", "Pending calls whose last attempt failed"),
+    "synod_state_usage_ratio": ("gauge", "How much of a limit a service's state in the cell uses. At 1, writes fail"),
+    "synod_findings": ("gauge", "Current findings of `synod doctor`, as this replica sees them"),
     "synod_log_bytes": ("gauge", "Disk space used by this replica's log"),
     "synod_disk_free_bytes": ("gauge", "Free space on the file system of this replica's data directory"),
     "synod_disk_free_min_bytes": ("gauge", "Free space below which this replica warns of low disk space"),
@@ -96,6 +98,14 @@ LABELS: Final = {
     ),
     "synod_calls_overdue": "The labels are those of `synod_calls_pending`.",
     "synod_calls_failing": "The labels are those of `synod_calls_pending`.",
+    "synod_state_usage_ratio": (
+        "`service` and `chroot` are as in `synod_calls_pending`. `of` is `keys` or `responses`, and `unit` is `count` "
+        "or `bytes`."
+    ),
+    "synod_findings": (
+        "`id`, `level` and `subject` are those in docs/reference/findings.md. Findings about locks are counted "
+        "without a subject, because paths may be confidential. A finding that has ended has no sample."
+    ),
     "synod_plain_connections": "`of` is `clients` or `peers`.",
     "synod_peer_connected": "`peer` is the other replica's ID.",
     "synod_peer_lag_slots": "`peer` is the other replica's ID.",

@@ -10,7 +10,10 @@ from ._finding import Finding, Sentence
 from ._observations import Observations
 
 WARNING_PERCENT: Final = 80
-"""How full a quota of state is when it is reported. Instances log their warning at the same level."""
+"""How full a quota of state is when it is reported."""
+
+RESPONSES_WARNING_PERCENT: Final = 50
+"""The same for stored responses. They follow the request rate within minutes, so 80% would leave no time to act."""
 
 FULL_PERCENT: Final = 99
 """From here on writes fail, or are about to: a limit on bytes rejects a write before it is reached exactly."""
@@ -60,9 +63,11 @@ def state(seen: Observations) -> Iterator[Finding]:
     for one in seen.state:
         for part, unit, sentence, flag in _LIMITS:
             used, limit = one[part][unit], one[part][f"{unit}_max"]
-            if limit is None or (percent := 100 * used // limit if limit else 100) < WARNING_PERCENT:
+            warning_percent = RESPONSES_WARNING_PERCENT if part == "responses" else WARNING_PERCENT
+            if limit is None or (percent := 100 * used // limit if limit else 100) < warning_percent:
                 continue
-            command = shlex.join(("synod", "state", one["name"], flag, str(2 * max(used, limit, 1))))
+            factor = 4 if part == "responses" else 2  # enough to end the finding
+            command = shlex.join(("synod", "state", one["name"], flag, str(factor * max(used, limit, 1))))
             advice: list[Sentence] = [
                 ["Delete keys that you no longer need, or raise the limit with `{0}`.", command]
                 if part == "keys"

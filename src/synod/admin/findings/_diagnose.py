@@ -14,7 +14,7 @@ from ._jobs import job_findings
 from ._machines import machines
 from ._members import CellView
 from ._observations import Observations
-from ._services import service_findings
+from ._services import refusal_findings, service_findings
 
 Rule = Callable[[CellView, Observations], Iterable[Finding]]
 
@@ -71,6 +71,7 @@ def diagnose(seen: Observations) -> Diagnosis:
     by_check["access"] += coverage(seen)
     in_tree = [
         *_applications.locks(seen),
+        *refusal_findings(seen.refusals),
         *service_findings(seen.services, seen.now_ms),
         *job_findings(seen.jobs, seen.now_ms),
         *_applications.state(seen),

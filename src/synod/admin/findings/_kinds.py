@@ -272,6 +272,23 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
             "The service has no running instance.",
             "Start the service, or remove its znodes if you have retired it.",
         ),
+        "service-not-running": Kind(
+            ("warning",),
+            "`synod run` serves no requests on a machine, because the application does not start, keeps crashing, or "
+            "cannot open its port. The subject is `HOST:PID`.",
+            "Read the log on that machine. Fix the cause, or roll the release back.",
+        ),
+        "service-store-failing": Kind(
+            ("warning", "critical"),
+            "Instances cannot read their state from PostgreSQL, or their saves are rejected. It is critical if no "
+            "other instance can own the keys.",
+            "Check the database, the network and the credentials.",
+        ),
+        "service-stuttering": Kind(
+            ("warning",),
+            "An instance has paused at least five times in 30 s, for 4 s in total. It keeps its keys.",
+            "Drain it with `synod services NAME --drain INSTANCE`, and check its machine.",
+        ),
         "service-draining": Kind(("warning",), "All of its instances are draining.", "Start or resume an instance."),
         "service-stalled": Kind(
             ("warning",),
@@ -336,8 +353,8 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
         ),
         "state-limit": Kind(
             ("warning", "critical"),
-            "A service's state is at 80% of a limit. It is critical from 99%. Stored calls are measured against "
-            "the part of their limit that requests may fill.",
+            "A service's state is at 80% of a limit, or its stored responses are at 50%. It is critical from 99%. "
+            "Stored calls are measured against the part of their limit that requests may fill.",
             "Delete keys, or raise the limit with the command in the finding.",
         ),
     },

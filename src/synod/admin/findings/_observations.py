@@ -69,6 +69,7 @@ class Observations:
         deadlocks: found in the tree.
         waits: found in the tree.
         services: as the dashboard lists them.
+        refusals: the machines on which `synod run` serves no requests.
         jobs: as the dashboard lists them.
         state: the usage and limits of each service's state, as the dashboard lists them.
         calls: each service's stored calls, as the dashboard lists them.
@@ -103,3 +104,4 @@ class Observations:
     has_all_chroots: bool = True
     denied: Sequence[str] = ()
     uses_secret: bool = False
+    refusals: Sequence[Document] = ()

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from ._coverage import located
-from ._finding import Document, Finding
+from ._finding import Document, Finding, quoted
 
 NAMES_MAX: Final = 5
 """Number of instances or versions that a finding names."""
@@ -23,8 +23,63 @@ def service_findings(services: Sequence[Document], now_ms: int) -> list[Finding]
     return [located(finding, service) for service in services for finding in _of_service(service, now_ms)]
 
 
+def refusal_findings(refusals: Sequence[Document]) -> list[Finding]:
+    """Return the machines on which `synod run` serves no requests."""
+    return [
+        located(
+            Finding(
+                "warning",
+                "service-not-running",
+                f"{row['host']}:{row['pid']}",
+                ["The application on {0} serves no requests", row["host"]],
+                [quoted(row["reason"][:1].upper() + row["reason"][1:])],
+                [["Read the log of `synod run` on that machine. Fix the cause, or roll the release back."]],
+            ),
+            row,
+        )
+        for row in refusals
+    ]
+
+
+def _of_health(name: str, instances: Sequence[Document]) -> Iterator[Finding]:
+    """Yield the problems that instances have published themselves."""
+    if failing := [one for one in instances if one.get("store_failure")]:
+        has_owner = any(one["weight"] and not one.get("store_failure") for one in instances)
+        yield Finding(
+            "warning" if has_owner else "critical",
+            "service-store-failing",
+            name,
+            ["Instances of {0} cannot use their database", name],
+            [
+                ["Requests with a key fail in these processes: {0}.", _processes(failing)],
+                quoted(failing[0]["store_failure"]),
+            ],
+            [["Check the database, and the network and the credentials on those machines."]],
+            _TAB,
+        )
+    if slow := [one for one in instances if one.get("stutters") and one["weight"]]:
+        drain = shlex.join(("synod", "services", name, "--drain", slow[0]["name"]))
+        yield Finding(
+            "warning",
+            "service-stuttering",
+            name,
+            ["An instance of {0} keeps pausing", name],
+            [["These processes keep their keys, so requests for those keys are slow: {0}.", _processes(slow)]],
+            [
+                ["If only one machine is slow, drain each of its instances, as in `{0}`.", drain],
+                ["Look for swapping, CPU limits, and blocking calls in async handlers."],
+            ],
+            _TAB,
+        )
+
+
+def _processes(instances: Sequence[Document]) -> str:
+    return _listed([one["process"] or one["name"] for one in instances])
+
+
 def _of_service(service: Document, now_ms: int) -> Iterator[Finding]:
     name, instances = service["name"], service["instances"]
+    yield from _of_health(name, instances)
     if service["is_down"]:
         remove = shlex.join(("synod", "rm", "-r", service["path"]))
         yield Finding(

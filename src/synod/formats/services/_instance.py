@@ -32,6 +32,8 @@ class Instance(NamedTuple):
         synod: the version of synod.
         public_address: where external requests arrive, if that is known at the start.
         started_ms: when the instance started, in milliseconds since 1970.
+        store_failure: why the instance cannot use its database; empty if it can. Other instances read this too.
+        stutters: whether its event loop pauses again and again.
     """
 
     name: str
@@ -47,10 +49,15 @@ class Instance(NamedTuple):
     synod: str = ""
     public_address: str = ""
     started_ms: int = 0
+    store_failure: str = ""
+    stutters: bool = False
 
     def encode(self) -> bytes:
         """Return the value of the instance's znode."""
-        return compact_json(dict(zip(self._fields[1:], self[1:], strict=True)))
+        fields = dict(zip(self._fields[1:], self[1:], strict=True))
+        if not self.store_failure and not self.stutters:
+            del fields["store_failure"], fields["stutters"]
+        return compact_json(fields)
 
     @classmethod
     def decode(cls, name: str, value: bytes) -> Instance | None:
@@ -75,6 +82,8 @@ class Instance(NamedTuple):
                 text_of(entry, "synod"),
                 text_of(entry, "public_address"),
                 int(number_of(entry.get("started_ms"), 0)),
+                text_of(entry, "store_failure"),
+                entry.get("stutters") is True,
             )
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
             return None

@@ -1,8 +1,9 @@
-"""The reports that callers and instances write while someone has the dashboard open.
+"""The reports that callers and instances write while someone has the dashboard open, and those of supervisors.
 
 /callers/SERVICE             a `ReportRequest`, which a replica writes
 /callers/SERVICE/c-NUMBER    a `CallerReport`
 /callers/SERVICE/i-INSTANCE  an `InstanceReport`
+/refusals/RANDOM             a `Refusal`, whether or not someone is looking
 """
 
 from __future__ import annotations
@@ -11,7 +12,9 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from synod.formats import compact_json, number_of, objects_of, read_object, text_of
+from synod.formats import TEXT_CHARS_MAX, compact_json, number_of, objects_of, read_object, text_of
+
+REFUSALS_PATH: Final = "/refusals"
 
 REQUESTS_MAX: Final = 10
 """Number of keys with requests in flight that are reported, and that are shown for a service."""
@@ -69,6 +72,27 @@ def _is_pair(pair: object) -> bool:
         and len(pair) == 2
         and all(type(number) is int and 0 <= number < _IN_FLIGHT_MAX for number in pair)
     )
+
+
+class Refusal(NamedTuple):
+    """Why the `synod run` with this process id serves no requests."""
+
+    host: str
+    pid: int
+    reason: str
+
+    def encode(self) -> bytes:
+        """Return the value of the znode."""
+        return compact_json(self._asdict())
+
+    @classmethod
+    def decode(cls, data: bytes) -> Refusal:
+        """Read a report. Raise `ValueError` if the value is something else."""
+        fields = read_object(data)
+        host, reason = (text_of(fields, key)[:TEXT_CHARS_MAX] for key in ("host", "reason"))
+        if not host or not reason or type(pid := fields.get("pid")) is not int:
+            raise ValueError("not a supervisor's report")
+        return cls(host, pid, reason)
 
 
 class BusyKey(NamedTuple):

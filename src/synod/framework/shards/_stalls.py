@@ -29,6 +29,9 @@ SESSION_SHARE: Final = 3
 PAUSE_S: Final = 0.5
 """Shortest stall that is taken for a breakpoint during development."""
 
+LATE_S: Final = 0.1
+"""Shortest delay that is counted in `Stalls.pauses`."""
+
 DEVELOPMENT_SESSION_MS_MIN: Final = 86_400_000
 """Only the private cell of a `synod run` during development grants sessions of a day."""
 
@@ -39,9 +42,16 @@ _watched: Final[weakref.WeakValueDictionary[int, Stalls]] = weakref.WeakValueDic
 
 
 class Stalls:
-    """The stalls of the event loop that runs one client. Create it with `Stalls.of`."""
+    """The stalls of the event loop that runs one client. Create it with `Stalls.of`.
+
+    Attributes:
+        pauses: how often the event loop has stood still for `LATE_S` or more.
+        paused_s: the total length of those pauses.
+    """
 
     def __init__(self, cell: Cell) -> None:
+        self.pauses = 0
+        self.paused_s = 0.0
         self._cell = cell
         self._measured_at = cell.now()
         self._length = 0
@@ -90,6 +100,9 @@ class Stalls:
         now = self._cell.now()
         late = now - self._measured_at - round(TICK_S * SECOND)
         self._measured_at = now
+        if late >= LATE_S * SECOND:
+            self.pauses += 1
+            self.paused_s += late / SECOND
         if late >= PAUSE_S * SECOND:
             self._resumed_at = now
         if late >= self._cell.session_timeout_ms * MILLISECOND // SESSION_SHARE:

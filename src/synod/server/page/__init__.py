@@ -14,7 +14,7 @@ from ._events import LogEvents
 from ._history import Counters, Durations
 from ._jobs import job_document, job_named
 from ._locks import holder_named
-from ._routes import PAGE_PATHS, DashboardState, calls_list, page_routes
+from ._routes import PAGE_PATHS, DashboardState, calls_list, latest_findings, page_routes, state_list
 from ._state import location_of
 
 __all__ = [
@@ -33,6 +33,8 @@ __all__ = [
     "holder_named",
     "job_document",
     "job_named",
+    "latest_findings",
     "location_of",
     "page_routes",
+    "state_list",
 ]

@@ -81,6 +81,12 @@ class AuthorizedView:
         view.chroot = chroot.encode(errors="surrogatepass")
         return view
 
+    def with_status(self, status: ReplicaStatus) -> AuthorizedView:
+        """Return a view that also has the status of its replica."""
+        view = copy.copy(self)
+        view._status = status  # noqa: SLF001 -- same class
+        return view
+
     def inside(self) -> AuthorizedView:
         """Return a view whose paths are relative to the chroot, as for a client that has this chroot."""
         view = copy.copy(self)

@@ -15,6 +15,8 @@ import re
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from synod.formats.services import REFUSALS_PATH
+
 from ._authorized_view import AuthorizedView, Document, text
 from ._jobs import JOBS, jobs
 from ._services import SERVICES, SHARDS, services
@@ -34,7 +36,13 @@ LISTS: Final[dict[str, Callable[[AuthorizedView, TimeSlice], Awaitable[list[Docu
 }
 """The lists that each chroot has."""
 
-_LIST_OF: Final = {SERVICES: "services", SHARDS: "services", JOBS: "jobs", SETTINGS: "settings"}
+_LIST_OF: Final = {
+    SERVICES: "services",
+    SHARDS: "services",
+    REFUSALS_PATH.encode(): "services",
+    JOBS: "jobs",
+    SETTINGS: "settings",
+}
 _DIRECTORIES: Final = tuple(_LIST_OF)
 
 _NO_CHROOTS: Final = re.compile(rb"/zookeeper|.*/(?:shards/[^/]+/owners|state/[^/]+/(?:keys|answers|calls))", re.DOTALL)

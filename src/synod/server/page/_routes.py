@@ -10,6 +10,7 @@ and disables all actions, and `synod locks` and `synod services` print a warning
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import hashlib
 import json
@@ -24,7 +25,7 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
 
 from synod.admin import Probe
-from synod.admin.findings import Observations, diagnose
+from synod.admin.findings import Finding, Observations, diagnose
 
 from ._authorized_view import AuthorizedView, Document, text
 from ._browse import TreeBrowser
@@ -36,6 +37,7 @@ from ._history import History
 from ._lock_troubles import deadlocks, long_waits
 from ._locks import LockScan, LockScanner, Queue, VisibleLocks, described, queue_at
 from ._losses import Losses
+from ._refusals import refusals
 from ._replicas import own_probe, replica_rows
 from ._result_cache import KEPT_S, ResultCache
 from ._state import state_of, state_usage
@@ -80,6 +82,9 @@ CONTENDERS_MAX: Final = 1_000
 OLD_MS: Final = 5_000
 """The dashboard shows the time of its last scan of the locks only if the scan is older than this."""
 
+FINDINGS_S: Final = 2.0
+"""Maximum time that a scrape waits for new findings. A scrape that timed out would look like a replica that is down."""
+
 Authorize = Callable[[Request], "AuthorizedView | str"]
 """Returns what the caller of a request may see, or why the request is refused."""
 
@@ -103,6 +108,8 @@ class DashboardState:
         self.browser = TreeBrowser()
         self.keys = KeyLister()
         self.results = ResultCache()
+        self.diagnoses: dict[object, asyncio.Task[None]] = {}
+        self.findings: dict[object, list[Finding]] = {}
 
 
 class EncodedDocument(NamedTuple):
@@ -241,6 +248,29 @@ async def calls_list(view: AuthorizedView, shared: DashboardState) -> EncodedDoc
     return await shared.results.get(("calls", *view.key), make)
 
 
+async def state_list(view: AuthorizedView, shared: DashboardState) -> list[Document]:
+    """Return the usage and the limits of all state, for the metrics."""
+    rows: list[Document] = (await _list("state", view, shared)).document["state"]
+    return rows
+
+
+async def latest_findings(view: AuthorizedView, shared: DashboardState) -> list[Finding]:
+    """Return the Overview's findings for the metrics. If the checks are slow, return those of their previous run."""
+
+    async def check() -> None:
+        try:
+            scan = await shared.results.get("look", partial(shared.locks.scan, view.tree, view.wall_ms), KEPT_S)
+            now = await _now(view, scan, shared)
+            shared.findings[view.key] = [*map(Finding.of, (*now["troubles"], *now["notes"]))]
+        finally:
+            del shared.diagnoses[view.key]
+
+    if view.key not in shared.diagnoses:
+        shared.diagnoses[view.key] = asyncio.create_task(check())
+    await asyncio.wait({shared.diagnoses[view.key]}, timeout=FINDINGS_S)
+    return shared.findings.get(view.key, [])
+
+
 async def _chroots(view: AuthorizedView, shared: DashboardState) -> Chroots:
     if not view.may_enter_chroot:
         return Chroots({name: set() for name in LISTS}, is_complete=True)
@@ -321,7 +351,10 @@ async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> 
     calls = (await calls_list(view, shared)).document
     if calls["is_partial"] and "state" not in denied:
         denied.append("state")
-    has_all_chroots = (await _chroots(view, shared)).is_complete
+    chroots, noting = await _chroots(view, shared), view.noting_denials()
+    has_all_chroots, refusing = chroots.is_complete, refusals(noting, chroots.by_list["services"])
+    if noting.denied and "services" not in denied:
+        denied.append("services")
     services, jobs = (_all_rows(name, lists[name]) for name in ("services", "jobs"))
     found = diagnose(
         Observations(
@@ -331,6 +364,7 @@ async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> 
             deadlocks=[*deadlocks(view, visible)],
             waits=[*long_waits(view, visible)],
             services=services,
+            refusals=refusing,
             jobs=jobs,
             state=lists["state"]["state"],
             calls=calls["calls"],

@@ -3,8 +3,10 @@
 An instance has one *health*, the first of these that applies:
 
     stalled       the cell misses its heartbeats, or it reports that its event loop has just stood still
+    failing       it cannot use its database
     draining      it has weight 0, because it is shutting down or an operator has drained it
     unreachable   other instances cannot connect to its internal port
+    stuttering    its event loop pauses again and again
     serving
 
 Its version is `version=` of `synod.Service`, or else `SYNOD_APP_VERSION`, or else the version of the FastAPI
@@ -105,6 +107,8 @@ def _instance(
         "synod": entry.synod,
         "started_ms": 0 if node is None else node.ctime,
         "health": "stalled" if node is not None and view.silent_ms(node.owner) else "",
+        "store_failure": "",
+        "stutters": False,
         "can_report": False,
         "rate": None,
         "request_share": None,
@@ -113,9 +117,13 @@ def _instance(
 
 
 def _health(instance: Document) -> str:
+    if instance["store_failure"]:
+        return "failing"
     if not instance["weight"]:
         return "draining"
-    return "unreachable" if instance["unreachable_from"] else "serving"
+    if instance["unreachable_from"]:
+        return "unreachable"
+    return "stuttering" if instance["stutters"] else "serving"
 
 
 def _add_shards(
@@ -137,6 +145,7 @@ def _add_shards(
         instance["shards"] = counted.get(name, 0)
         instance["unreachable_from"] = suspected[name]
         instance["drained"] = instance["drained"] or drained.get(name)
+        instance["store_failure"], instance["stutters"] = entry.store_failure, entry.stutters
         instance["can_report"] = bool(entry.synod)
         reports.add_to(instance, name)
         if (report := instance_report(view, name_of_service, name)) is not None:

@@ -27,6 +27,7 @@ from ._logging import configure_supervisor, log
 from ._loopback import check_loopback
 from ._options import INTERNAL_PORTS, InstanceOptions, RunOptions
 from ._reaper import fork_if_init
+from ._refusal_report import RefusalReport
 from ._release import Releases, logical_directory
 from ._reload_socket import reload_socket
 from ._supervisor import RESTART_DELAY_S_MAX, Supervisor, SupervisorOptions, listen
@@ -83,7 +84,7 @@ def run_instances(instance: InstanceOptions, run: RunOptions, *, announce: Repor
             end_sessions=end_sessions,
         )
         watchdog = Watchdog(start_s=run.start_s, hang_s=run.hang_s and max(run.hang_s, 1.0))
-        public = _open_public_port(run.host, run.port, member)
+        public = _open_public_port(run.host, run.port, member, hosts)
         running = Supervisor(
             instance.arguments(), options, public=public, releases=releases, watchdog=watchdog, announce=announce
         )
@@ -96,21 +97,25 @@ def run_instances(instance: InstanceOptions, run: RunOptions, *, announce: Repor
         return asyncio.run(running.run(partial(reload_on_changes, sources=sources), reloads))
 
 
-def _open_public_port(host: str, port: int, member: Joined | None) -> socket.socket:
+def _open_public_port(host: str, port: int, member: Joined | None, hosts: str) -> socket.socket:
     """Open the public port. A member of the cell retries, because giving up would stop its replica."""
+    return listen(host, port) if member is None else asyncio.run(_wait_for_public_port(host, port, member, hosts))
+
+
+async def _wait_for_public_port(host: str, port: int, member: Joined, hosts: str) -> socket.socket:
+    report = RefusalReport(hosts)  # it ends with the event loop
     while True:
         try:
             return listen(host, port)
         except UserError as error:
-            if member is None:
-                raise
+            report.publish(f"cannot listen on {host} port {port}: {error.__cause__}")
             log.error(
                 "cannot listen on %s port %d: %s; retrying, while the replica keeps running",
                 host,
                 port,
                 error.__cause__,
             )
-        if member.wait_for_signal(RESTART_DELAY_S_MAX):
+        if await asyncio.to_thread(member.wait_for_signal, RESTART_DELAY_S_MAX):
             raise SystemExit(0)
 
 

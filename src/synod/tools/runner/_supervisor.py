@@ -44,6 +44,7 @@ from synod.tools.common import Report
 
 from ._instance_process import InstanceProcess
 from ._logging import log
+from ._refusal_report import RefusalReport
 from ._release import Releases
 from ._reload_socket import serve_reloads
 from ._unavailable import UnavailableResponder
@@ -117,6 +118,7 @@ class Supervisor:
         self.restart_wanted = asyncio.Event()
         """Set by SIGHUP. Several signals during a restart mean one more restart."""
         self._options = options
+        self._refusal = RefusalReport(options.hosts)
         self._releases = releases
         self._watchdog = watchdog
         self._announce = announce
@@ -202,10 +204,13 @@ class Supervisor:
     def _warnings(self) -> list[str]:
         return list(dict.fromkeys(text for each in self._serving() for text in each.warnings))
 
-    def _record_failure(self, failure: str) -> None:
-        """Remember why an instance failed. Tell callers too, if only the replica is left on this machine."""
+    def _record_failure(self, failure: str, *, is_crash: bool = False) -> None:
+        """Remember why an instance failed. If none is left, tell the cell, and on a machine with a replica, callers too."""
         self.failure = failure
-        if self._options.has_replica and not (self._serving() or self.is_stopping or self._options.is_reloading):
+        if self._serving() or self.is_stopping or self._options.is_reloading:
+            return
+        self._refusal.publish(failure, lingers_s=HEALTHY_S if is_crash else 0.0)
+        if self._options.has_replica:
             log.error("the application is not running: %s; retrying, while the replica keeps running", failure)
             self.unavailable.start(f"the application is not running: {failure}. See the log of `synod run`.")
 
@@ -238,6 +243,7 @@ class Supervisor:
         await process.settled.wait()
         if process.is_ready:
             log.info("instance %d is ready after %.1f s", process.pid, time.monotonic() - process.began)
+            self._refusal.withdraw()
             if process in self._serving():
                 self.unavailable.hand_over(process.take_connections)
         else:
@@ -267,7 +273,8 @@ class Supervisor:
             if time.monotonic() - process.began > HEALTHY_S:
                 self._pause_s = RESTART_DELAY_S
             elif ending.done() and self._pause_s >= CRASH_LOOP_DELAY_S:
-                self._record_failure(f"instances keep exiting soon after their start ({process.exit_cause})")
+                failure = f"instances keep exiting soon after their start ({process.exit_cause})"
+                self._record_failure(failure, is_crash=True)
             self._fill()
         await ending
         await process.end_sessions(self._options.hosts)

@@ -35,6 +35,7 @@ from synod.framework.state import StateAdmin, StateOptions, StateReader, Store, 
 from synod.system.own_address import LOOPBACK, host_variable, means_loopback, published_address
 from synod.system.version import __version__
 
+from ._health import Health
 from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
 from ._instance_reports import InstanceReports, Traffic, address_text
 from ._internal_port import InternalPort
@@ -125,6 +126,7 @@ class LocalInstance:
         self._version = version
         self._traffic = traffic or Traffic()
         self._reports: InstanceReports | None = None
+        self._health: Health | None = None
         self.stateful: StatefulApp | None = None
         """Runs requests with their state, if the service has any."""
         self._reader: StateReader | None = None
@@ -168,6 +170,8 @@ class LocalInstance:
     @property
     def is_ready(self) -> bool:
         """Whether this instance can serve all keys. With state in the cell, that needs the cell, even if it is fenced."""
+        if self._health is not None and self._health.has_given_up_keys:
+            return False  # reads would still run here, and fail
         cell, state = self.cell, self._state_options
         is_cut_off = cell.state != "connected" and cell.now() >= cell.lease_deadline  # a reconnect does not count
         return self.ownership.is_ready and not (is_cut_off and state is not None and state.url is None)
@@ -210,6 +214,7 @@ class LocalInstance:
             )
             self._reports = InstanceReports(cell, ownership, self._traffic)
             self._reports.start()
+            self._health = Health(cell, ownership, None if self.stateful is None else self.stateful.store)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(READY_S):
                     await ownership.ready()
@@ -453,6 +458,8 @@ class LocalInstance:
         """Stop immediately, without waiting for requests."""
         self.end_watches()
         _local_instances.pop(self, None)
+        if self._health is not None:
+            self._health.stop()
         if self._release_check is not None:
             self._release_check.stop()
         if self.stateful is not None:

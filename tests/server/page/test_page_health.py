@@ -1,0 +1,98 @@
+"""What processes publish about their problems becomes a finding, and every finding is a metric."""
+
+import asyncio
+
+import httpx
+import pytest
+from page_world import replica
+from prometheus_client.parser import text_string_to_metric_families
+
+import synod
+from client.client_systems import wait_until
+from synod.admin.findings import Finding, english
+from synod.formats.services import Instance
+from synod.framework.state import CellStore, Quotas
+from synod.server import _admin
+from synod.server.page import _routes
+from synod.tools.runner import _refusal_report
+
+
+async def scraped(running, name, *labels):
+    async with httpx.AsyncClient(trust_env=False, timeout=30) as http:
+        text = (await http.get(f"http://{running.server.config.http}/metrics")).text
+    [family] = (family for family in text_string_to_metric_families(text) if family.name == name)
+    return {tuple(sample.labels[label] for label in labels): sample.value for sample in family.samples}
+
+
+async def until_findings(running, *expected):
+    async def are_exported():
+        found = await scraped(running, "synod_findings", "level", "id", "subject")
+        return {" ".join(labels) for labels in found if labels[1].startswith(("service", "state"))} == {*expected}
+
+    await wait_until(are_exported, f"the findings {expected}")
+
+
+async def register(cell, name, **fields):
+    path = f"/shards/shop/instances/{name}"
+    await cell.create(path, Instance(name, f"{name}:1", **fields).encode(), ephemeral=True, makepath=True)
+    return path
+
+
+async def test_a_failing_store_is_critical_once_no_instance_is_left(tmp_path):
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        await register(cell, "a", store_failure="no route")
+        healthy = await register(cell, "b")
+        await until_findings(running, "warning service-store-failing shop")
+        await cell.delete(healthy)
+        await until_findings(running, "critical service-store-failing shop")
+        assert not (await running.page("now"))["summary"]["services"]["rows"][0]["is_healthy"]
+
+
+async def test_the_finding_for_a_stuttering_instance_names_drain(tmp_path):
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        await register(cell, "a", stutters=True)
+        await until_findings(running, "warning service-stuttering shop")
+        [finding] = (one for one in (await running.page("now"))["troubles"] if one["id"].startswith("service"))
+        assert "`synod services shop --drain a`" in english(finding["advice"][0])
+
+
+@pytest.mark.parametrize("chroot", ["", "/team"])
+async def test_a_supervisor_reports_its_failure_until_it_ends(tmp_path, monkeypatch, chroot):
+    monkeypatch.setattr(_refusal_report, "CHECK_S", 0.01)
+    monkeypatch.setattr(_refusal_report.socket, "gethostname", lambda: "web2")
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        await cell.create(f"{chroot}/refusals/foreign", b'{"reason": "another program"}', makepath=True)
+        report = _refusal_report.RefusalReport(running.hosts + chroot)
+        report.publish("it cannot be imported")
+        subject = f"{chroot}/" * bool(chroot) + f"web2:{_refusal_report.os.getpid()}"
+        await until_findings(running, f"warning service-not-running {subject}")
+        report.withdraw()
+        await until_findings(running)
+
+
+async def test_stored_responses_warn_at_half_of_their_limit(tmp_path):
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        store = CellStore(cell, "shop")
+        await store.open()
+        await store.close()
+        for directory in (store.layout.keys, store.layout.answers):
+            await Quotas(cell).change(directory, entries_max=2, size_max=1 << 20)
+            await cell.create(f"{directory}/00/entry")
+        await until_findings(running, "warning state-limit /state/shop:responses:count")
+        ratios = await scraped(running, "synod_state_usage_ratio", "service", "of", "unit")
+        assert ratios["shop", "responses", "count"] == ratios["shop", "keys", "count"] == 0.5
+        assert ratios["shop", "keys", "bytes"] < 0.01
+
+
+async def test_slow_checks_do_not_fail_a_scrape(tmp_path, monkeypatch):
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        await register(cell, "a", stutters=True)
+        await until_findings(running, "warning service-stuttering shop")
+        monkeypatch.setattr(_routes, "FINDINGS_S", 0.01)
+        monkeypatch.setattr(_routes, "_now", lambda *_: asyncio.Event().wait())
+        assert ("service-stuttering",) in await scraped(running, "synod_findings", "id")
+
+
+def test_the_metrics_do_not_reveal_the_paths_of_locks():
+    findings = [Finding("warning", "lock-wait", f"/locks/{user}", [""]) for user in ("anna", "bert")]
+    assert _admin._finding_counts(findings) == {("lock-wait", "warning", ""): 2}
