@@ -35,10 +35,9 @@ def usage(cell: SynodCell, service: Peer) -> Iterator[dict[str, Any]]:
 
     def sample() -> None:
         while True:
-            children = _children(os.getpid())
-            roles = dict.fromkeys(_pids(cell), "replica") | dict.fromkeys(_pids(service), "service")
-            for pid in children:
-                role = roles.get(pid, "command")
+            roles = dict.fromkeys(_children(os.getpid()), "command")
+            roles |= dict.fromkeys(_pids(cell), "replica") | dict.fromkeys(_pids(service), "service")
+            for pid, role in roles.items():
                 peaks[role] = max(peaks[role], _largest_bytes(pid))
             if done.wait(SAMPLE_S):
                 return
