@@ -13,10 +13,11 @@ import pytest
 from fastapi import FastAPI, Path
 from pydantic import AfterValidator
 from starlette.testclient import TestClient
+from state_databases import server, url  # noqa: F401 -- fixtures
 from test_state_keys import add_one, command, imported, posted
 
 import synod
-from synod.framework.state import _location
+from synod.framework.state import _location, _postgres_tables
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("synod_cell")]
 
@@ -77,7 +78,7 @@ def test_a_removed_or_narrower_type_must_be_accepted(old, new, sku):
 def test_harmless_changes_start_and_a_restart_reads_no_keys(monkeypatch):
     for count, kind in enumerate([str, int, Annotated[int, Path(gt=3, lt=9)], Decimal], 1):
         assert posted(release(kind), "/items/5") == count
-    monkeypatch.delattr(_location.LocatedStore, "pages")
+    monkeypatch.delattr(_location.LocatedStore, "keys")
     assert posted(release(Decimal), "/items/05") == 5
 
 
@@ -90,13 +91,63 @@ def test_import_and_lookup_use_the_recorded_types():
     assert "look percent-encoded" in imported("/items/a%40b")
 
 
-@pytest.mark.parametrize("has_started", [False, True])
-def test_the_next_start_checks_keys_that_an_import_could_not_spell(has_started):
-    if has_started:
-        posted(release(Title), "/")
+def test_the_next_start_checks_keys_that_an_import_could_not_spell(caplog):
     imported("/items/ann")
     with pytest.raises(synod.UserError, match="spell that key '/items/Ann'"):
         posted(release(Title), "/")
+    command("state", "shop", "--delete", "--yes")
+    posted(release(Title), "/")
+    imported("/items/ann")
+    assert posted(release(Title), "/items/bob") == 1  # this release is unchanged
+    assert "cannot reach, such as '/items/ann'" in caplog.text
+
+
+def test_a_key_that_was_already_hidden_is_only_a_warning(caplog):
+    posted(release(), "/items/007")
+    command("rm", "/state/shop/types")  # 0.3.0 records only the shapes
+    assert posted(release(int), "/items/7") == 1
+    imported("/items/8")
+    assert posted(release(int), "/items/7") == 2
+    assert posted(release(Decimal), "/items/7") == 3
+    assert caplog.text.count("cannot reach, such as '/items/007'") == 3
+
+
+def routes(*keys, state=True):
+    api = FastAPI()
+    for key in keys:
+        api.post(key)(lambda sku: add_one())
+    return TestClient(synod.Service("shop", api, key=keys, state=state))
+
+
+@pytest.mark.parametrize("store", ["cell", pytest.param("url", marks=pytest.mark.requires("postgres"))])
+def test_a_release_lists_only_the_keys_of_the_routes_that_it_changes(request, monkeypatch, store):
+    state, items = store == "cell" or request.getfixturevalue(store), "/items/{sku:int}"
+    listed, keys = [], _location.LocatedStore.keys
+
+    async def noted(store, prefix):
+        listed.append(prefix)
+        async for page in keys(store, prefix):
+            listed.extend(page)
+            yield page
+
+    def start(*templates, path="/"):
+        listed.clear()
+        posted(routes(*templates, state=state), path)
+        return listed
+
+    monkeypatch.setattr(_location.LocatedStore, "keys", noted)
+    monkeypatch.delattr(_location.LocatedStore, "pages")
+    monkeypatch.setattr(_postgres_tables, "_SEARCHED_MAX", 1)
+    start(items, path="/items/1")
+    assert start(items, "/coupons/{sku:int}", "/items/{sku:int}/parts/all", path="/coupons/2") == []
+    assert start(items, "/coupons/{sku:float}", "/items/{sku:int}/parts/all") == ["/coupons", "/coupons/2"]
+    assert start(items, "/items/{sku:int}/parts/all") == ["/coupons", "/coupons/2"]
+
+
+def test_a_new_route_that_takes_over_stored_keys_is_checked():
+    posted(routes("/items/{sku:path}"), "/items/05")
+    with pytest.raises(synod.UserError, match="hide stored keys such as '/items/05'"):
+        posted(routes("/items/{sku:int}"), "/")
 
 
 def test_a_function_keeps_its_escaped_slashes_until_they_are_renamed(monkeypatch, caplog):

@@ -78,7 +78,7 @@ def test_a_removed_key_is_a_warning_and_other_changes_are_silent(synod_cell, cap
     posted(release(PRODUCTS), "/health")
     posted(release(ITEMS), "/items/a")  # renames a key that has no state
     with monkeypatch.context() as patch:
-        patch.delattr(_location.LocatedStore, "pages")  # adding a key needs no scan
+        patch.delattr(_location.LocatedStore, "keys")  # adding a key needs no scan
         posted(release(ITEMS, CARTS), "/carts/a")
     assert "no longer has the key" not in caplog.text
     assert posted(release(ITEMS), "/items/a") == 2

@@ -8,14 +8,17 @@ import itertools
 import secrets
 import time
 from collections.abc import AsyncIterator, Sequence
+from functools import cached_property
 from typing import Final
 
 from synod.base import NoAuth, NodeExists, NoNode, NotApplied, NotEmpty, Unimplemented, UserError
 from synod.formats.state import ID_DIGITS, Layout, StateValue, StoredCall, Usage
 from synod.wire import CREATE_TTL, Change, Check, Create, Delete
 
+from ._batches import Batches
 from ._calls import CallTable
 from ._cell_calls import CALL_BYTES_DEFAULT
+from ._cell_expiry import has_expired
 from ._cell_store import CellStore
 from ._location import Locator
 from ._progress import Progress
@@ -69,6 +72,10 @@ class CellRows:
     def calls(self) -> CallTable:
         """The stored calls, as instances use them."""
         return CellStore(self._cell, self._layout.name).calls
+
+    @cached_property
+    def _batches(self) -> Batches:
+        return Batches(self._cell)
 
     def kind_at(self, path: str) -> Kind | None:
         """Return the kind of rows that a directory, a bucket or a row's znode holds."""
@@ -219,6 +226,12 @@ class CellRows:
             key = path.removeprefix(f"{self._layout.root}/")
             return Row(key, data[ID_DIGITS:], _expiry(stat.mtime, RESPONSE_KEPT_S))
         value = StateValue.of(path, data)
+        if (
+            value.ttl_ms is not None and stat.mtime + value.ttl_ms < 1000 * time.time()
+        ):  # only the server can confirm it
+            [found] = await self._batches.read([path])
+            if found is None or has_expired(self._cell, found):
+                return None
         expires_at = None if value.ttl_ms is None else _expiry(stat.mtime, value.ttl_ms / 1000)
         return None if value.state == EMPTY else Row(Layout.key_of(path.rpartition("/")[2]), value.state, expires_at)
 

@@ -29,6 +29,13 @@ class StateReader:
         await self.located.check()
         return state
 
+    async def keys(self, prefix: str = "") -> AsyncIterator[list[str]]:
+        """Yield the keys without their states."""
+        if await self.located.check():
+            async for page in self.located.store.keys(prefix):
+                yield page
+            await self.located.check()
+
     async def pages(self, prefix: str = "") -> AsyncIterator[list[tuple[str, bytes]]]:
         """Yield the keys with their states."""
         if await self.located.check():

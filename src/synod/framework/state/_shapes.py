@@ -2,8 +2,8 @@
 
 A shape is a key template without names and types. `{}` stands for text within one segment, and `{path}` for any text.
 
-An instance compares its shapes with those of the previous start, and reads all stored keys if one is gone. If some keys
-have lost their shape, it logs a warning. It refuses to start if there is also a new shape for which no keys have been
+An instance compares its shapes with those of the previous start, and lists the stored keys of a shape that is gone. If
+some keys have lost their shape, it logs a warning. It refuses to start if there is also a new shape for which no keys have been
 imported. A stored call names its function, so it follows that function's new key template.
 """
 
@@ -11,15 +11,16 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os.path
 import re
-from collections.abc import Collection
+from collections.abc import AsyncGenerator, Collection
 
 from synod.base import NodeExists, NoNode, UserError
 from synod.client import Cell
 from synod.formats.state import Layout, decode_shapes, encode_shapes
 
 from ._reader import StateReader
-from ._store import Store
+from ._store import EMPTY, Store
 
 _log = logging.getLogger("synod.state")
 
@@ -34,6 +35,18 @@ def pattern_of(shapes: Collection[str]) -> re.Pattern[str]:
         for shape in shapes
     )
     return re.compile("|".join(regexes) or "(?!)", re.DOTALL)
+
+
+async def keys_of_shapes(name: str, store: Store | StateReader, shapes: Collection[str]) -> AsyncGenerator[str, None]:
+    """Yield the stored keys that have one of these shapes. No state is read, so some may be empty or expired."""
+    if not shapes:
+        return
+    _log.info("%s checks the names of its stored keys %s before it starts", name, " and ".join(sorted(shapes)))
+    matches = pattern_of(shapes).fullmatch
+    prefix = os.path.commonprefix([shape.partition("{")[0].removesuffix("/") for shape in shapes])  # noqa: RUF071 -- not paths
+    async for page in store.keys(prefix):
+        for key in filter(matches, page):
+            yield key
 
 
 async def recorded_shapes(cell: Cell, name: str) -> set[str]:
@@ -71,19 +84,29 @@ async def record_shapes(
             await cell.create(path, data)
 
 
+async def _examples(
+    name: str, store: Store | StateReader, shapes: set[str], *, unless: re.Pattern[str]
+) -> dict[str, str]:
+    """Return a key with state for each shape that has one, apart from the keys that match `unless`."""
+    patterns = {shape: pattern_of([shape]) for shape in shapes}
+    found: dict[str, str] = {}
+    async with contextlib.aclosing(keys_of_shapes(name, store, shapes)) as keys:
+        async for key in keys:
+            matching = [shape for shape, pattern in patterns.items() if shape not in found and pattern.fullmatch(key)]
+            if matching and not unless.fullmatch(key) and await store.read(key) != EMPTY:
+                found |= dict.fromkeys(matching, key)
+                if len(found) == len(shapes):
+                    break
+    return dict(sorted(found.items()))
+
+
 async def _check_stored_keys(name: str, store: Store | StateReader, recorded: set[str], current: set[str]) -> None:
     before, now = pattern_of(recorded), pattern_of(current)
-    gone = {shape: pattern_of([shape]) for shape in sorted(recorded - current)}
-    unused = {shape: pattern_of([shape]) for shape in sorted(current - recorded)}
-    orphans: dict[str, str] = {}  # an example key for each shape
-    async for page in store.pages():
-        for key, _ in page:
-            if not now.fullmatch(key):
-                orphans = {shape: key for shape, pattern in gone.items() if pattern.fullmatch(key)} | orphans
-            elif unused and not before.fullmatch(key):  # imported for this release, so the rename is intended
-                unused = {shape: pattern for shape, pattern in unused.items() if not pattern.fullmatch(key)}
+    orphans = await _examples(name, store, recorded - current, unless=now)
     if not orphans:
         return
+    imported = await _examples(name, store, current - recorded, unless=before)  # so the rename is intended
+    unused = sorted(current - recorded - set(imported))
     old, example = " and ".join(orphans), next(iter(orphans.values()))
     if unused:
         raise UserError(

@@ -2,12 +2,14 @@
 
     stored key      change                           why the release is refused
     --------------  -------------------------------  -------------------------------------------
-    /orders/05      `str` to `int`, or an import     requests now look for /orders/5
+    /orders/05      `str` to `int`                   requests now look for /orders/5
     /orders/abc     `str` to `int`                   every route rejects it
     /orders/5       `int` to `str`                   /orders/05 no longer leads to it
     /kv/a%2Fb       a function gets `{name:path}`    calls now look for /kv/a/b
 
-The znode `/state/NAME/types` records what was last checked, so that only a change or an import causes a scan.
+The znode `/state/NAME/types` records what was last checked. A start lists only the keys of the shapes that have changed,
+or those of all typed shapes after an import, a restore or a move. A new shape that cannot match the key of an earlier
+shape causes no listing. A key that the previous release could not reach either gets a warning instead of a refusal.
 
 The check misses keys that old instances create during the deploy, so those must stop first if clients send unusual
 spellings. It can also miss an edited or removed validator or converter of the application. 0.3.0 recorded no types, so
@@ -16,17 +18,20 @@ an upgrade from it and a change of types need separate releases.
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import json
 import logging
 import re
+from itertools import zip_longest
+from typing import NamedTuple
 
 from synod.base import NodeExists, NoNode, UserError
 from synod.client import Cell
 from synod.formats.state import KeyTypes, Layout
 from synod.framework.service.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import ESCAPED_SLASH, KeyTable, Spelling, spell_key, stored_shape
-from synod.framework.state import StateAdmin, StateReader, Store, pattern_of, record_shapes
+from synod.framework.state import EMPTY, StateAdmin, StateReader, Store, keys_of_shapes, pattern_of, record_shapes
 
 _log = logging.getLogger("synod.state")
 
@@ -121,6 +126,25 @@ def _digest(spelling: Spelling) -> str:
     return hashlib.blake2b(json.dumps(stable).encode(), digest_size=8).hexdigest()
 
 
+class _Problem(NamedTuple):
+    """Why requests do not find a stored key, and whether the starting release is the cause."""
+
+    why: str
+    is_new: bool
+    can_accept: bool = False
+
+
+def _may_overlap(shape: str, other: str) -> bool:
+    """Return whether a key might have both shapes."""
+    for segment, other_segment in zip_longest(shape.split("/"), other.split("/"), fillvalue=""):
+        if "{path}" in segment or "{path}" in other_segment:
+            return True
+        has_parameter = "{}" in segment or "{}" in other_segment
+        if segment != other_segment and not (has_parameter and segment and other_segment):
+            return False
+    return True
+
+
 class _Change:
     """The difference between the keys of the latest start, which had `old_shapes`, and those of this start."""
 
@@ -129,45 +153,65 @@ class _Change:
     ) -> None:
         self._name = name
         self._spellings = spellings
+        self._old_spellings = _spellings(old)
         # Functions that take an `int` cannot write to /orders/05, so rolling back their key's only route hides nothing.
         kept = {spelling.shape: (spelling.types, spelling.annotated_types) for spelling in spellings}
-        self._retyped = [each for each in _spellings(old) if old.types[each.shape] not in kept.get(each.shape, ())]
-        self._has_other_parsers = pattern_of(
-            [shape for shape in old.types if old.parsers.get(shape) != new.parsers.get(shape)]
-        ).fullmatch
+        self._retyped = [each for each in self._old_spellings if old.types[each.shape] not in kept.get(each.shape, ())]
+        other_parsers = {shape for shape in old.types if old.parsers.get(shape) != new.parsers.get(shape)}
+        self._has_other_parsers = pattern_of(other_parsers).fullmatch
         self._had_segment = pattern_of([shape for shape in old_shapes if "{path}" not in shape]).fullmatch
-        self._gains_path = pattern_of({*new.path_functions} - {*old.path_functions}).fullmatch
+        gains_path = {*new.path_functions} - {*old.path_functions}
+        self._gains_path = pattern_of(gains_path).fullmatch
+
+        shapes = set(new.types)
+        added, gone = shapes - old_shapes, old_shapes - shapes
+        changed = {shape for shape in added if any(_may_overlap(shape, other) for other in old_shapes)}
+        changed |= {shape for shape in gone if any(_may_overlap(shape, other) for other in shapes)}
+        if old.types:  # without a record, a shape that stays counts as unchanged
+            retyped = {shape for shape in shapes & old_shapes if old.types[shape] != new.types[shape]}
+            changed |= (retyped | other_parsers | gains_path) & shapes & old_shapes
+        self._is_changed = pattern_of(changed | added).fullmatch
+        self._listed = changed if old.location_zxid == new.location_zxid else changed | {*new.parsers, *gains_path}
 
     async def check(self, store: Store | StateReader) -> None:
-        rejected = None
-        async for page in store.pages():
-            for key, _ in page:
-                matching = [spelling for spelling in self._spellings if spelling.matches(key)]
-                if matching and all(spelling.rejects(key) for spelling in matching):
-                    if self._has_other_parsers(key):
-                        raise self._refusal(key, "its parameter types reject that key", can_accept=True)
-                    rejected = key  # perhaps for a long time, and requests get an error instead of empty state
-                elif matching:
-                    self._check_spelling(key)
-        if rejected is not None:
+        """Raise `UserError` if this change hides a stored key, and warn about a key that was hidden before."""
+        hidden = None
+        async with contextlib.aclosing(keys_of_shapes(self._name, store, self._listed)) as keys:
+            async for key in keys:
+                if (problem := self._problem(key)) is None:
+                    continue
+                if problem.is_new and await store.read(key) != EMPTY:
+                    raise self._refusal(key, problem.why, can_accept=problem.can_accept)
+                if hidden is None and await store.read(key) != EMPTY:
+                    hidden = key, problem.why
+        if hidden is not None:
             _log.warning(
-                "%s has stored keys that its parameter types reject, such as %.100r. Rename or remove them with "
+                "%s has stored keys that requests cannot reach, such as %.100r: %s. Rename or remove them with "
                 "`synod state`.",
                 self._name,
-                rejected,
+                *hidden,
             )
 
-    def _check_spelling(self, key: str) -> None:
+    def _problem(self, key: str) -> _Problem | None:
+        matching = [spelling for spelling in self._spellings if spelling.matches(key)]
+        if not matching:
+            return None
+        if all(spelling.rejects(key) for spelling in matching):
+            is_new = bool(self._has_other_parsers(key))
+            return _Problem("its parameter types reject that key", is_new=is_new, can_accept=True)
+        is_new = bool(self._is_changed(key))
         if (spelled := spell_key(self._spellings, key)) != key:
-            raise self._refusal(key, f"its parameter types spell that key {spelled!r:.100}")
+            is_new = is_new and spell_key(self._old_spellings, key) == key
+            return _Problem(f"its parameter types spell that key {spelled!r:.100}", is_new=is_new)
         if ESCAPED_SLASH in key and self._had_segment(key) and self._gains_path(key):
-            raise self._refusal(key, "a function with a path parameter has / for %2F, which you must replace in FILE")
+            return _Problem("a function with a path parameter has / for %2F, which you must replace", is_new=is_new)
         for variant in (other for old in self._retyped if old.matches(key) for other in old.variants(key)):
             if spell_key(self._spellings, variant) != key:
                 why = f"a parameter has lost its type, so {variant!r:.100} no longer leads to that key"
-                raise self._refusal(key, why, can_accept=True)
+                return _Problem(why, is_new=True, can_accept=True)
+        return None
 
-    def _refusal(self, key: str, why: str, *, can_accept: bool = False) -> UserError:
+    def _refusal(self, key: str, why: str, *, can_accept: bool) -> UserError:
         command = f"synod state {self._name}"
         cure = (
             f"if no client sends such a key, accept the change with `synod rm {Layout(self._name).types}`"
