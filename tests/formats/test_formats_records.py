@@ -44,7 +44,8 @@ RECORDS = [
         Instance("a", "h:1", 0.5, "pem", "s", link=1, version="1.4", synod="0.4.0", public_address="h:2", started_ms=7),
         (
             '{"address":"h:1","weight":0.5,"certificate":"pem","secret":"s","canonical_keys":true,"link":1,'
-            '"caller_hash":"","standby":false,"version":"1.4","synod":"0.4.0","public_address":"h:2","started_ms":7}'
+            '"caller_hash":"","standby":false,"version":"1.4","synod":"0.4.0","public_address":"h:2","started_ms":7,'
+            '"is_replaceable":false,"is_atomic":false}'
         ),
     ),
     (Table.of(["b", None, "a"]), '{"instances":["a","b"],"owners":[1,null,0]}'),

@@ -491,3 +491,15 @@ async def test_only_a_write_whose_attempt_was_lost_is_marked_as_resent():
         caller = await world.ask(is_repeatable=True)
         await world.advance(LOOKS_S)
         assert (caller.outcome, marks) == ("over", [False, True])
+
+
+async def test_a_write_is_kept_back_from_a_silent_owner_until_it_answers(world):
+    await world.ask()
+    world.down.is_held = True
+    await world.advance(0.3)
+    caller = await world.ask("/late")
+    await world.advance(1.0)
+    assert (caller.outcome, world.app.runs) == ("waiting", ["/"])
+    world.down.release()
+    await world.advance(LOOKS_S)
+    assert caller.outcome == "over"

@@ -28,12 +28,14 @@ class Instance(NamedTuple):
         link: the version of the link at its internal port (`service.peers._link`); 0 if it speaks only HTTP, as 0.2.0 does.
         caller_hash: of the secret with which it calls keyed functions; empty up to version 0.3.0.
         standby: whether it has skipped the application's lifespan. Its weight is then 0 while a regular instance exists.
-        version: of the application. Only operators read this field and the following ones.
+        version: of the application. Only operators read this field and the following three.
         synod: the version of synod.
         public_address: where external requests arrive, if that is known at the start.
         started_ms: when the instance started, in milliseconds since 1970.
         store_failure: why the instance cannot use its database; empty if it can. Other instances read this too.
         stutters: whether its event loop pauses again and again.
+        is_replaceable: whether it has `fenced=True` and state in the cell, so that it saves nothing after a takeover.
+        is_atomic: whether it has `atomic=True`, so that its handlers expect the retries of other instances.
     """
 
     name: str
@@ -51,6 +53,8 @@ class Instance(NamedTuple):
     started_ms: int = 0
     store_failure: str = ""
     stutters: bool = False
+    is_replaceable: bool = False
+    is_atomic: bool = False
 
     def encode(self) -> bytes:
         """Return the value of the instance's znode."""
@@ -84,6 +88,8 @@ class Instance(NamedTuple):
                 int(number_of(entry.get("started_ms"), 0)),
                 text_of(entry, "store_failure"),
                 entry.get("stutters") is True,
+                entry.get("is_replaceable") is True,
+                entry.get("is_atomic") is True,
             )
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
             return None

@@ -59,7 +59,8 @@ class Prober:
         self._ask = ask
         self._evidence = ProbeHistory()
         self._verdict = FailureVerdict()
-        self._suspicions = Cache(cell, f"{directory.path}/suspects")
+        self._suspicions = Cache(cell, f"{directory.path}/suspects", on_change=lambda _: self._reported.set())
+        self._reported = asyncio.Event()
         self._seen: tuple[object, object] = (None, None)
         self._ring: tuple[str, ...] = ()
         self._entry: InstanceEntry | None = None
@@ -96,7 +97,10 @@ class Prober:
         loop = asyncio.get_running_loop()
         while self._cell.state != "closed":
             self._look(loop.time())
-            await asyncio.sleep(TICK_S)
+            self._reported.clear()
+            tick = loop.call_later(TICK_S, self._reported.set)
+            await self._reported.wait()
+            tick.cancel()
 
     def _look(self, now: float) -> None:
         """Ask those whose turn it is, publish the suspects, and decide which instances count as lost."""

@@ -275,8 +275,8 @@ class LocalInstance:
         return store
 
     def _described(self, entry: Instance, host: str) -> Instance:
-        """Add what operators see of this instance to its entry."""
-        public = supervisor.listening
+        """Add what operators and other instances need to know of this instance to its entry."""
+        public, state = supervisor.listening, self._state_options
         if public is not None and ip_address(public[0]).is_unspecified:
             public = (host, public[1])
         return entry._replace(
@@ -287,6 +287,8 @@ class LocalInstance:
             synod=__version__,
             public_address=address_text(public),
             started_ms=clock_here().wall_ms(),
+            is_replaceable=self._fenced and state is not None and state.url is None,
+            is_atomic=state is not None and state.is_atomic,
         )
 
     async def _open_state(self, cell: Cell) -> None:

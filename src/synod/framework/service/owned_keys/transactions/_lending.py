@@ -81,7 +81,8 @@ async def lend(
     turn, is_settled = run.turn, False
     assert turn is not None
     turn.is_answered = True  # the borrower responds before the loan ends, which must not cause a 409 with busy="refuse"
-    monitor = InstanceMonitor(ownership.directory, borrower, lambda: turn.cancel(f"{borrower} has left"))
+    # A borrower that was replaced cannot commit, because it loses the fence of its own key.
+    monitor = InstanceMonitor(ownership.directory, borrower, lambda: turn.cancel(f"{borrower} has left"), lambda: True)
     try:
         head = json.dumps([len(loan.state), loan.token, loan.terms]).encode()
         await send({"type": "http.response.start", "status": 200, "headers": [(LOAN_HEADER, head)]})

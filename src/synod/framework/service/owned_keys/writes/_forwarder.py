@@ -7,6 +7,8 @@
     may have been applied                              502
     the same, with `fenced=True` and Idempotency-Key   another attempt, because the database deduplicates the write
 
+A write that can be repeated does not wait for the session of an owner that the others have replaced (`InstanceMonitor`).
+
 A small write travels on the link to the owner (`peers.Links`). A large one, and one for an instance of 0.2.0, travels by HTTP.
 
 Either way, the handler sees HTTP version 1.1 and no hop-by-hop headers, such as `Connection`, `TE` or `Expect`. They
@@ -14,7 +16,7 @@ are removed from the response too, so `Connection: close` has no effect. A large
 owner's internal address.
 
 If the connection breaks, a response that has already started is aborted. If a firewall silently drops the link, new
-writes use a new connection after 3 s, and those already sent wait for their `wait_s` and `run_s` before they fail.
+writes wait for a new connection, for up to 3 s, and those already sent wait for their `wait_s` and `run_s` before they fail.
 
 Start with `Forwarder.forward`.
 """
@@ -42,6 +44,7 @@ from synod.framework.service.peers import (
     SETTLED,
     Broken,
     InstanceMonitor,
+    Link,
     Misdirected,
     NotSent,
     chain_header,
@@ -151,7 +154,7 @@ class Forwarder:
                 more_headers.append(await prove_write_access(instance.ownership.directory))
             has_link = owner.link == LINK_VERSION and instance.loop is asyncio.get_running_loop()
             if has_link and body is not None and (head := encode_request(scope, body, more_headers)) is not None:
-                link = instance.links.writable.get(owner.name) or await instance.links.open(owner)
+                link = instance.links.writable.get(owner.name) or await self._open(owner)
                 call, adopt, is_adopted = link.call(head, body), scope.get(ADOPTER), False
                 try:
                     if not is_function or adopt:
@@ -178,6 +181,16 @@ class Forwarder:
             raise Problem.of(self._refusal)
         return True
 
+    async def _open(self, owner: Instance) -> Link:
+        """Wait for a link until the key moves. Its new owner may then need a session timeout to get the lock."""
+        owner_now = partial(self._instance.ownership.directory.owner_of, self._key)
+        before = owner_now()
+        try:
+            return await self._instance.links.open(owner, lambda: owner_now() != before)
+        finally:
+            if owner_now() != before:
+                self._renew_wait()
+
     async def _by_http(self, owner: Instance, more_headers: list[tuple[bytes, bytes]], *, is_function: bool) -> None:
         if not owner.address:
             raise NotSent(f"{owner.name} does not accept requests")
@@ -198,17 +211,13 @@ class Forwarder:
         Raises:
             Broken: one of these has happened.
         """
-        monitor = InstanceMonitor(self._instance.ownership.directory, owner.name, lambda: timeout.reschedule(0.0))
+        directory = self._instance.ownership.directory
+        monitor = InstanceMonitor(directory, owner.name, lambda: timeout.reschedule(0.0), self._may_go_to_successor)
         loop = asyncio.get_running_loop()
         started, limit_s = loop.time(), self._keyed.wait_s + self._keyed.run_s + GONE_S
 
         def extend() -> None:  # an owner that still answers pings may have extended the write's wait
-            if (
-                self._latest
-                and owner.name in self._instance.links.writable
-                and timeout.when()
-                and not timeout.expired()
-            ):
+            if self._latest and self._instance.links.is_heard(owner.name) and timeout.when() and not timeout.expired():
                 timeout.reschedule(started + limit_s + EXTENSION_S)
 
         extension = loop.call_later(limit_s - GONE_S, extend)
@@ -224,6 +233,11 @@ class Forwarder:
         finally:
             monitor.stop()
             extension.cancel()
+
+    def _may_go_to_successor(self) -> bool:
+        """Return whether a takeover ends this attempt. It does so only once, because the handler may be what stalls its owners."""
+        is_loan = ADOPTER in self._scope  # its borrower asks again
+        return (is_loan or self._ids.idempotency_key is not None) and not self._is_begun and not self._losses
 
     def _renew_wait(self) -> None:
         """Start a default wait again, because the key has moved while the write was in its queue."""
