@@ -8,10 +8,15 @@ from dataclasses import dataclass
 from types import CodeType
 from typing import Final
 
-from synod.framework.shards import Run, is_creation_key
+from synod.framework.shards import AUTOMATIC_KEY_PREFIX, Run, is_creation_key
 
 _SEPARATOR: Final = "\x1f"
 """Separates an idempotency key from a step in `synod_answers.id`. HTTP does not allow this character in a header."""
+
+
+def allows_several_final_blocks(run: Run) -> bool:
+    """Return whether the code cannot know that it has an idempotency key: it is a function, or synod has added the key."""
+    return run.is_call or (run.idempotency_key or "").startswith(AUTOMATIC_KEY_PREFIX)
 
 
 @dataclass(frozen=True, slots=True)

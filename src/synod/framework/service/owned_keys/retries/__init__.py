@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ._automatic_keys import AutomaticKey, AutomaticKeys, hide_automatic_key
 from ._call_ids import CHANGED, CURRENT_CALLS, CallId, CallIds, current_calls
 from ._idempotency import idempotency_key_of, ids_of
 from ._lifetime import OPTIONS_IN_SCOPE, Lifetime, request_id
@@ -27,6 +28,8 @@ __all__ = [
     "RESULT_BYTES_MAX",
     "UNDONE",
     "UNKEYED_CHANGES",
+    "AutomaticKey",
+    "AutomaticKeys",
     "CallId",
     "CallIds",
     "Fingerprint",
@@ -38,6 +41,7 @@ __all__ = [
     "current_calls",
     "earlier_result",
     "fingerprint_of",
+    "hide_automatic_key",
     "idempotency_key_of",
     "ids_of",
     "note_changed_keys",

@@ -30,6 +30,9 @@ RESULT_BYTES_MAX: Final = 64 * 1024
 _HEAD_BYTES_MAX: Final = 3 * BODY_BYTES_MAX
 """Additional space for the headers."""
 
+RECORD_BYTES_MAX: Final = BODY_BYTES_MAX + _HEAD_BYTES_MAX
+"""Maximum size of the record of an HTTP response."""
+
 _REQUEST: Final = "synod-request"
 
 REPLAYED: Final = (b"idempotent-replayed", b"true")

@@ -17,6 +17,7 @@ from synod.framework.service.asgi import App, Problem, Receive, Scope, Send
 from synod.framework.service.owned_keys.hosting import close_streams
 from synod.framework.service.owned_keys.retries import (
     CURRENT_CALLS,
+    AutomaticKeys,
     Fingerprint,
     Lifetime,
     ReadsFirst,
@@ -92,6 +93,7 @@ class StatefulApp:
         self._request_id = partial(request_id, session_timeout_s=session_timeout_s)
         self._warned_routes: deque[object] = deque(maxlen=_WARNED_ROUTES_MAX)
         self._loop = asyncio.get_running_loop()
+        self.automatic_keys = AutomaticKeys(service, session_timeout_s, self._loop.time)
         self._pipelines = Pipelines(store, outbox, self._identify) if is_pipelined else None
         self._gate = Gate(self._loop)
         self._hint = PipeliningHint(self._loop.time)

@@ -3,6 +3,7 @@
     1. The body is buffered, before any key is held.
     2. If another instance owns the key, the write is forwarded to it (`_forwarder`). Otherwise the write takes a turn at the
        key, and waits in memory if the key is busy. Ownership can change at any moment, so this step is a loop.
+       With `atomic=True`, a forwarded write gets an idempotency key if it has none (`retries._automatic_keys`).
     3. The application runs, and its response passes through `_response_guard`. A transaction may restart at step 2.
 
 Every write runs through `keyed_write`. A call costs about 1% of a small request, so everything that only some writes need is
@@ -28,11 +29,19 @@ from synod.framework.service.owned_keys.hosting import (
     install_generator_hook,
 )
 from synod.framework.service.owned_keys.instance import LocalInstance
-from synod.framework.service.owned_keys.retries import OPTIONS_IN_SCOPE, CallId, CallIds, ids_of
+from synod.framework.service.owned_keys.retries import (
+    OPTIONS_IN_SCOPE,
+    AutomaticKey,
+    CallId,
+    CallIds,
+    hide_automatic_key,
+    ids_of,
+)
 from synod.framework.service.owned_keys.transactions import TRANSACTION_IN_SCOPE, Transaction
 from synod.framework.service.peers import FUNCTIONS_PREFIX, chain_of
 from synod.framework.service.routes import Keyed
 from synod.framework.shards import (
+    AUTOMATIC_KEY_PREFIX,
     CURRENT_RUN,
     EXTENSION_S,
     NO_IDS,
@@ -87,6 +96,7 @@ async def keyed_write(
     """
     ownership, upload = instance.ownership, Upload(receive)
     forwarder: Forwarder | None = None
+    automatic_key: AutomaticKey | None = None
     chain = chain_of(scope) if is_internal or "synod.chain" in scope else ()
     if chain and instance.service + key in chain and keyed.busy != "share":
         raise _waits_for_itself(key)
@@ -110,6 +120,8 @@ async def keyed_write(
             elsewhere: Elsewhere | None = None
             owner = None if shard.is_wanted or keyed.busy == "share" else ownership.other_owner(shard)
             if owner is None:
+                if automatic_key is not None:  # only the instance that runs a write needs its hash
+                    ids = ids_of(scope, upload, chain)
                 what = f"{scope['method']} {scope['path']}"
                 turn = KeyTurn(loop, ownership, shard, key, keyed.busy, what, keyed.run_s, ids, upload)
                 turn.request = None if turn.run else scope
@@ -124,6 +136,14 @@ async def keyed_write(
             if owner is not None:
                 if transaction is not None:  # the new owner would wait for the keys that a restart has borrowed here
                     transaction.release_keys()
+                    is_first = forwarder is None and ids.idempotency_key is None
+                    # The retry of a write with `busy="replace"` would cancel a newer request.
+                    if is_first and owner.is_atomic and keyed.busy != "replace" and instance.stateful:
+                        automatic_key = instance.stateful.automatic_keys.take(
+                            scope, send, len(ownership.directory.instances)
+                        )
+                        if automatic_key is not None:
+                            ids, send = RunIds(automatic_key.text, None, chain), automatic_key.send
                 forwarder = forwarder or Forwarder(
                     instance, scope, upload, send, key, keyed, ids, until, latest, is_internal
                 )
@@ -173,11 +193,15 @@ async def keyed_write(
     finally:
         if transaction is not None:
             transaction.close()
+            if automatic_key is not None and instance.stateful:
+                instance.stateful.automatic_keys.settle(automatic_key, scope)
         if upload.must_close:
             upload.close()
 
 
 def _with_call_ids(app: App, idempotency_key: str, scope: Scope, run: Run) -> App:
+    if idempotency_key.startswith(AUTOMATIC_KEY_PREFIX):
+        hide_automatic_key(scope)
     call = CallId.of(scope) if scope["path"].startswith(FUNCTIONS_PREFIX) else None
     if call is not None:
         run.note_is_call()
