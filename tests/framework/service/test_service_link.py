@@ -11,6 +11,7 @@ import pytest
 from link_world import BUFFER_BYTES, OWNER, START, part, settle, world_of
 from peer_world import body_of, echo, respond
 
+from synod.formats.services import Table
 from synod.framework.service.asgi import LOAD_HEADER, UNAPPLIED, Problem
 from synod.framework.service.peers import RESENT, _link_owner
 from synod.framework.service.peers._client import CONNECT_S, KEPT_S
@@ -491,6 +492,38 @@ async def test_only_a_write_whose_attempt_was_lost_is_marked_as_resent():
         caller = await world.ask(is_repeatable=True)
         await world.advance(LOOKS_S)
         assert (caller.outcome, marks) == ("over", [False, True])
+
+
+async def test_a_write_that_was_kept_back_is_not_applied_when_its_key_moves(world):
+    """It can go to the new owner even without an `Idempotency-Key`."""
+    await world.ask()
+    world.down.is_held = True
+    await world.advance(0.3)
+    caller = await world.ask("/late")
+    world.sender.owner = OWNER._replace(name="successor")
+    await world.advance(LOOKS_S)
+    assert (caller.outcome, world.app.runs) == ("not applied", ["/"])
+
+
+@pytest.mark.parametrize(
+    ("entry", "is_repeatable", "runs"),
+    [
+        (OWNER._replace(is_replaceable=True), True, 2),
+        (OWNER._replace(is_replaceable=True), False, 1),
+        (OWNER._replace(is_replaceable=True, weight=0), True, 1),
+        (OWNER, True, 1),
+    ],
+    ids=["replaced", "without a key", "leaving in order", "able to save"],
+)
+async def test_a_takeover_ends_only_the_first_attempt_of_a_repeatable_write(world, entry, is_repeatable, runs):
+    """Every attempt goes to the same owner here, which still responds in the end."""
+    directory = world.sender.ownership.directory
+    directory.instances, directory.table = {OWNER.name: entry}, Table.of(["successor"])
+    caller = await world.ask("/gate", is_repeatable=is_repeatable)
+    await world.advance(2.5)
+    world.app.gate.set()
+    await world.advance(LOOKS_S)
+    assert (caller.outcome, len(world.app.runs)) == ("over", runs)
 
 
 async def test_a_write_is_kept_back_from_a_silent_owner_until_it_answers(world):

@@ -15,18 +15,18 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 
 import synod
-from framework.state.simulated_service import repeatable_writes
+from framework.state.simulated_service import repeatable_writes, until
 from framework.state.simulated_world import _use_one_bucket
 from synod.base import SECOND
 from synod.framework.service.owned_keys.instance import _instance
 from synod.framework.service.owned_keys.instance._internal_port import InternalPort
 from synod.framework.service.peers import PeerClient
+from synod.framework.shards import _planner
 from synod.sim import Plan, Simulation, run
 
 MACHINES = (1, 2, 3)
 KEYS = 24
 RATE = 40
-FAULT_AT_S = 5.5
 
 
 @dataclass
@@ -39,6 +39,7 @@ class Write:
     seconds: float = 0.0
     runs: int = 0
     is_replayed: bool = False
+    kept_s: float | None = None
 
 
 @dataclass
@@ -50,7 +51,7 @@ class Outage:
         options: of the service.
         transfers: whether every second write changes two keys.
         strikes: "anytime", or the moment of a write at which its instance stops: "after the commit" or "with a loan".
-        stop_s: how long the machine stops. With 0, it keeps running.
+        stop_s: how long the machine stops.
     """
 
     victim: str = "leader"
@@ -78,8 +79,9 @@ class Outage:
 
         with repeatable_writes(seed, worlds) as patch:
             _use_one_bucket(patch)
+            patch.setattr(_planner, "QUIET_S", 0.2)  # an instance that starts late gets its keys sooner
             patch.setattr(_instance, "connect_or_local", connect)
-            outcome = run(start, seed=seed, plan=Plan.calm(), seconds=FAULT_AT_S + self.load_s, patience=60)
+            outcome = run(start, seed=seed, plan=Plan.calm(), seconds=1, patience=60)
         assert outcome.violation is None, outcome.violation
         return self
 
@@ -103,7 +105,7 @@ class Outage:
             await send({"type": "http.response.start", "status": 200, "headers": []})
             await send({"type": "http.response.body", "body": json.dumps(synod.state().get("numbers", [])).encode()})
 
-        await asyncio.sleep(2 + self._rng.random() / 2)
+        await asyncio.sleep(1 + self._rng.random() / 2)
         own = self._world.hosts.split(",")[machine - 1]
         service = synod.Service("shop", app, key="/k/{key}", cell=own, host="127.0.0.1", state=True, **self.options)
 
@@ -112,36 +114,42 @@ class Outage:
             synod.state().setdefault("numbers", []).append(number)
 
         async with service:
-            self._withhold_response(service._instance.stateful, machine)
+            self._watch_writes(service._instance.stateful, machine)
             port = InternalPort(service)  # stands for the web server
             await port.open()
             self._ports[machine], self._directory = port.peer, service._instance.ownership.directory
             await asyncio.Event().wait()
 
-    def _withhold_response(self, stateful, machine: int) -> None:
+    def _watch_writes(self, stateful, machine: int) -> None:
         serve = stateful.write
 
-        async def write(app, scope, receive, send) -> None:
+        async def watched(app, scope, receive, send) -> None:
+            write = self.writes[int(scope["query_string"])]
+            if key := synod.current_run().idempotency_key:
+                write.kept_s = stateful._request_id(key, scope).retry_window_s
+
             async def send_later(message) -> None:
-                if scope["query_string"]:
-                    await self._reach("after the commit", machine, self.writes[int(scope["query_string"])])
+                await self._reach("after the commit", machine, write)
                 await send(message)
 
             await serve(app, scope, receive, send_later)
 
-        stateful.write = write
+        stateful.write = watched
 
     async def _reach(self, moment: str, machine: int, write: Write) -> None:
-        if (moment, machine) == (self.strikes, self._number) and self._world.now > FAULT_AT_S and not self.struck:
+        if (moment, machine) == (self.strikes, self._number) and self._world.now > self._fault_at and not self.struck:
             self.struck = write
             self._stop()
             await asyncio.sleep(0.001)
 
     def _stop(self) -> None:
         self._processes[self._number].pause(self.stop_s)
+        self._pause_replica(self.stop_s)
+
+    def _pause_replica(self, seconds: float) -> None:
         cell = self._world._world
         replica = cell.machines[self._number]
-        replica.paused_until = cell.now + round(self.stop_s * SECOND)
+        replica.paused_until = cell.now + round(seconds * SECOND)
         cell.wake_at(replica, replica.paused_until + 1)
 
     async def _request(self, method: str, path: bytes) -> tuple[int, dict, bytes]:
@@ -155,12 +163,13 @@ class Outage:
         write.seconds, write.is_replayed = self._world.now - began, b"idempotent-replayed" in headers
 
     async def _callers(self) -> None:
-        await asyncio.sleep(FAULT_AT_S - 0.5)
+        await until(lambda: len(self._ports) == len(MACHINES) == len(self._directory.table.instances))
+        await asyncio.sleep(0.3)
+        self._fault_at = self._world.now + 0.5
         replicas = self._world._world.machines
         self._number = next(number for number in MACHINES if replicas[number].leads == (self.victim == "leader"))
         self._client = PeerClient()
-        assert len(self._directory.table.instances) == len(MACHINES), "an instance has started too late to get keys"
-        if self.strikes == "anytime" and self.stop_s:
+        if self.strikes == "anytime":
             asyncio.get_running_loop().call_later(0.5 + self._rng.random() / 4, self._stop)
         async with asyncio.TaskGroup() as group:
             for number in range(round(RATE * (self.load_s + 0.5))):
@@ -174,6 +183,7 @@ class Outage:
             counts = {stored[key].count(write.number) for key in write.keys}
             if counts not in {200: [{1}], 502: [{0}, {1}]}.get(write.status, [{0}]):
                 self._world.violated(f"{write} was applied {counts} times")
+        self._pause_replica(0)  # the simulator ends with a check that all replicas agree
 
 
 if __name__ == "__main__":

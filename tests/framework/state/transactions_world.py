@@ -58,6 +58,15 @@ class Node:
             await plans[plan](self)
             tasks.add_task(plans[plan], self)
 
+        @api.post("/k/{k}/headers")
+        async def headers(k: str, request: Request):
+            return list(request.headers)
+
+        @api.post("/k/{k}/replace")
+        @synod.writes(busy="replace")
+        async def replace(k: str):
+            return synod.current_run().idempotency_key
+
         @api.post("/free/{plan}")
         async def keyless(plan: int):
             return await plans[plan](self)
