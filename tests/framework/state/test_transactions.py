@@ -245,8 +245,9 @@ async def test_the_fixture_restarts_each_transaction_once_with_the_same_idempote
         await world.post(None, handler, once="one")
         assert seen[:2] == seen[2:]
         assert len({key for _, key in seen} - {None}) == 2
-        await world.post("a", function)
-        assert (seen[4:], await world.values("ab")) == ([(1, None)] * 2, [1, 2])
+        local = world.key_at(0, "a")  # a forwarded write would get a key
+        await world.post(local, function)
+        assert (seen[4:], await world.values([local, "b"])) == ([(1, None)] * 2, [1, 2])
 
 
 async def test_a_write_through_transport_is_not_repeated_by_a_restart(synod_cell):
