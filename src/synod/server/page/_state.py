@@ -7,8 +7,8 @@ A `DistributedSystem` appears as `system:NAMESPACE`, and state in PostgreSQL is 
 only the numbers of keys and responses are known, not their size. State without a quota is found only outside a chroot.
 
 The limit on keys fails writes to new keys, the limit on their size fails writes that add data, and both limits on
-stored responses fail writes with an `Idempotency-Key`. At 80% of a limit, the Overview warns, with the `synod state`
-command that doubles it. From 99%, the finding is critical.
+stored responses fail writes with an `Idempotency-Key`. At 80% of a limit, or 50% for responses, the Overview warns,
+with the `synod state` command that raises it. From 99%, the finding is critical.
 """
 
 from __future__ import annotations
