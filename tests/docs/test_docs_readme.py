@@ -102,6 +102,13 @@ def test_a_node_of_the_tutorial_fails_and_recovers(capsys: pytest.CaptureFixture
 
 
 @pytest.mark.slow
+def test_the_nodes_of_the_tutorial_grow_and_shrink(capsys: pytest.CaptureFixture[str]) -> None:
+    code = example(TUTORIAL, "system-growth")
+    exec(code, {})
+    assert capsys.readouterr().out.splitlines() == printed(code) != []
+
+
+@pytest.mark.slow
 def test_the_second_holder_of_the_quickstart_gets_a_higher_token(terminal: Terminal, lines: queue.Queue[str]) -> None:
     code = example(QUICKSTART, "quickstart-holder")
     first = terminal(code)
