@@ -328,6 +328,7 @@ def test_long_commands_report_their_progress_only_on_stderr(run, url, monkeypatc
     moved = run("shop", "--move-to", "postgresql", "--database", url, "--json")
     assert json.loads(moved.stdout) == {"store": "postgresql", "moved": 450}
     assert "reading lines: 200\n" in imported.stderr
+    assert "checking keys: 200 of 450\n" in imported.stderr
     for step in ("importing keys", "exporting keys", "copying keys", "deleting keys from the cell"):
         for count in (200, 450):
             assert f"synod: {step}: {count} of 450\n" in imported.stderr + export.stderr + moved.stderr

@@ -42,7 +42,7 @@ async def respell(admin: StateAdmin, rows: list[Row], spellings: list[Spelling] 
     changed: list[str] = []
     encoded = None
     spelled: list[Row] = []
-    async for row in admin.progress.each("spelling keys", rows):
+    async for row in admin.progress.each("checking keys", rows):
         key = spell_key(spellings, row.key)
         if (first := by_key.setdefault(key, row)) is not row:
             raise UserError(
