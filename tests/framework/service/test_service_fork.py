@@ -62,6 +62,9 @@ SYSTEM_CALLS = {
     "process_request": 'system.process_request(Request("read", "k"))',
     "stop_node": 'system.stop_node("a")',
     "start_node": 'system.start_node("a")',
+    "add_node": "system.add_node(str)",
+    "remove_node": "system.remove_node(len)",
+    "set_weight": "system.set_weight(len, 2)",
 }
 
 
