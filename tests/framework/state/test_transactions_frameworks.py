@@ -298,7 +298,7 @@ async def test_transactions_leave_no_reference_cycles(restarts, synod_cell):
         synod_cell.restart_transactions()
     async with running() as world:
         own, others = world.key_at(0, "a"), [world.key_at(0, "b"), world.key_at(1, "b")]
-        gc.collect()
+        earlier = gc.get_objects()  # keeps what other tests have left from becoming garbage
         gc.set_debug(gc.DEBUG_SAVEALL)
         try:
             for number, other in enumerate(others * 5):
@@ -309,6 +309,7 @@ async def test_transactions_leave_no_reference_cycles(restarts, synod_cell):
         finally:
             gc.set_debug(0)
             gc.garbage.clear()
+            earlier.clear()
 
 
 @pytest.mark.slow
