@@ -215,10 +215,10 @@ def _expire(cell: SynodCell, service: _Service, keys: int, *, fill_s: float, sec
     expires_at = time.time() + _FILL_MARGIN * fill_s + _START_MARGIN_S
     asyncio.run(_fill(cell.hosts, keys, expires_at))
     service.begin()
-    time.sleep(max(0, expires_at - 1 - time.time()))
+    time.sleep(max(0, expires_at - 1 - time.time()))  # the keys expire by the clock
     before = asyncio.run(_stored_keys(cell.hosts))
     with usage(cell, service) as figures:
-        time.sleep(1 + seconds)
+        time.sleep(1 + seconds)  # the length of the measurement
     deleted = before - asyncio.run(_stored_keys(cell.hosts))
     if not deleted and before > 1:
         raise RuntimeError(f"no key was deleted within {seconds:g} s of its expiry")

@@ -32,7 +32,7 @@ def test_a_stop_waits_only_while_it_would_end_the_majority(machines: Machines, m
 
 
 @pytest.mark.slow
-def test_only_one_of_two_machines_may_reserve_its_stop(machines: Machines) -> None:  # noqa: F811
+def test_only_one_of_two_machines_may_reserve_its_stop(machines: Machines) -> None:  # noqa: F811 -- a fixture
     """The plain check reserves nothing. A reservation outlasts a change of leader, and ends with a restart."""
     machines.begin()
     assert [exit_code(machines, number, "--wait=100") for number in range(3)] == [0, 0, 0]

@@ -239,6 +239,7 @@ class Instance(uvicorn.Server):
         connections = self.server_state.connections
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(min(HEAD_S, self._service.drain_s)):
+                # This polls, because uvicorn has no event for a change of its connections.
                 while any(isinstance(each, PublicProtocol) and each.awaits_head for each in connections):  # noqa: ASYNC110
                     await asyncio.sleep(SETTLE_S)
 
