@@ -134,22 +134,6 @@ def test_another_worker_of_the_home_page_takes_over(terminal: Terminal, lines: q
     assert lines.get(timeout=PATIENCE_S) == f"report sent by process {other}"
 
 
-@pytest.mark.slow
-def test_the_lock_of_the_guide_excludes_another_process(terminal: Terminal, lines: queue.Queue[str]) -> None:
-    code = example(page("guide/keyed-requests"), "system-lock")
-    terminal(code.replace("sleep(10)", "sleep(3600)"))
-    assert lines.get(timeout=PATIENCE_S).startswith("counting the stock with fencing token")
-    terminal(code)
-    assert lines.get(timeout=PATIENCE_S) == "another process has the lock"
-
-
-@pytest.mark.usefixtures("synod_cell")
-def test_the_guide_releases_its_lock(capsys: pytest.CaptureFixture[str]) -> None:
-    for _ in range(2):
-        exec(example(page("guide/keyed-requests"), "system-lock").replace("sleep(10)", "sleep(0)"), {})
-        assert capsys.readouterr().out.startswith("counting the stock")
-
-
 def test_the_lock_of_the_home_page_has_a_token(
     hosts: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

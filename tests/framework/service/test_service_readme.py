@@ -13,7 +13,7 @@ import pytest
 from bench.peers import free_ports
 
 import synod
-from _docs import example, page, printed
+from _docs import ROOT, example, page, printed
 
 needs_fastapi = pytest.mark.skipif(
     importlib.util.find_spec("fastapi") is None,
@@ -21,6 +21,7 @@ needs_fastapi = pytest.mark.skipif(
 )
 
 KEYED, BALANCING = page("guide/keyed-requests"), page("guide/load-balancing")
+INVENTORY = ROOT / "examples" / "inventory.py"
 
 
 @pytest.fixture
@@ -84,7 +85,7 @@ with TestClient(app) as client:
 
 def test_the_service_with_a_database_runs(tmp_path, environment):
     """The client finds the service through the cell, and the second request reads what the first has stored."""
-    (tmp_path / "inventory.py").write_text(example(KEYED, "inventory"))
+    (tmp_path / "inventory.py").write_text(INVENTORY.read_text())
     command = [sys.executable, "-m", "uvicorn", "inventory:app", "--port", environment["PORT"]]
     with subprocess.Popen(command, cwd=tmp_path, env=environment, stderr=subprocess.PIPE, text=True) as serving:
         try:
@@ -119,6 +120,6 @@ asyncio.run(stop())
 @needs_fastapi
 def test_the_service_can_be_tested_and_drains_before_its_connections_close(tmp_path, environment):
     """Each test starts and stops the service. In a deployment, clients leave an instance before it stops serving."""
-    (tmp_path / "inventory.py").write_text(example(KEYED, "inventory"))
+    (tmp_path / "inventory.py").write_text(INVENTORY.read_text())
     (tmp_path / "mail.py").write_text(example(BALANCING, "registered") + example(BALANCING, "drain-on-sigterm"))
     assert run(CHECKS, tmp_path, environment) == ["{'stock': 1}", "{'stock': 2}", "weight 0"]

@@ -39,12 +39,6 @@ def test_the_requests_get_the_responses_that_are_shown(shop):
         assert client.get("/stock").json() == {}
 
 
-@pytest.mark.usefixtures("shop")
-def test_the_example_of_a_test_passes(synod_cell):
-    exec(example(GUIDE, "state-test"), names := {})
-    names["test_a_sale_needs_stock"](synod_cell)
-
-
 def test_each_status_that_state_causes_is_listed():
     known = set(re.findall(r"^    (\d{3}) .* state\b", _problems.__doc__, flags=re.MULTILINE))
     assert {row[0] for row in rows(GUIDE, "state-problems")} == known
