@@ -33,7 +33,7 @@ from synod.framework.state import (
     options_of,
     parse_lines,
 )
-from synod.tools.cli import _state
+from synod.tools.cli import _state, _state_export
 from synod.tools.cli._app import app
 
 LINES = '{"key":"/items/a","state":{"z":1,"a":"苹果\u2028\\"\\\\"}}\n{"key":"/items/b","state":{"stock":2}}\n'
@@ -363,11 +363,11 @@ async def test_an_export_keeps_its_session_while_its_reader_is_slow(synod_cell, 
         loop.call_soon_threadsafe(turn.set)
         served.append(turn.wait(10))
 
-    monkeypatch.setattr(_state, "_write", write)
-    monkeypatch.setattr(_state, "_WRITE_BYTES", 1)
+    monkeypatch.setattr(_state_export, "_write", write)
+    monkeypatch.setattr(_state_export, "_WRITE_BYTES", 1)
     async with synod.connect() as cell:
         await (admin := StateAdmin(cell, "shop")).import_rows([Row("/items/a", b'{"a":1}')], overwrite=False)
-        await _state._export(admin)
+        await _state_export._export_pages(admin, "")
     assert served == [True, True]
 
 

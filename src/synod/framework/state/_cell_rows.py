@@ -224,7 +224,7 @@ class CellRows:
             return Row(name, data) if StoredCall.is_name(name) else None
         if kind == RESPONSES:
             key = path.removeprefix(f"{self._layout.root}/")
-            return Row(key, data[ID_DIGITS:], _expiry(stat.mtime, RESPONSE_KEPT_S))
+            return Row(key, data[ID_DIGITS:], expiry_of(stat.mtime, RESPONSE_KEPT_S, time.time()))
         value = StateValue.of(path, data)
         if (
             value.ttl_ms is not None and stat.mtime + value.ttl_ms < 1000 * time.time()
@@ -232,7 +232,7 @@ class CellRows:
             [found] = await self._batches.read([path])
             if found is None or has_expired(self._cell, found):
                 return None
-        expires_at = None if value.ttl_ms is None else _expiry(stat.mtime, value.ttl_ms / 1000)
+        expires_at = None if value.ttl_ms is None else expiry_of(stat.mtime, value.ttl_ms / 1000, time.time())
         return None if value.state == EMPTY else Row(Layout.key_of(path.rpartition("/")[2]), value.state, expires_at)
 
     def _znode(self, kind: Kind, row: Row) -> Create:
@@ -270,11 +270,11 @@ class CellRows:
                 return
 
 
-def _expiry(mtime_ms: int, ttl_s: float) -> float:
-    """Return when a znode that still exists expires, in seconds since 1970.
+def expiry_of(mtime_ms: int, ttl_s: float, now: float) -> float:
+    """Return when a znode that still exists at `now` expires, in seconds since 1970.
 
     Znodes expire by cell time, which stops in an outage, and which clients cannot read. So a znode that is overdue by the
     wall clock may have almost its whole lifetime left, and a copy must not drop it.
     """
-    expires_at, now = mtime_ms / 1000 + ttl_s, time.time()
+    expires_at = mtime_ms / 1000 + ttl_s
     return expires_at if now < expires_at + _DELETION_S else now + ttl_s

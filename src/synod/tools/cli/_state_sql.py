@@ -1,0 +1,180 @@
+"""`synod state --sql`: DuckDB queries a snapshot, in this process.
+
+    table     rows                               columns
+    --------  ---------------------------------  ---------------------------------------------------
+    state     all keys                           key, state as JSON, expires_at
+    calls     the pending stored calls           those of an export
+    items     the keys of the shape /items/{}    key, and each field with its type from `_state_columns`
+
+A table is a view of JSON Lines in a private temporary directory, so a query needs memory only for what it computes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import re
+import sys
+import tempfile
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Any, Final
+
+from synod.base import UserError, printable
+from synod.formats.state import StoredCall
+from synod.framework.conversion import DETAILS_SUFFIX
+from synod.framework.state import decode, line_of, line_of_call, pattern_of
+from synod.tools.common import raise_on_signals
+
+from ._state_columns import Column
+from ._state_snapshot import Snapshot
+from ._text import format_table
+
+if TYPE_CHECKING:
+    from duckdb import DuckDBPyRelation
+
+_STATE_COLUMNS: Final = "{key: 'VARCHAR', state: 'JSON', expires_at: 'TIMESTAMPTZ'}"
+_CALL_COLUMNS: Final = (
+    "{call: 'VARCHAR', due_at: 'TIMESTAMPTZ', \"to\": 'VARCHAR', arguments: 'JSON', failures: 'BIGINT', "
+    "error: 'VARCHAR'}"
+)
+
+_PRINTED_ROWS: Final = 10_000
+"""Rows of a result that are formatted together, so that their columns are aligned."""
+
+_NOT_FINITE: Final = re.compile(r'"(?:[^"\\]|\\.)*"|(NaN|-?Infinity)')
+_NOT_ASCII: Final = re.compile("[^ -~]+")
+
+
+def query(fill: Callable[[Snapshot], None], sql: str, *, as_json: bool) -> None:
+    """Run SQL on a snapshot, and print the result of the last statement."""
+    try:
+        import duckdb
+    except ImportError:
+        raise UserError("--sql needs the package duckdb. Install it with: pip install duckdb") from None
+    with raise_on_signals(), contextlib.ExitStack() as stack:
+        with contextlib.closing(Snapshot()) as snapshot:
+            fill(snapshot)
+            try:
+                directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="synod-"))
+                views = _write_tables(snapshot, Path(directory))
+            except OSError as error:
+                raise UserError(
+                    f"cannot hold the tables in temporary files: {error.strerror}. Set TMPDIR to a directory with "
+                    "enough space."
+                ) from None
+        config: dict[str, Any] = {"autoinstall_known_extensions": False, "temp_directory": directory}
+        database = stack.enter_context(duckdb.connect(config=config))
+        database.execute(
+            "SET TimeZone = 'UTC'; SET python_enable_replacements = false; SET enable_progress_bar = false"
+        )
+        for name, select in views.items():
+            database.execute(f"CREATE VIEW {_identifier(name)} AS {select}")
+        try:
+            result: DuckDBPyRelation | None = database.sql(sql)
+            if result is None:
+                raise UserError(f"--sql has no statement. The tables are {', '.join(sorted(views))}.")
+            sys.stdout.buffer.writelines(text.encode() for text in (_as_json if as_json else _as_text)(result))
+        except duckdb.Error as error:
+            reason = printable(" ".join(str(error).partition("\n\nLINE ")[0].split())).rstrip(".")
+            raise UserError(f"{reason}\nThe tables are {', '.join(sorted(views))}.") from None
+        except RuntimeError as error:
+            raise error.__cause__ or error from None  # DuckDB wraps the exception of a signal
+
+
+def _as_text(result: DuckDBPyRelation) -> Iterator[str]:
+    rows = itertools.chain([result.columns], result.project("coalesce(COLUMNS(*)::VARCHAR, 'NULL')").iter_rows())
+    while part := list(itertools.islice(rows, _PRINTED_ROWS)):
+        yield "\n".join(format_table([[*map(printable, row)] for row in part])) + "\n"
+
+
+def _as_json(result: DuckDBPyRelation) -> Iterator[str]:
+    """DuckDB's numbers stay as they are, because a float would round a decimal. NaN and infinities become strings."""
+    rows, has_begun = result.project("to_json(struct_pack(*COLUMNS(*)))").iter_rows(), False
+    while text := ", ".join(row for [row] in itertools.islice(rows, _PRINTED_ROWS)):
+        text = _NOT_FINITE.sub(lambda found: f'"{found[1]}"' if found[1] else found[0], text)
+        yield (", " if has_begun else '{"rows": [') + _NOT_ASCII.sub(lambda found: json.dumps(found[0])[1:-1], text)
+        has_begun = True
+    yield "]}\n" if has_begun else '{"rows": []}\n'
+
+
+def _write_tables(snapshot: Snapshot, directory: Path) -> dict[str, str]:
+    """Write each row to one file, and return the query that defines each table."""
+    # A key belongs to the most specific shape: literal text comes before `{}`, and that before `{path}`.
+    shapes = sorted(
+        snapshot.shapes, key=lambda shape: shape.replace("{}", "\U0010fffe").replace("{path}", "\U0010ffff")
+    )
+    matchers = [pattern_of([shape]).fullmatch for shape in shapes]
+    columns = [Column() for _ in shapes]
+    paths = [directory / f"{name}.jsonl" for name in (*range(len(shapes)), "others", "calls")]
+    with contextlib.ExitStack() as stack:
+        *files, others, calls = (stack.enter_context(path.open("wb")) for path in paths)
+        tables = list(zip(matchers, columns, files, strict=True))
+        for row in snapshot.rows(is_sorted=False):
+            if isinstance(row, StoredCall):
+                _write(calls, line_of_call(row))
+                continue
+            for matches, column, file in tables:
+                if matches(row.key):
+                    column.add(decode(row.value))
+                    _write(file, line_of(row))
+                    break
+            else:
+                _write(others, line_of(row))
+    words = (re.findall(r"\w+", re.sub(r"\{\w*\}", "", shape)) for shape in shapes)
+    names = _distinct(["state", "calls", *("_".join(each).lower() or "keys" for each in words)])
+    selects = [_scan(paths[:-1], _STATE_COLUMNS), _scan(paths[-1:], _CALL_COLUMNS), *map(_typed, paths, columns)]
+    return dict(zip(names, selects, strict=True))
+
+
+def _write(file: IO[bytes], line: bytes) -> None:
+    if b"\\ud" in line:  # DuckDB would reject the whole file for one lone surrogate
+        line = json.dumps(json.loads(line), ensure_ascii=False).encode(errors="replace") + b"\n"
+    file.write(line)
+
+
+def _scan(paths: Iterable[Path], columns: str) -> str:
+    files = ", ".join(_literal(str(path)) for path in paths)
+    return f"FROM read_json([{files}], format='newline_delimited', hive_partitioning=false, columns={columns})"
+
+
+def _typed(path: Path, states: Column) -> str:
+    """Return the query for the keys of a shape. The details of a model's fields are left out, as a model does."""
+    scan = _scan([path], _STATE_COLUMNS)
+    if not states.fields:  # no keys, or too many fields
+        return f"{scan} SELECT key, state"
+    fields = {
+        name: column
+        for name, column in states.fields.items()
+        if "\0" not in name
+        and not (name.endswith(DETAILS_SUFFIX) and name.removesuffix(DETAILS_SUFFIX) in states.fields)
+    }
+    names = _distinct(["key", *(printable(name) or "_" for name in fields)])
+    pointers = ", ".join(_literal("/" + name.replace("~", "~0").replace("/", "~1")) for name in fields)
+    values = (
+        f"from_json(fields[{number}], {_literal(json.dumps(column.structure()))})"
+        for number, column in enumerate(fields.values(), start=1)
+    )
+    listed = ", ".join(f"{value} AS {_identifier(name)}" for value, name in zip(["key", *values], names, strict=True))
+    return f"FROM ({scan} SELECT key, json_extract(state, [{pointers}]::VARCHAR[]) AS fields) SELECT {listed}"
+
+
+def _distinct(names: list[str]) -> list[str]:
+    """Add `_2`, `_3` and so on to the names that SQL would confuse with an earlier name."""
+    taken, given = set[str](), {name.lower() for name in names}
+    found = []
+    for name in names:
+        numbered = (f"{name}_{number}" for number in itertools.count(2))
+        candidates = itertools.chain([name], (each for each in numbered if each.lower() not in given))
+        found.append(next(each for each in candidates if each.lower() not in taken))
+        taken.add(found[-1].lower())
+    return found
+
+
+def _literal(text: str) -> str:
+    return "'" + text.replace("'", "''") + "'"
+
+
+def _identifier(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
