@@ -19,9 +19,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
-from typing import Final
+from typing import Any, Final
 
 from synod.base import QuotaExceeded
 from synod.client import Unavailable
@@ -89,6 +89,7 @@ class Watchers:
         self._watched: set[str] = set()
         self._readers: dict[str, _KeyReader] = {}  # a reader outlasts its last watcher by its pause
         self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._feeds: set[asyncio.Task[None]] = set()
 
     def close(self) -> None:
         """End all subscriptions, including future ones, so that open streams do not delay a shutdown."""
@@ -97,6 +98,20 @@ class Watchers:
             for key, reader in self._readers.items():
                 reader.wake_all()
                 self._tasks[key].cancel()
+            for feed in self._feeds:
+                if not feed.cancelling():  # a second cancellation would interrupt the close of its connection
+                    feed.cancel()
+
+    async def wait_closed(self) -> None:
+        """Wait until the feeds have closed their connections, after `close`."""
+        if self._feeds and self.loop is asyncio.get_running_loop():
+            await asyncio.wait(self._feeds)
+
+    def run_feed(self, feed: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a task that `close` cancels."""
+        self._feeds.add(task := self.loop.create_task(feed, context=Context()))
+        task.add_done_callback(self._feeds.remove)
+        return task
 
     def add(self, key: str, wakeup: asyncio.Event) -> _KeyReader:
         """Add a watcher, and request a new read of its key."""

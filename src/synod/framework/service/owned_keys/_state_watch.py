@@ -13,6 +13,7 @@ from weakref import WeakSet
 from synod.base import SynodError
 from synod.framework.shards import Run, run_if_any
 from synod.framework.state import Subscription, as_model
+from synod.framework.state._feed_subscription import FeedSubscription
 
 from .hosting import on_loop
 
@@ -34,10 +35,10 @@ class RequestWatches:
     __slots__ = ("_before", "_subscriptions")
 
     def __init__(self) -> None:
-        self._subscriptions: WeakSet[Subscription] | None = None  # most requests have none
+        self._subscriptions: WeakSet[Subscription | FeedSubscription] | None = None  # most requests have none
         self._before = _REQUEST.set(self)
 
-    def add(self, subscription: Subscription) -> None:
+    def add(self, subscription: Subscription | FeedSubscription) -> None:
         """Note a watch that has begun."""
         if self._subscriptions is None:
             self._subscriptions = WeakSet()
@@ -54,6 +55,12 @@ class RequestWatches:
 
 
 _REQUEST: Final[ContextVar[RequestWatches | None]] = ContextVar("synod.watches", default=None)
+
+
+def release_with_request(subscription: Subscription | FeedSubscription) -> None:
+    """Suspend a subscription at the end of the current request, if there is one."""
+    if (request := _REQUEST.get()) is not None:
+        request.add(subscription)
 
 
 class StateWatch(Generic[T]):
@@ -80,8 +87,7 @@ class StateWatch(Generic[T]):
         async with self._step:
             if self._subscription is None and not self._is_closed:
                 self._subscription = await self._subscribe()
-                if (request := _REQUEST.get()) is not None:
-                    request.add(self._subscription)
+                release_with_request(self._subscription)
             subscription = self._subscription
             if subscription is None or self._is_closed or subscription.has_ended:
                 raise StopAsyncIteration

@@ -372,6 +372,10 @@ class LocalInstance:
         elif state == "expired":
             _log.warning("%s: the session expired. This instance is acquiring its keys again.", self.service)
 
+    def another_client(self) -> Cell:
+        """Return a new client of this instance's cell, for long reads behind which no write should queue."""
+        return connect_or_local(self._hosts)
+
     def _client(self, session: SessionInfo | None = None) -> Cell:
         return connect_or_local(self._hosts, session_timeout_ms=self._session_timeout_ms or SESSION_MS, session=session)
 
@@ -425,7 +429,7 @@ class LocalInstance:
             call.cancel()
 
     def end_watches(self) -> None:
-        """End the iterations of `Service.watch`, so that their clients reconnect to another instance."""
+        """End the iterations of `Service.watch` and `Service.changes`, so that their clients go to another instance."""
         if self.watchers is not None:
             self.watchers.close()
 
@@ -475,6 +479,8 @@ class LocalInstance:
             await self.stateful.store.close()
         if self._reader is not None:
             await self._reader.close()
+        if self.watchers is not None:
+            await self.watchers.wait_closed()
         cell, self._cell = self._cell, None
         if cell is not None:
             with contextlib.suppress(SynodError):
