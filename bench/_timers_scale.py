@@ -25,7 +25,7 @@ _CHANGE_PAUSE_S: Final = 0.1
 """Longer than the pause between two reads of a watched key, which would otherwise be measured."""
 
 
-def _delays(seconds: Sequence[float]) -> dict[str, float]:
+def delays(seconds: Sequence[float]) -> dict[str, float]:
     ordered = sorted(seconds)
     return {
         "samples": len(ordered),
@@ -68,7 +68,7 @@ def _lateness(front: SynodCalls, seconds: float) -> dict[str, float]:
         probes += 1
         time.sleep(_PROBE_PAUSE_S)
     wait_until_none("short timers", lambda: probes - len(request(port, "GET", "/lateness")))
-    return _delays(request(port, "GET", "/lateness"))
+    return delays(request(port, "GET", "/lateness"))
 
 
 def _drain(front: SynodCalls, timers: int, empty_mib: float) -> dict[str, float]:
@@ -120,4 +120,4 @@ async def watch(front: SynodCalls, watchers: int, changes: int) -> dict[str, flo
             began = await asyncio.to_thread(write)
             delays_s += [at - began for at in await asyncio.wait_for(arrivals, STALLED_S)]
         cpu_ms = 1_000 * (sum(cpu_s_of(front)) - before_s) / changes
-    return {"count": watchers, "cpu_ms": cpu_ms, **_delays(delays_s)}
+    return {"count": watchers, "cpu_ms": cpu_ms, **delays(delays_s)}
