@@ -11,6 +11,10 @@ The file consists of `MAGIC`, the format's number, and frames of (length, CRC, p
 state. Every other frame holds the calls since the last one, each a list of (index in `INPUTS`, arguments...), and at its end
 the hash of all outputs up to then. A frame is written before its outputs leave the replica: so the recording of a killed
 process has everything that others saw.
+
+A recording may use half of `recorder.bytes`. The other half holds the recordings of earlier starts, of which the oldest
+are deleted first. Inputs are written but not synced, so the end may be missing after a power cut. `synod replay` skips
+a torn end, and reports that.
 """
 
 from __future__ import annotations

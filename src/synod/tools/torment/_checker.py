@@ -158,12 +158,17 @@ def _registers(facts: Facts) -> dict[str, list[Attempt]]:
 
 
 def _witnessed(facts: Facts) -> tuple[int, list[str]]:
+    """Check that the registers are linearizable in the order of their zxids."""
     registers = _registers(facts)
     breaches = [f"{key}: {wrong}" for key, attempts in sorted(registers.items()) if (wrong := witnessed(attempts))]
     return sum(map(len, registers.values())), breaches
 
 
 def _searched(facts: Facts, steps_max: int) -> tuple[int, list[str]]:
+    """Search for a linearization with only requests, responses and times (Wing and Gong, with Lowe's cache).
+
+    A request with an unknown outcome may take effect at any later time.
+    """
     registers = _registers(facts)
     breaches = []
     for key, attempts in sorted(registers.items()):
@@ -232,6 +237,7 @@ def _twice(numbers: Sequence[int]) -> list[int]:
 
 
 def _ephemerals(facts: Facts) -> tuple[int, list[str]]:
+    """Check that an ephemeral znode stays while its session lives, and that none is left at the end."""
     until = {event["id"]: event["until"] for event in facts.events["owned"]}
     examined, breaches = _owners(facts.attempts["create"], "czxid", until)
     created = {a.id: a for a in facts.attempts["create"]}
@@ -257,6 +263,7 @@ def _ephemerals(facts: Facts) -> tuple[int, list[str]]:
 
 
 def _counters(facts: Facts) -> tuple[int, list[str]]:
+    """Check that the sums in the responses and the final sum match the additions."""
     adds: dict[str, list[Attempted]] = defaultdict(list)
     for a in facts.attempts["add"]:
         adds[a.key].append(a)
@@ -321,6 +328,7 @@ def _kept(facts: Facts) -> tuple[int, list[str]]:
 
 
 def _watches(facts: Facts) -> tuple[int, list[str]]:
+    """Check that no event is missing, repeated, or later than the response that shows its change."""
     seen: dict[tuple[int, int], list[Seen]] = defaultdict(list)
     for record in facts.events["watch"]:
         # A client that removes a watch, or loses it with its session, expects no event: treat it as delivered.
@@ -335,6 +343,7 @@ def _watches(facts: Facts) -> tuple[int, list[str]]:
 
 
 def _digests(facts: Facts) -> tuple[int, list[str]]:
+    """Check that all replicas have the same digest for the same slot."""
     by_slot: dict[int, dict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
     for record in facts.events["digest"]:
         by_slot[record["slot"]][record["digest"]].append(record["replica"])
@@ -351,6 +360,7 @@ def _digests(facts: Facts) -> tuple[int, list[str]]:
 
 
 def _ends(facts: Facts) -> tuple[int, list[str]]:
+    """Check that a failed write or sync ends a replica with its exit code, and that none exits without a cause."""
     breaches = [
         f"replica {record['replica']} ended with {record['code']} at {record['at'] / 1e6:.3f} s: {record['said']}"
         for record in facts.events["ended"]
@@ -381,6 +391,7 @@ def _forgetful(facts: Facts) -> tuple[int, list[str]]:
 
 
 def _progress(facts: Facts) -> tuple[int, list[str]]:
+    """Check that each replica is ready and each client succeeds after the faults."""
     breaches = [
         f"{record['what']} had no success within {record['seconds']:g} s after all faults were healed"
         for record in facts.events["stuck"]

@@ -1,4 +1,10 @@
-"""Prints the statistics of a history and the verdict, as text or JSON."""
+"""Prints the statistics of a history and the verdict, as text or JSON.
+
+The report's `longest gap` is the longest time in which no client got a response. Overlapping faults can cost a cell its
+majority, so the report adds how long a majority of the voters was running and connected during that gap. In JSON,
+`longest_gap_majority_ms` lists each such period. Investigate a long period. On an overloaded machine, a gap can last
+minutes without any such period, because replicas are killed faster than they start.
+"""
 
 from __future__ import annotations
 

@@ -6,6 +6,21 @@ is an epoch and a counter of 32 bits each. Each leader starts a new epoch, and c
 An import that lacks transactions would look healthy, and hand out sequence numbers again. So the result is checked in
 every way that the files allow: the zxids have no gap, the log reaches the end of the fuzzy snapshot, and the state has
 the digest that ZooKeeper logged with its last transaction.
+
+The import is therefore stricter than ZooKeeper:
+
+    situation                               ZooKeeper               the import
+    --------------------------------------  ----------------------  ------------------------------------------------
+    the newest snapshot is damaged          uses an older one       refuses until the operator moves the file away
+    the zxids have a gap                    replays what it has     refuses
+    the log ends before the fuzzy snapshot  serves the mixed state  refuses
+    the digest differs                      logs a message          refuses without `--ignore-digest`
+    a record lacks its end marker           ends the log there      does so only if just zeros follow, and the record
+                                                                    hides no complete one
+
+Only the last transaction's digest is compared, since only the final state is imported. The digest is the only evidence
+that the end of an epoch is missing. Nothing shows that the very last records are missing, so the operator compares the
+zxid with the leader's.
 """
 
 from __future__ import annotations

@@ -17,6 +17,17 @@ function's state and the rules of `state_ttl_s`. Anything unusual takes the lock
 That includes an unchanged value with a time to live. The node is picked after the commit, so a write that does not get
 its key counts for no node.
 
+Direct writes have these limits:
+
+- Order holds within one system. Another system can overtake a write that waits locally. That write joins the cell's
+  queue once the calls ahead have made no progress for 50 ms.
+- Processes that saturate a locked key keep using the lock until its queue is empty.
+- A lock directory that another kind of client created may have an ACL, so its key uses the lock until the cell deletes
+  the directory.
+- The check that protects a node function's state misses a locked write that finishes and loses its directory between
+  the read and the transaction. It also misses a recreated key that reaches the remembered version. Mutual exclusion
+  holds in both cases.
+
 Call `DirectCommits.plan` and then `commit`, for one transaction at a time.
 """
 
