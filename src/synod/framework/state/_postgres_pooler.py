@@ -39,12 +39,13 @@ async def is_direct(connection: Any) -> bool:  # noqa: ANN401 -- asyncpg has no 
 def begin_script(settings: Mapping[str, str]) -> str:
     """Return the script that starts a transaction with these settings, which include `statement_timeout`."""
     local = {**settings, "idle_in_transaction_session_timeout": settings["statement_timeout"]}
-    calls = ", ".join(f"set_config({_literal(name)}, {_literal(value)}, true)" for name, value in local.items())
+    calls = ", ".join(f"set_config({literal(name)}, {literal(value)}, true)" for name, value in local.items())
     return (
         f"BEGIN; SELECT {calls}; SELECT 1 WHERE "
         "'on' NOT IN (current_setting('transaction_read_only'), current_setting('default_transaction_read_only'))"
     )
 
 
-def _literal(text: str) -> str:
+def literal(text: str) -> str:
+    """Quote text for a statement that cannot have parameters."""
     return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"

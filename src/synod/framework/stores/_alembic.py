@@ -5,7 +5,15 @@ from __future__ import annotations
 from typing import Final
 
 TABLES: Final = frozenset(
-    {"synod_fences", "synod_answers", "synod_state", "synod_state_calls", "synod_state_responses", "synod_state_names"}
+    {
+        "synod_fences",
+        "synod_answers",
+        "synod_state",
+        "synod_state_calls",
+        "synod_state_responses",
+        "synod_state_names",
+        "synod_state_views",
+    }
 )
 """The names of the tables that `synod.fenced` and `state="postgresql://..."` create in your database."""
 
