@@ -153,7 +153,7 @@ def test_many_values_do_not_cost_memory(seen, monkeypatch):
 def test_the_page_has_the_table_of_the_code():
     """Name, type, attributes and meaning of each metric."""
     rows = re.findall(
-        r"^\| `synod\.([\w.]+)` \| (counter|histogram) \| (.*?)\| (.*) \|$", tables.metrics(), flags=re.MULTILINE
+        r"^\| `synod\.([\w.]+)` \| (counter|gauge|histogram) \| (.*?)\| (.*) \|$", tables.metrics(), flags=re.MULTILINE
     )
     said = {name: (kind, tuple(re.findall("`(.*?)`", names)), what) for name, kind, names, what in rows}
     assert said == {name: (metric.kind, metric.attributes, metric.what) for name, metric in METRICS.items()}

@@ -13,6 +13,7 @@ from typing import Any
 from . import _dump, _load
 from ._details import Details, details_of, with_details
 from ._dump import DETAILS_SUFFIX, PLAIN, Place, Record, is_model, spellings
+from ._native import native_codec
 from ._round_trip import checked_form, reject_non_finite
 
 
@@ -40,6 +41,16 @@ def load(form: Any, kind: Any, place: Place = ()) -> Any:
         details = {key: form[key] for key in keys if isinstance(form.get(key), dict)}
         form = {key: item for key, item in form.items() if key not in details}
     return _restore(_load.load(form, kind, place), details)
+
+
+def try_load_text(text: str, kind: type) -> Any:
+    """Return a state straight from its JSON text, which saves four conversions. After None, use `load`."""
+    if native_codec(kind) is None or f'{DETAILS_SUFFIX}"' in text:
+        return None
+    try:
+        return _load.validators(kind)[0](text)
+    except Exception:  # noqa: BLE001 -- a validator may raise anything
+        return None
 
 
 def checked_dump(value: object, kind: object, place: Place = (), *, before: object = None) -> Any:

@@ -19,7 +19,7 @@ class Metric(NamedTuple):
         what: one line for people.
     """
 
-    kind: Literal["counter", "histogram"]
+    kind: Literal["counter", "gauge", "histogram"]
     unit: str
     attributes: tuple[str, ...]
     what: str
@@ -44,6 +44,8 @@ METRICS: Final = {
     "transaction.restarts": Metric(
         "counter", "{restart}", ("service", "reason"), "handlers that ran again, after `contention` or a `conflict`"
     ),
+    "view.keys": Metric("gauge", "{key}", ("service",), "keys in this process's copy for `Service.view`"),
+    "view.size": Metric("gauge", "By", ("service",), "bytes that the tables of that copy occupy"),
     "job.duration": Metric("histogram", "s", ("synod.job", "outcome"), "how long a run of a job took"),
     "job.lateness": Metric("histogram", "s", ("synod.job",), "how long after its time a run began"),
     "job.skipped": Metric("counter", "{tick}", ("synod.job", "reason"), "scheduled runs that were skipped"),

@@ -51,6 +51,8 @@ class OpenTelemetry:
         for name, metric in METRICS.items():
             if metric.kind == "counter":
                 self._record[name] = meter.create_counter(f"synod.{name}", metric.unit, metric.what).add
+            elif metric.kind == "gauge":
+                self._record[name] = meter.create_up_down_counter(f"synod.{name}", metric.unit, metric.what).add
             else:
                 bounds = DURATIONS_S if metric.unit == "s" else None
                 self._record[name] = meter.create_histogram(

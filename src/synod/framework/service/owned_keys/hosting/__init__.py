@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ._bad_queries import refuse_bad_queries
 from ._exits import contain_exits, exit_as_error, unkeyed_request
 from ._expected_errors import expected
 from ._finalizer import FINALIZER_IN_SCOPE, ResponseFinalizer, served_directly, with_true_end
@@ -36,6 +37,7 @@ __all__ = [
     "install_generator_hook",
     "on_loop",
     "probe",
+    "refuse_bad_queries",
     "report_sibling_workers",
     "served_directly",
     "server_of_worker",

@@ -13,12 +13,12 @@ import os
 import secrets
 import socket
 import weakref
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import cached_property, partial
 from ipaddress import ip_address
 from typing import Any, Final
 
-from synod.base import SynodError, UserError, is_loopback
+from synod.base import NoNode, SynodError, UserError, is_loopback
 from synod.client import Cell, SessionInfo, State, clock_here, find_credentials, is_simulated, parse_hosts
 from synod.client._internal import check_environment, connect_or_local, is_cell_named, is_hosted_here
 from synod.formats.state import StoredCall
@@ -31,13 +31,25 @@ from synod.framework.service.owned_keys.transactions import Borrower
 from synod.framework.service.peers import LINK_VERSION, Links, PeerClient, caller_hash
 from synod.framework.service.routes import KeyTable
 from synod.framework.shards import Instance, KeyRules, Ownership, Stalls
-from synod.framework.state import StateAdmin, StateOptions, StateReader, Store, Watchers, open_store, reader_of
+from synod.framework.state import (
+    SqliteViews,
+    StateAdmin,
+    StateOptions,
+    StateReader,
+    Store,
+    Views,
+    ViewSpec,
+    Watchers,
+    open_store,
+    reader_of,
+)
 from synod.system.own_address import LOOPBACK, host_variable, means_loopback, published_address
 from synod.system.version import __version__
 
 from ._health import Health
 from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
 from ._instance_reports import InstanceReports, Traffic, address_text
+from ._instance_views import InstanceViews, check_view_keys
 from ._internal_port import InternalPort
 from ._stored_keys import check_and_record_keys, check_client_keys
 
@@ -83,6 +95,7 @@ class LocalInstance:
         serve: serves a request that starts in this process, `through` an instance.
         version: of the application, for operators.
         traffic: counts the requests without a key.
+        views: what `Service.view` has declared.
 
     Raises:
         UserError: the session timeout or the range of ports is not valid.
@@ -106,6 +119,7 @@ class LocalInstance:
         serve: Callable[..., Awaitable[None]],
         version: str = "",
         traffic: Traffic | None = None,
+        views: Sequence[ViewSpec] = (),
     ) -> None:
         self.name = f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
         self.peer_client = PeerClient()
@@ -125,6 +139,11 @@ class LocalInstance:
         self._serve = serve
         self._version = version
         self._traffic = traffic or Traffic()
+        self._pid = os.getpid()
+        self._view_specs = views
+        self._views: InstanceViews | None = None
+        self.preloads_views = False
+        """Set this before `start`. Otherwise, the first list loads the views."""
         self._reports: InstanceReports | None = None
         self._health: Health | None = None
         self.stateful: StatefulApp | None = None
@@ -172,6 +191,8 @@ class LocalInstance:
         """Whether this instance can serve all keys. With state in the cell, that needs the cell, even if it is fenced."""
         if self._health is not None and self._health.has_given_up_keys:
             return False  # reads would still run here, and fail
+        if self._views is not None and self._views.is_loading:
+            return False
         cell, state = self.cell, self._state_options
         is_cut_off = cell.state != "connected" and cell.now() >= cell.lease_deadline  # a reconnect does not count
         return self.ownership.is_ready and not (is_cut_off and state is not None and state.url is None)
@@ -201,6 +222,8 @@ class LocalInstance:
             await check_environment(cell, ownership.directory.path, f"the service {self.service}")
             await ownership.agree()
             await self._open_state(cell)
+            if self.preloads_views:
+                await self.views().wait(self._has_other_instances)
             host = await _own_address(cell, self._host or host_variable())
             self._port = InternalPort(self._app, host=host, port=self._internal_ports or 0, state=state)
             await self._port.open()
@@ -273,6 +296,34 @@ class LocalInstance:
         store = self._reader if self.stateful is None else self.stateful.store
         assert store is not None
         return store
+
+    def check_process(self) -> None:
+        """Raise `UserError` in a forked child, where this instance's event loop would never respond."""
+        if self._pid != os.getpid():
+            raise UserError(
+                f"the service {self.service} was started before a fork, and belongs to the parent process. Start it, or "
+                "connect to it, only after the fork."
+            )
+
+    def views(self) -> InstanceViews:
+        """Return the views of a service that has some. The first call starts their engine."""
+        if self._views is None:
+            check_view_keys(self._view_specs, self._key_table, self.service)
+            self._views = InstanceViews(self._view_engine())
+        return self._views
+
+    def _view_engine(self) -> Views:
+        options = self._state_options
+        assert options is not None
+        if options.url is not None:
+            raise UserError("views need state=True")
+        return SqliteViews(self._view_specs, self.another_client, options, self.service)
+
+    async def _has_other_instances(self) -> bool:
+        """Return whether the service has an instance, before this instance has joined."""
+        with contextlib.suppress(NoNode):
+            return bool(await self.cell.children(f"{self.ownership.directory.path}/instances"))
+        return False
 
     def _described(self, entry: Instance, host: str) -> Instance:
         """Add what operators and other instances need to know of this instance to its entry."""
@@ -473,6 +524,8 @@ class LocalInstance:
         port, self._port = self._port, None
         if port is not None:
             await port.close(0.0)
+        if self._views is not None:
+            await self._views.stop()
         self.links.close()
         await self.peer_client.aclose()
         if self.stateful is not None:
