@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import os
 import random
 import signal
-import sys
-import types
 import uuid
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -17,11 +14,11 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 import pytest
 from fastapi.testclient import TestClient
-from ticket_sale import FOLDER, mail_server, sale
+from running_example import exported, imported, retried, running
+from running_example import store as store
+from ticket_sale import mail_server
 
-from _cells import PATIENCE_S, synod, wait_for
-from _peers import JVM, ZooKeeper
-from framework.stores import postgres_server
+from _cells import PATIENCE_S, wait_for
 
 pytestmark = pytest.mark.slow
 
@@ -53,41 +50,9 @@ def audit(states, deposits, emails):
     return [rule for rule, holds in rules.items() if not holds]
 
 
-@pytest.fixture(
-    params=["cell", *(pytest.param(name, marks=pytest.mark.requires(name)) for name in ("zookeeper", "postgres"))]
-)
-def store(request, tmp_path_factory):
-    """The environment variables that select a store."""
-    if request.param == "zookeeper":
-        jvm = (*JVM, "-Dzookeeper.extendedTypesEnabled=true", "-Dzookeeper.enforceQuota=true")
-        with ZooKeeper(tmp_path_factory.mktemp("zookeeper"), 1, tick_ms=1_000, jvm=jvm) as zookeeper:
-            yield {"SYNOD_CELL": zookeeper.hosts}
-        return
-    cell = {"SYNOD_CELL": request.getfixturevalue("synod_cell").hosts}
-    if request.param == "cell":
-        yield cell
-    else:
-        with postgres_server.server() as socket:
-            yield cell | {"DATABASE_URL": f"postgresql://postgres@/postgres?host={socket}"}
-
-
-def exported(store):
-    database = ["--database", store["DATABASE_URL"]] if "DATABASE_URL" in store else []
-    done = synod("state", "tickets", "--export", *database, cell=store["SYNOD_CELL"])
-    assert done.returncode == 0, done.stderr
-    return {line["key"]: line["state"] for line in map(json.loads, done.stdout.splitlines()) if "state" in line}
-
-
 def post(http, path):
     """Retry as the page does, and return whether the write was accepted."""
-    headers = {"Idempotency-Key": uuid.uuid4().hex}
-
-    def attempt():
-        with contextlib.suppress(httpx.TransportError):
-            response = http.post(path, headers=headers)
-            return response.status_code not in (423, 502, 503, 504) and response
-
-    response = wait_for(attempt, f"a response to {path}")
+    response = retried(http.post, path, headers={"Idempotency-Key": uuid.uuid4().hex})
     assert response.status_code in (202, 204, 409), response.text
     return response.is_success
 
@@ -98,8 +63,8 @@ def test_the_books_balance_after_a_kill(tmp_path, store):
     orders = []
     with (
         mail_server() as mail,
-        sale(tmp_path, HOLD_S="3", SMTP_SERVER=mail.address, **store) as (url, instances),
-        httpx.Client(base_url=url, timeout=PATIENCE_S, trust_env=False) as http,
+        running("tickets", tmp_path, HOLD_S="3", SMTP_SERVER=mail.address, **store) as sale,
+        httpx.Client(base_url=sale.url, timeout=PATIENCE_S, trust_env=False) as http,
         ThreadPoolExecutor(len(deposits)) as pool,
     ):
 
@@ -108,7 +73,7 @@ def test_the_books_balance_after_a_kill(tmp_path, store):
             assert post(http, f"/wallets/{user}/deposit?cents={deposits[user]}")
             for attempt in range(30):
                 if (user, attempt) == ("buyer-0", 15):
-                    os.kill(instances[0], signal.SIGKILL)
+                    os.kill(sale.instances()[0], signal.SIGKILL)
                     mail.is_down = False
                 show, seat = f"show-{chance.randrange(12)}", str(chance.randint(1, 12))
                 path = f"/shows/{show}/seats/{seat}"
@@ -118,8 +83,8 @@ def test_the_books_balance_after_a_kill(tmp_path, store):
         mail.is_down = True
         list(pool.map(shop, deposits))
         with contextlib.suppress(AssertionError):  # the assertion below names the violated rules
-            wait_for(lambda: not audit(exported(store), deposits, mail.tickets), "the last call")
-        assert audit(exported(store), deposits, mail.tickets) == []
+            wait_for(lambda: not audit(exported("tickets", store), deposits, mail.tickets), "the last call")
+        assert audit(exported("tickets", store), deposits, mail.tickets) == []
     assert mail.tickets
     assert sorted(mail.tickets.values()) == sorted(order for order in orders if order[2] != "poor")
 
@@ -137,11 +102,7 @@ def test_the_books_balance_after_a_kill(tmp_path, store):
     ],
 )
 def test_the_audit_finds_a_bug_in_the_sale(correct, wrong, rule, synod_cell, monkeypatch):
-    module = types.ModuleType("tickets")
-    monkeypatch.setitem(sys.modules, "tickets", module)
-    monkeypatch.delenv("DATABASE_URL", raising=False)
-    source = (FOLDER / "tickets.py").read_text().replace(correct, wrong)
-    exec(compile(source, "tickets.py", "exec", dont_inherit=True), vars(module))
+    module = imported("tickets", {correct: wrong}, monkeypatch)
     deposits = {"first": PRICE, "second": PRICE}
 
     async def states():

@@ -6,7 +6,8 @@ import os
 import signal
 
 import pytest
-from ticket_sale import mail_server, sale
+from running_example import button, lose_the_response, running
+from ticket_sale import mail_server
 
 from _cells import PATIENCE_S, wait_for
 from server.page.conftest import browser as browser
@@ -14,18 +15,10 @@ from server.page.conftest import browser as browser
 pytestmark = [pytest.mark.slow, pytest.mark.requires("chromium")]
 
 
-def button(page, name):
-    return page.get_by_role("button", name=name, exact=True)
-
-
-def lose_the_response(route):
-    assert route.fetch().ok
-    route.abort()
-
-
 def test_two_buyers_share_a_seat_map_through_kills(tmp_path, browser):
     """Both instances are killed in turn, so each page loses its stream, and the show loses its owner."""
-    with mail_server() as mail, sale(tmp_path, HOLD_S="600", SMTP_SERVER=mail.address) as (url, instances):
+    with mail_server() as mail, running("tickets", tmp_path, HOLD_S="600", SMTP_SERVER=mail.address) as sale:
+        url, instances = sale.url, sale.instances()
         desktop = browser(f"{url}?user=desktop")
         phone = browser(f"{url}?user=phone", viewport={"width": 360, "height": 740})
         for page in (desktop, phone):

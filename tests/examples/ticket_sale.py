@@ -1,4 +1,4 @@
-"""What the tests of examples/tickets share: the running sale, and a mail server."""
+"""What the tests of examples/tickets share: a mail server."""
 
 from __future__ import annotations
 
@@ -7,32 +7,6 @@ import email
 import re
 import socketserver
 import threading
-from pathlib import Path
-
-from _cells import PATIENCE_S, SYNOD, clean_environment, free_ports, wait_for
-from _forks import started
-
-FOLDER = Path(__file__).parents[2] / "examples" / "tickets"
-
-
-@contextlib.contextmanager
-def sale(tmp_path, **variables):
-    """Run two instances under `synod run`, and yield the URL and their process IDs."""
-    (port,) = free_ports(1)
-    log = tmp_path / "log"
-    command = [*SYNOD, "run", "tickets:app", "--instances", "2", "--port", str(port), "--linger", "0"]
-    (tmp_path / "tickets.py").write_bytes((FOLDER / "tickets.py").read_bytes())
-    (tmp_path / "index.html").write_bytes((FOLDER / "index.html").read_bytes())
-    environment = clean_environment(**{"DATABASE_URL": "", **variables})
-    with log.open("wb") as output, started(command, cwd=tmp_path, env=environment, stdout=output, stderr=output) as run:
-        try:
-            wait_for(lambda: "Ctrl-C" in log.read_text() or run.poll() is not None, "the instances", 2 * PATIENCE_S)
-            first, second = map(int, re.findall(r"instance (\d+) is ready", log.read_text()))
-            yield f"http://127.0.0.1:{port}/", (first, second)
-        finally:
-            run.terminate()
-            print(log.read_text())
-        assert run.wait(PATIENCE_S) == 0
 
 
 class _SmtpSession(socketserver.StreamRequestHandler):
