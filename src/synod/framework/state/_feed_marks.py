@@ -30,6 +30,7 @@ from synod.wire import EVENT_CHILDREN_CHANGED, WatcherEvent
 from ._cell_expiry import expires_at, has_expired
 from ._cell_store import CellStore
 from ._change_signals import PAUSE_S
+from ._rows import PAGE_ROWS
 from ._store import EMPTY
 
 WATCHES_PER_SESSION: Final = 20_000
@@ -44,7 +45,7 @@ class Marks:
         connect: creates another client of that cell.
         prefix: of the keys.
         known: the keys of the copy, which the feed keeps current.
-        wake: called when there is news.
+        wake: called when there is news, and again when the keys fill a page.
     """
 
     def __init__(
@@ -150,7 +151,8 @@ class Marks:
     def _on_event(self, event: WatcherEvent) -> None:
         if (key := self._key_at(event.path)) is not None:
             self._marked[key] = None
-            self._wake()
+            if len(self._marked) in (1, PAGE_ROWS):
+                self._wake()
 
     def _on_state(self, _state: State) -> None:
         self._has_gap = True
