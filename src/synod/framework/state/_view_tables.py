@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from ._encoding import to_text
 from ._postgres_tables import as_text
-from ._view_query import Dialect, ViewSpec, column_value
+from ._view_query import ITEM, Dialect, ViewSpec, column_value
 
 _QUICK_STEPS: Final = 20_000
 """The number of SQLite's instructions after which `select_quickly` gives up."""
@@ -45,7 +45,7 @@ class Tables:
                 self._db.execute(f"CREATE INDEX {table}_{number} ON {table} ({indexed}, tie)")
         for number, name in enumerate(spec.columns):
             if spec.kind(name) == "list":
-                columns[name] = f"id IN (SELECT id FROM {table}_items WHERE field = {number} AND item = "
+                columns[name] = f"id IN (SELECT id FROM {table}_items WHERE field = {number} AND item = {ITEM})"
         around_lists = f"{table} NOT INDEXED WHERE 1", ""
         return Dialect("?", "key, state", f"{table} WHERE 1", around_lists, columns | {"": "tie"})
 

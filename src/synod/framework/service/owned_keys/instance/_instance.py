@@ -32,6 +32,7 @@ from synod.framework.service.peers import LINK_VERSION, Links, PeerClient, calle
 from synod.framework.service.routes import KeyTable
 from synod.framework.shards import Instance, KeyRules, Ownership, Stalls
 from synod.framework.state import (
+    PostgresViews,
     SqliteViews,
     StateAdmin,
     StateOptions,
@@ -316,7 +317,7 @@ class LocalInstance:
         options = self._state_options
         assert options is not None
         if options.url is not None:
-            raise UserError("views need state=True")
+            return PostgresViews(self._view_specs, self.store)
         return SqliteViews(self._view_specs, self.another_client, options, self.service)
 
     async def _has_other_instances(self) -> bool:
