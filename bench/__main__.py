@@ -47,7 +47,7 @@ def main() -> int:
     parser.add_argument("--tls", action="store_true", help="compare synod with and without TLS, and ZooKeeper with TLS")
     parser.add_argument("--growth", action="store_true", help="only synod, as znodes, sessions, watches and keys grow")
     parser.add_argument(
-        "--parts", default="", help="with --growth: some of cell,start,deploy,restart,backup,export,steady,expiry"
+        "--parts", default="", help="with --growth: some of cell,start,deploy,restart,backup,export,steady,expiry,sql"
     )
     parser.add_argument("--keys", type=int, nargs="+", help="with --growth: the sizes of the service")
     parser.add_argument("--json", type=Path, help="write the report to this file as well")

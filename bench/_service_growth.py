@@ -11,6 +11,7 @@ stored format, in large transactions. `_usage` describes the figures.
     steady    writes at full speed, with samples of the replicas' memory; only at the smallest size
     expiry    all keys of another cell expire in the same second. The cell deletes 1,000 per second, so only the
               beginning is measured, when the backlog is largest. A snapshot of the fill may still be under way
+    sql       `synod state --sql` writes Parquet, without a cell; see `_sql_growth`
 """
 
 from __future__ import annotations
@@ -36,12 +37,13 @@ from ._growth import Sizes, rest
 from ._growth_app import NAME, SECOND_RELEASE
 from ._load import drive
 from ._proc import resident_mib
+from ._sql_growth import sql_to_parquet
 from ._state_load import Ledger, audit, callers_of
 from ._state_systems import Parents, accepts_writes
 from ._usage import counters, usage
 from .peers import Peer, SynodCell, free_ports
 
-PARTS: Final = ("start", "deploy", "restart", "backup", "export", "steady", "expiry")
+PARTS: Final = ("start", "deploy", "restart", "backup", "export", "steady", "expiry", "sql")
 
 _STATE: Final = encode("", {"count": 0, "text": "x" * (100 - len('{"count":0,"text":""}'))})
 _IN_TRANSACTION: Final = 500
@@ -86,13 +88,20 @@ def service_growth(python: str, sizes: Sizes, parts: Collection[str]) -> list[Fi
     found = []
     for keys in sizes.keys:
         chosen = [part for part in parts if part != "steady" or keys == min(sizes.keys)]
-        for part, figures in _measure(python, keys, sizes, chosen) if chosen else ():
+        for part, figures in _measure(python, keys, sizes, chosen):
             found.append({"keys": keys, "part": part, **figures})
             print(json.dumps(found[-1]), file=sys.stderr, flush=True)
     return found
 
 
 def _measure(python: str, keys: int, sizes: Sizes, parts: Collection[str]) -> Iterator[tuple[str, Figures]]:
+    if with_cell := {*parts} - {"sql"}:
+        yield from _measure_service(python, keys, sizes, with_cell)
+    if "sql" in parts:
+        yield "sql", sql_to_parquet(keys)
+
+
+def _measure_service(python: str, keys: int, sizes: Sizes, parts: Collection[str]) -> Iterator[tuple[str, Figures]]:
     with _deployment(python) as (cell, service):
         with usage(cell, service) as filled:
             asyncio.run(_fill(cell.hosts, keys))

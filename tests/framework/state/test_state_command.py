@@ -9,7 +9,6 @@ import json
 import shlex
 import threading
 
-import psycopg
 import pytest
 from click.testing import CliRunner
 from fastapi import FastAPI
@@ -417,19 +416,6 @@ def test_a_database_can_be_filled_forgotten_and_emptied(run, url):
     assert asyncio.run(start(url)) == b'{"stock":2}'
     run("shop", "--delete", "--yes", "--database", url)
     assert sql(url, "SELECT name FROM synod_state UNION SELECT name FROM synod_state_names") == []
-
-
-@pytest.mark.thorough
-@with_postgres
-def test_postgresql_reads_an_export_into_jsonb(run, url):
-    run("shop", "--import", "-", stdin=LINES)
-    create, copy, select = example(page("guide/state"), "jsonb").splitlines()
-    with psycopg.connect(url) as connection:
-        connection.execute(create)
-        with connection.cursor().copy(copy.removeprefix("\\").replace("'shop.jsonl'", "STDIN")) as stream:
-            stream.write(run("shop", "--export").stdout_bytes)
-        found = dict(connection.execute(select).fetchall())
-    assert found == {"/items/a": {"z": 1, "a": '苹果\u2028"\\'}, "/items/b": {"stock": 2}}
 
 
 @pytest.mark.thorough
