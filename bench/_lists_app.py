@@ -1,10 +1,12 @@
 """The auctions that `figures._lists` measures, with a view and in an ordinary table. `_state_app` serves them.
 
-`GET /pages?count=N` reads N consecutive pages of the open auctions, so that HTTP is no part of a page's cost.
+`GET /pages?count=N&callers=M` has M tasks read the first N pages of the open auctions, so that HTTP is no part of a
+page's cost. It responds with the last title of each page.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import datetime as dt
 import time
@@ -43,14 +45,16 @@ def auction(number: int) -> Auction:
 
 
 def _add_pages(api: FastAPI, find: Callable[[Any], Awaitable[tuple[list[Auction], Any]]]) -> None:
-    @api.get("/pages")
-    async def pages(count: int) -> list[str]:
-        """Return the last title of each page. The first page follows the last."""
+    async def last_titles(count: int) -> list[str]:
         titles, after = [], None
         for _ in range(count):
-            items, after = await find(after)
+            items, after = await find(after)  # the first page follows the last
             titles.append(items[-1].title)
         return titles
+
+    @api.get("/pages")
+    async def pages(count: int, callers: int = 1) -> list[list[str]]:
+        return await asyncio.gather(*(last_titles(count) for _ in range(callers)))
 
 
 async def without_view(setup: Setup, api: FastAPI | None = None) -> synod.Service:

@@ -85,12 +85,18 @@ def compare(directory: Path, effort: Effort) -> Result:
         rest(cell, _LOAD_S)
 
         pages, writes = round(effort.turn_s * _PAGES_PER_S), round(effort.turn_s * _WRITES_PER_S)
+        expected = {size: _last_titles(items, pages) for size, items in sizes.items()}
         cases = {
-            f"{size}: {title}": partial(_pages, fronts[f"{size}: {title}"], _last_titles(items, pages), len(items))
-            for size, items in sizes.items()
+            f"{callers} reading, {size}: {title}": partial(
+                _pages, fronts[f"{size}: {title}"], expected[size][: pages // callers], callers
+            )
+            for size in sizes
             for title in (TABLE, *STORES)
+            for callers in CALLERS
         }
         results = take_turns(cases, effort.turns)
+        for size, items in sizes.items():
+            results[size] = [{"keys": len(items), "instance_mib": resident_mib(fronts[f"{size}: {STORES[0]}"])}]
         ledger = Ledger(len(sizes["small"]))
         cases = {
             f"{callers} writing, {kind}: {title}": partial(
@@ -164,12 +170,12 @@ def _cpu(front: Instance, count: int, work: Callable[[], None]) -> dict[str, flo
     return {"cpu_us": 1e6 * (instance_s + servers_s) / count, "instance_us": 1e6 * instance_s / count}
 
 
-def _pages(front: Instance, expected: list[str], keys: int) -> dict[str, float]:
+def _pages(front: Instance, expected: list[str], callers: int) -> dict[str, float]:
     def read() -> None:
-        if request(front.ports[0], "GET", f"/pages?count={len(expected)}") != expected:
+        if request(front.ports[0], "GET", f"/pages?count={len(expected)}&callers={callers}") != [expected] * callers:
             raise RuntimeError(f"{front.name} returned wrong pages")
 
-    return _cpu(front, len(expected), read) | {"keys": keys, "instance_mib": resident_mib(front)}
+    return _cpu(front, len(expected) * callers, read)
 
 
 def _writes(front: Instance, ledger: Ledger, callers: int, count: int, *, has_view: bool) -> dict[str, float]:
