@@ -62,23 +62,37 @@ class Tables:
         self.keys = 0
 
     def _put(self, table: str, spec: ViewSpec, key: str, state: dict[str, Any]) -> None:
+        """Write only the columns and list items that differ, because updating the indexes is the largest cost."""
         run, tie = self._db.execute, column_value("text", key)
-        if old := run(f"SELECT id FROM {table} WHERE tie = ?", (tie,)).fetchone():
-            run(f"DELETE FROM {table} WHERE id = ?", old)
-            run(f"DELETE FROM {table}_items WHERE id = ?", old)
-            self.keys -= 1
-        if state:
-            columns = spec.columns.values()
-            row = [old and old[0], tie, *(None if column.kind == "list" else column.of(state) for column in columns)]
-            row_id = run(f"INSERT INTO {table} VALUES ({'?, ' * len(row)}?, ?)", (*row, key, to_text(state))).lastrowid
-            items = [
-                (row_id, number, item)
-                for number, column in enumerate(columns)
-                if column.kind == "list"
-                for item in column.of(state)
-            ]
-            self._db.executemany(f"INSERT INTO {table}_items VALUES (?, ?, ?)", items)
+        old = run(f"SELECT * FROM {table} WHERE tie = ?", (tie,)).fetchone()
+        if not state:
+            if old:
+                run(f"DELETE FROM {table} WHERE id = ?", old[:1])
+                run(f"DELETE FROM {table}_items WHERE id = ?", old[:1])
+                self.keys -= 1
+            return
+        values: list[object] = []
+        items: set[tuple[int, str]] = set()
+        for number, column in enumerate(spec.columns.values()):
+            values.append(None if column.kind == "list" else column.of(state))
+            if column.kind == "list":
+                items.update((number, item) for item in column.of(state))
+        if old:
+            row_id, _, *old_values = old
+            changed = {f", c{number} = ?": value for number, value in enumerate(values) if value != old_values[number]}
+            run(
+                f"UPDATE {table} SET state = ?{''.join(changed)} WHERE id = ?",
+                (to_text(state), *changed.values(), row_id),
+            )
+            old_items = set(run(f"SELECT field, item FROM {table}_items WHERE id = ?", (row_id,)))
+        else:
+            row = (tie, *values, key, to_text(state))
+            row_id, old_items = run(f"INSERT INTO {table} VALUES (NULL{', ?' * len(row)})", row).lastrowid, set()
             self.keys += 1
+        for item in old_items - items:
+            run(f"DELETE FROM {table}_items WHERE id = ? AND field = ? AND item = ?", (row_id, *item))
+        for item in items - old_items:
+            run(f"INSERT INTO {table}_items VALUES (?, ?, ?)", (row_id, *item))
 
     def commit(self) -> int:
         """End a series of changes, and return how many bytes the tables occupy."""
