@@ -1,0 +1,120 @@
+"""The guide to lists runs as it is written, and each web framework responds to a `BadQuery` with 400."""
+
+# ruff: noqa: F401, F811 -- pytest collects the imported fixture
+
+import asyncio
+import sys
+from dataclasses import dataclass
+from types import ModuleType
+
+import fastapi
+import flask
+import pytest
+from django.core.handlers.asgi import ASGIHandler
+from django.core.handlers.wsgi import WSGIHandler
+from django.http import JsonResponse
+from django.urls import path
+from starlette.applications import Starlette
+from starlette.responses import JSONResponse
+from starlette.routing import Route
+from starlette.testclient import TestClient
+from state_world import serving
+from test_state_frameworks import urls
+
+import synod
+from _docs import example, page
+
+pytestmark = pytest.mark.usefixtures("synod_cell")
+
+
+def test_the_guide(monkeypatch, caplog):
+    guide = page("guide/lists")
+    monkeypatch.setitem(sys.modules, "house", house := ModuleType("house"))
+    exec(example(guide, "house"), vars(house))
+    with TestClient(house.app) as client:
+        for name, day in {"late": 2, "soon": 1}.items():
+            client.put(f"/auctions/{name}", json={"ends_at": f"2030-01-0{day}", "price": 99 + day, "bidders": ["ann"]})
+        listed = client.get("/auctions").json()
+        assert (list(listed["auctions"]), listed["next"]) == (["/auctions/soon", "/auctions/late"], None)
+        assert client.get("/auctions?after=x").status_code == 400
+        lines = example(guide, "queries").splitlines()
+        mine, priced, count = (asyncio.run(eval(line.removeprefix("await "), vars(house))) for line in lines)
+        assert (len(mine.items), mine.items, count) == (2, priced.items[::-1], 2)
+    assert "no fitting index" not in caplog.text
+
+
+@dataclass
+class Item:
+    stock: int = 0
+
+
+def with_fastapi(count, _urls):
+    api = fastapi.FastAPI()
+    api.get("/count")(lambda stock: asyncio.run(count(stock)))
+    return api
+
+
+def with_starlette(count, _urls):
+    async def handler(request):
+        return JSONResponse(await count(request.query_params["stock"]))
+
+    return Starlette(routes=[Route("/count", handler)])
+
+
+def with_flask(count, _urls):
+    api = flask.Flask("shop")
+    api.get("/count")(lambda: asyncio.run(count(flask.request.args["stock"])))
+    return api
+
+
+def with_django(count, urls):
+    async def handler(request):
+        return JsonResponse(await count(request.GET["stock"]))
+
+    urls.urlpatterns = [path("count", handler)]
+    return ASGIHandler()
+
+
+def with_django_wsgi(count, urls):
+    urls.urlpatterns = [path("count", lambda request: JsonResponse(asyncio.run(count(request.GET["stock"]))))]
+    return WSGIHandler()
+
+
+def shop(framework, urls):
+    async def count(stock):
+        if stock == "bug":
+            raise ValueError
+        return {"count": await view.count(stock=stock)}
+
+    api = framework(count, urls)
+    app = synod.Service("shop", api, state=True, session_timeout_ms=20_000)
+    view = app.view("/items/{sku}", Item, index=["stock"])
+
+    @app.writes(key="/items/{sku}")
+    async def put(sku: str):
+        synod.state(Item).stock = 5
+
+    return api, app, put
+
+
+@pytest.mark.parametrize("framework", [with_fastapi, with_starlette, with_flask, with_django, with_django_wsgi])
+async def test_a_bad_query_gets_400(framework, urls):
+    _, app, put = shop(framework, urls)
+    async with serving(app, raise_app_exceptions=False) as client:
+        await put("a")
+        assert (await client.get("/count?stock=5")).json() == {"count": 1}
+        response = await client.get("/count?stock=five")
+        assert response.status_code == 400
+        assert "the value of stock" in response.json()["detail"]
+        assert (await client.get("/count?stock=bug")).status_code == 500
+
+
+@pytest.mark.parametrize("framework", [with_fastapi, with_flask])
+async def test_an_error_handler_of_the_application_comes_first(framework, urls):
+    api, app, _ = shop(framework, urls)
+    if framework is with_flask:
+        api.register_error_handler(ValueError, lambda _: ("", 422))
+    else:
+        api.add_exception_handler(ValueError, lambda *_: JSONResponse("", 422))
+    async with serving(app) as client:
+        assert (await client.get("/count?stock=five")).status_code == 422
