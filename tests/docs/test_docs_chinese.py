@@ -33,6 +33,8 @@ TRANSLATED = [
             "upgrading",
             "backup",
             "recovery",
+            "monitoring",
+            "dashboard",
             "troubleshooting",
         )
     ),
