@@ -17,6 +17,7 @@ import pytest
 from state_world import serving
 
 import synod
+from _peers import JVM, ZooKeeper
 from client.client_systems import PATIENCE_S, shared, unique_root, wait_until
 from synod.framework.service.owned_keys import READY_PATH
 from synod.framework.service.owned_keys.instance import _instance_views
@@ -112,8 +113,20 @@ async def test_a_pipelined_write_lists_the_state_that_it_started_from():
         assert sorted(stocks.get("a", 0) for stocks in seen) == list(range(8))
 
 
+@pytest.mark.thorough
+@pytest.mark.requires("zookeeper")
+async def test_an_expired_key_leaves_the_list_before_zookeeper_deletes_it(tmp_path):
+    jvm = (*JVM, "-Dzookeeper.extendedTypesEnabled=true", "-Dznode.container.checkIntervalMs=3600000")
+    with ZooKeeper(tmp_path, 1, tick_ms=1_000, jvm=jvm) as zookeeper:
+        await check_expiry(zookeeper.hosts)
+
+
 @pytest.mark.slow
-async def test_a_key_leaves_the_list_when_it_expires(cell):
+async def test_a_key_leaves_the_list_when_it_expires(synod_cell):
+    await check_expiry(synod_cell.hosts)
+
+
+async def check_expiry(cell):
     shop = Shop(cell=cell, state_ttl_s=3)
     async with shop.app, asyncio.timeout(PATIENCE_S):
         await shop.put("a", {"stock": 1})
@@ -440,4 +453,4 @@ def test_only_a_view_imports_sqlite_and_a_forked_child_has_its_own_copy(synod_ce
         assert os.wait()[1] == 0
         asyncio.run(fork_while_running())
     """
-    subprocess.run([sys.executable, "-c", textwrap.dedent(script), synod_cell.hosts], check=True, timeout=PATIENCE_S)
+    subprocess.run([sys.executable, "-c", textwrap.dedent(script), synod_cell.hosts], check=True, timeout=180)
