@@ -8,8 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Self
 
 from synod.base import UserError
-from synod.framework.state._feed import StateChange
-from synod.framework.state._feed_subscription import FeedSubscription
+from synod.framework.state import FeedSubscription, StateChange
 
 from ._state_watch import release_with_request
 from .hosting import on_loop

@@ -12,8 +12,7 @@ from weakref import WeakSet
 
 from synod.base import SynodError
 from synod.framework.shards import Run, run_if_any
-from synod.framework.state import Subscription, as_model
-from synod.framework.state._feed_subscription import FeedSubscription
+from synod.framework.state import FeedSubscription, Subscription, as_model
 
 from .hosting import on_loop
 
