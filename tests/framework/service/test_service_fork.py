@@ -190,3 +190,37 @@ def test_a_registration_and_a_transport(local_hosts, unique):
         asyncio.run(main())
     """
     run(local_hosts, unique, script)
+
+
+def test_a_feed_and_reads_of_state(local_hosts, unique):
+    """The child would wait forever for the parent's event loop. The parent's feed continues."""
+    script = """
+        import logging, threading
+        logging.disable()
+        app = synod.Service(NAME, state=True, cell=HOSTS)
+
+        @app.writes(key="/items/{sku}")
+        async def put(sku: str):
+            synod.state()["stock"] = 1
+
+        loop = asyncio.new_event_loop()
+        threading.Thread(target=loop.run_forever, daemon=True).start()
+
+        def in_parent(work):
+            return asyncio.run_coroutine_threadsafe(work, loop).result()
+
+        def child():
+            for states in (changes, app.changes(), app.watch("/items/a")):
+                refuses(states.__anext__)
+            refuses(lambda: app.state_of("/items/a"))
+            asyncio.run(changes.aclose())
+
+        in_parent(app.start())
+        changes = app.changes()
+        assert in_parent(changes.__anext__()) == []
+        in_child(child)
+        in_parent(put("a"))
+        assert in_parent(changes.__anext__())[0].state == {"stock": 1}
+        in_parent(app.close())
+    """
+    run(local_hosts, unique, script)
