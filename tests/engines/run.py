@@ -1,4 +1,6 @@
-"""Try Spark's and Flink's own fail-over on a cell: `make engines`, or `python tests/engines/run.py spark`.
+"""Test Spark's and Flink's failover on a cell, and Spark's totals of a service's state.
+
+Run `make engines`, or `python tests/engines/run.py spark`.
 
 The settings come from the guide, with the addresses of this run. An engine that is not installed yet is installed first, each
 in an environment of its own below `.engines`, because their dependencies exclude each other and those of synod.
@@ -18,8 +20,9 @@ from typing import Final
 ROOT: Final = Path(__file__).parents[2]
 sys.path.insert(0, str(ROOT))
 
-import flink_managers  # noqa: E402 -- both need the path above
+import flink_managers  # noqa: E402 -- all need the path above
 import spark_masters  # noqa: E402
+import spark_parquet  # noqa: E402
 from bench.peers import SynodCell  # noqa: E402
 from supervised import Failed, told  # noqa: E402
 
@@ -54,6 +57,7 @@ def main(engines: list[str]) -> int:
                 engine = directory / name
                 engine.mkdir()
                 if name == "spark":
+                    spark_parquet.run(home, engine, cell)
                     options = settings_of(name, cell, engine).strip().partition("=")[2].strip('"')
                     spark_masters.run(home, engine, cell, options)
                 else:
