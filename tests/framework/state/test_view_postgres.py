@@ -215,6 +215,7 @@ async def test_instances_and_services_that_start_together_build_everything_witho
 
 async def test_only_indexes_that_the_service_has_not_used_for_a_day_are_dropped(start, url, monkeypatch):
     monkeypatch.setattr(_view_postgres, "RENEWAL_S", 0.05)
+    monkeypatch.setattr(_postgres_store, "CLEANUP_S", 3600)
     old, new, other = await start(["stock"]), await start(["price"]), await start(["at"], name="other")
     database = new.store.store.rows.database
     await asyncio.gather(old.stop(), other.stop())

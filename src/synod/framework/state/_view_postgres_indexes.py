@@ -32,6 +32,8 @@ _DROP_S: Final = 20.0
 """Both statements wait for older transactions. A drop that runs out of time is finished by the next one."""
 
 _LOCK: Final = int.from_bytes(b"synodv")
+_UNLOCK: Final = "SELECT pg_advisory_unlock_all()"
+"""The end of the session also releases the lock, but only once the server has noticed it."""
 
 CREATE_TABLE: Final = """
     CREATE TABLE IF NOT EXISTS synod_state_views (
@@ -73,6 +75,7 @@ async def build(database: Database, indexes: Mapping[str, str]) -> bool:
         _log.info("building the indexes of views in PostgreSQL at %s", database.address)
         for statement in await _repairs(session, indexes):
             await session.write(statement)
+        await session.read(_UNLOCK)
     return True
 
 
@@ -100,6 +103,7 @@ async def _drop_unused(database: Database, name: str, unused_s: float) -> None:
                 raise UserError(f"another index is being changed. Afterward, you can run: {'; '.join(statements)};")
             for statement in statements:
                 await session.write(statement)
+            await session.read(_UNLOCK)
     await database.read(
         f"DELETE FROM synod_state_views WHERE {_IS_UNUSED} AND index = ANY ($3)",  # noqa: S608 -- a constant
         name,
@@ -135,6 +139,6 @@ async def _obstacle(database: Database) -> str | None:
 
 
 async def _try_lock(session: Database) -> bool:
-    """Take the lock until the session ends. A statement that waited for it would deadlock with the holder's build."""
+    """Take the lock if it is free. A statement that waited for it would deadlock with the holder's build."""
     [[is_taken]] = await session.read("SELECT pg_try_advisory_lock($1)", _LOCK)
     return bool(is_taken)
