@@ -93,10 +93,11 @@ def test_the_order_service_loses_no_update_over_two_instances(tmp_path, database
         assert http.get(order).json()["total"] == "96.00"
 
 
-def test_the_ticket_sale_passes_its_own_tests(tmp_path):
+@pytest.mark.parametrize(("name", "count"), [("tickets", 4), ("auction", 5)])
+def test_an_example_with_state_passes_its_own_tests(name, count, tmp_path):
     environment = clean_environment(PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
-    output = module(copy_of("tickets", tmp_path), environment, "pytest", "-q", "--tb=short", "-p", "synod.testing")
-    assert "4 passed" in output
+    output = module(copy_of(name, tmp_path), environment, "pytest", "-q", "--tb=short", "-p", "synod.testing")
+    assert f"{count} passed" in output
 
 
 def test_the_chat_saves_a_cancelled_reply(tmp_path):
