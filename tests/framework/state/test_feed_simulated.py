@@ -124,7 +124,7 @@ def seen(monkeypatch) -> Counter:
         monkeypatch.setattr(owner, name, lambda *given, **more: counts.update([name]) or original(*given, **more))
 
     count(_feed_marks, "missed_events")
-    count(CellStore, "keys")
+    count(Feed, "_scan")
     return counts
 
 
@@ -134,10 +134,10 @@ def check(seed: int, plan) -> None:
 
 @pytest.mark.slow
 def test_a_copy_is_current_after_cuts_and_expired_sessions(seen):
-    for seed in (seeds := range(3)):
+    for seed in (seeds := range(4)):
         check(seed, SEQUENTIAL_CELL)
     assert seen["missed_events"] > len(seeds)
-    assert seen["keys"] > len(seeds), "no session has expired"
+    assert seen["_scan"] > len(seeds), "no session has expired"
 
 
 @pytest.mark.thorough

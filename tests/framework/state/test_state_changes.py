@@ -122,6 +122,22 @@ async def test_an_empty_znode_that_is_written_between_two_connections_is_found(c
         await copy.reach({1: 2})
 
 
+async def test_a_key_whose_read_has_failed_is_read_again(monkeypatch, caplog):
+    app, put = shop()
+
+    async def fail_once(_marks, _keys):
+        patch.undo()
+        raise synod.Unavailable("no response")
+
+    async with app:
+        copy = await Copy(app.changes()).catch_up()
+        with monkeypatch.context() as patch:
+            patch.setattr(_feed_marks.Marks, "read", fail_once)
+            await put(1)
+            await copy.reach({1: 1})
+        assert "are delayed; retrying: no response" in caplog.text
+
+
 async def check_expiry(app, put):
     async with app:
         while not (copy := await Copy(app.changes()).catch_up()):  # on a busy machine, it may expire first
