@@ -29,6 +29,7 @@ from bench.peers import Peer
 from synod.formats.state import ID_DIGITS, StateValue
 from synod.framework.state import CellStore, Database
 from synod.framework.state._postgres_tables import PostgresRows, id_of
+from synod.framework.state._view_postgres_indexes import INDEX_PREFIX
 from synod.wire import Create
 
 from ._rounds import Effort, Result, require, take_turns
@@ -40,8 +41,10 @@ CALLERS: Final = (1, 16)
 
 _PAGES_PER_S: Final = 300
 _WRITES_PER_S: Final = 400
+_INDEXES_PER_VIEW: Final = 4
 _IN_TRANSACTION: Final = 500
 _LOAD_S: Final = 600
+_POLL_S: Final = 0.5
 _CHANGE_PAUSE_S: Final = 0.1
 
 Items = Sequence[Auction]
@@ -76,8 +79,11 @@ def compare(directory: Path, effort: Effort) -> Result:
             start(f"{size}: {TABLE}", "table", items, postgres)
         for title, store in zip(STORES, (None, unindexed), strict=True):
             start(f"no view: {title}", "without_view", sizes["small"], store, INSTANCES)
-        for front in fronts.values():
+        asyncio.run(_wait_for_indexes(Setup("", "", postgres.hosts), _INDEXES_PER_VIEW * len(sizes)))
+        for title, front in fronts.items():
             front.wait_serving(_LOAD_S)
+            if not title.startswith("no view"):
+                _wait_for_pages(front)
             if cell in front.servers:
                 asyncio.run(settled_table(cell.hosts, front.name, front.replicas))
         for server in (postgres, unindexed):
@@ -148,6 +154,28 @@ async def _fill_table(setup: Setup, items: Items) -> None:
             [item.model_dump_json() for item in items],
         )
         await database.write(f"CREATE INDEX ON {setup.name} (status, ends_at, key)")
+
+
+async def _wait_for_indexes(setup: Setup, count: int) -> None:
+    valid = "SELECT count(*) FROM pg_index WHERE indisvalid AND starts_with(indexrelid::regclass::text, $1)"
+    with contextlib.closing(Database(setup.postgres_url, _LOAD_S)) as database:
+        async with asyncio.timeout(_LOAD_S):
+            while (await database.read(valid, INDEX_PREFIX))[0][0] < count:  # noqa: ASYNC110 -- no event announces an index
+                await asyncio.sleep(_POLL_S)
+
+
+def _wait_for_pages(front: Instance) -> None:
+    """An instance may serve writes while its view is still loading."""
+    until = time.monotonic() + _LOAD_S
+    for port in front.ports:
+        while True:
+            try:
+                request(port, "GET", "/pages?count=1")
+                break
+            except OSError:
+                if time.monotonic() > until:
+                    raise
+                time.sleep(_POLL_S)  # polls
 
 
 async def _vacuum(setup: Setup) -> None:
