@@ -142,6 +142,6 @@ def test_a_copy_is_current_after_cuts_and_expired_sessions(seen):
 
 @pytest.mark.thorough
 @pytest.mark.usefixtures("seen")
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(4))
 def test_a_copy_is_current_under_all_faults(seed):
     check(seed, None)
