@@ -75,6 +75,18 @@ def time_here() -> float:
     return asyncio.get_running_loop().time()
 
 
+def test_a_request_that_is_sent_with_a_watch_gets_its_whole_timeout():
+    """A watch has no deadline. The request must not count from the last request that had one."""
+
+    async def main(hosts, _):
+        async with synod.connect(hosts, timeout=3) as cell, contextlib.aclosing(cell.watch("/a")) as changes:
+            await cell.create("/a")
+            await asyncio.sleep(4)
+            await asyncio.gather(anext(changes), cell.set("/a", b"new"))
+
+    simulate(main, plan=SLOW)
+
+
 # -- leaving ----------------------------------------------------------------------------------------------
 
 

@@ -80,7 +80,7 @@ class Driver:
         self._timer_at = 0.0  # kept here, because uvloop's timer does not know it when it is due immediately
         self._is_put_off = False  # the timer was late, and fires again when the event loop has read from its sockets
         self._flush_due = False
-        self._turn_at: Micros = 0
+        self._turn_at: Micros | None = None
         self._idle = False  # in a child process: the connection is the parent's
 
     def now(self) -> Micros:
@@ -92,11 +92,11 @@ class Driver:
         self._pump()
 
     def turn(self) -> Micros:
-        """Return the time of the first request in this turn of the event loop.
+        """Return the time of the first request with a deadline in this turn of the event loop.
 
         Deadlines count from it, so that requests that are sent together time out together.
         """
-        if not self._flush_due:
+        if not self._flush_due or self._turn_at is None:
             self._turn_at = self.clock.monotonic()
         return self._turn_at
 
@@ -136,6 +136,7 @@ class Driver:
     def _pump(self) -> None:
         """Deliver the session's events, send its bytes, and set the timer for its next deadline."""
         self._flush_due = False
+        self._turn_at = None
         if self._idle:
             return
         session = self.session
