@@ -17,7 +17,7 @@ import synod.wire
 from bench._proc import disk
 from bench._report import machine
 
-from . import _balancing, _cell, _failures, _popular_key, _requests, _services, _transfers
+from . import _balancing, _cell, _failures, _lists, _popular_key, _requests, _services, _transfers
 from ._results import store
 from ._rounds import Effort
 
@@ -30,13 +30,14 @@ PARTS: Final = {
     "state": (_services.stores, Effort(turns=11, turn_s=0.5, size=1_000)),
     "popular": (_popular_key.compare, Effort(turns=11, turn_s=0.7)),
     "transfers": (_transfers.compare, Effort(turns=9, turn_s=0.6, size=1_000)),
+    "lists": (_lists.compare, Effort(turns=5, turn_s=0.6, size=200_000)),
     "timers": (_services.stored_calls, Effort(turns=3, turn_s=3, size=10_000)),
     "requests": (_requests.compare, Effort(turns=5, turn_s=0.4, jvm_warm_s=20)),
     "balancing": (_balancing.compare, Effort(turns=5, turn_s=1.2)),
     "join": (_services.joining, Effort(turns=1, size=10_000)),
     "memory": (_cell.memory, Effort(turns=1, size=100_000)),
 }
-ANY_BUILD: Final = {"transfers"}
+ANY_BUILD: Final = {"transfers", "lists"}
 """The parts whose table names the build. The others are published only for the compiled build."""
 PART_S_MAX: Final = 1_500
 
