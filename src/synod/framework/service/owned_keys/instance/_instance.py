@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from synod.base import NoNode, SynodError, UserError, is_loopback
 from synod.client import Cell, SessionInfo, State, clock_here, find_credentials, is_simulated, parse_hosts
-from synod.client._internal import check_environment, connect_or_local, is_cell_named, is_hosted_here
+from synod.client._internal import check_environment, connect_or_local, is_at_edge, is_cell_named, is_hosted_here
 from synod.formats.state import StoredCall
 from synod.framework._job_context import current_job
 from synod.framework.service.asgi import App
@@ -47,6 +47,7 @@ from synod.framework.state import (
 from synod.system.own_address import LOOPBACK, host_variable, means_loopback, published_address
 from synod.system.version import __version__
 
+from ._edge import EdgeLink
 from ._health import Health
 from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
 from ._instance_reports import InstanceReports, Traffic, address_text
@@ -149,6 +150,7 @@ class LocalInstance:
         self._health: Health | None = None
         self.stateful: StatefulApp | None = None
         """Runs requests with their state, if the service has any."""
+        self.edge: EdgeLink | None = None
         self._reader: StateReader | None = None
         self.watchers: Watchers | None = None
         self._cell: Cell | None = None
@@ -195,6 +197,8 @@ class LocalInstance:
         if self._views is not None and self._views.is_loading:
             return False
         cell, state = self.cell, self._state_options
+        if self.edge is not None:
+            return cell.state == "connected"
         is_cut_off = cell.state != "connected" and cell.now() >= cell.lease_deadline  # a reconnect does not count
         return self.ownership.is_ready and not (is_cut_off and state is not None and state.url is None)
 
@@ -207,6 +211,9 @@ class LocalInstance:
         Raises:
             SynodError: the cell cannot be reached, or the running instances disagree with this one; nothing is left.
         """
+        if is_at_edge():
+            await self._start_at_edge()
+            return
         self.loop = asyncio.get_running_loop()
         _local_instances[self] = os.getpid()
         try:
@@ -250,6 +257,20 @@ class LocalInstance:
         self._has_started = True
         self._start_deliveries()
 
+    async def _start_at_edge(self) -> None:
+        """Serve requests as a client of the service: see `_edge`."""
+        if self._state_options is not None and self._state_options.url is not None:
+            raise UserError(f"{self.service} cannot run at an edge site, which has no copy of state in PostgreSQL.")
+        await self.connect(needs_cell=True)
+        if self.ownership.directory.settings is None:
+            await self.stop()
+            raise UserError(f"the cell has no service {self.service}. Start it on the cell's machines first.")
+        if self._reader is not None:
+            store = self._reader.located
+            outbox = Outbox(store, self.ownership, self._key_table, partial(self._deliver, self), self.call_limits)
+            self.stateful = StatefulApp(self.service, store, 0.0, self._key_table, outbox)
+            self.stateful.reader = self._reader
+
     def end_standby(self) -> None:
         """Become a regular instance, now that the application's lifespan has started."""
         self.is_standby = False
@@ -276,7 +297,10 @@ class LocalInstance:
         try:
             cell = self._cell = await self._client()
             ownership = self._ownership = Ownership(cell, self.service, self._rules, self.name)
-            await cell.sync()
+            if cell.read_only:
+                self.edge = EdgeLink(cell, partial(connect_or_local, self._hosts))
+            else:
+                await cell.sync()
             if await cell.exists(f"{ownership.directory.path}/.environment"):
                 await check_environment(cell, ownership.directory.path, f"the service {self.service}")
             await ownership.follow()
@@ -294,7 +318,7 @@ class LocalInstance:
     @property
     def store(self) -> Store | StateReader:
         """Where to read the state of a service that has state."""
-        store = self._reader if self.stateful is None else self.stateful.store
+        store = self._reader if self.stateful is None else self.stateful.reader
         assert store is not None
         return store
 
@@ -426,9 +450,11 @@ class LocalInstance:
 
     def another_client(self) -> Cell:
         """Return a new client of this instance's cell, for long reads behind which no write should queue."""
-        return connect_or_local(self._hosts)
+        return connect_or_local(self._hosts, read_only=is_at_edge())
 
     def _client(self, session: SessionInfo | None = None) -> Cell:
+        if is_at_edge():
+            return connect_or_local(self._hosts, read_only=True)
         return connect_or_local(self._hosts, session_timeout_ms=self._session_timeout_ms or SESSION_MS, session=session)
 
     @property
@@ -533,6 +559,8 @@ class LocalInstance:
             await self.stateful.store.close()
         if self._reader is not None:
             await self._reader.close()
+        if self.edge is not None:
+            await self.edge.close()
         if self.watchers is not None:
             await self.watchers.wait_closed()
         cell, self._cell = self._cell, None

@@ -45,6 +45,7 @@ from synod.framework.state import (
     Pipelines,
     RequestId,
     Stage,
+    StateReader,
     Store,
 )
 
@@ -88,6 +89,7 @@ class StatefulApp:
         self.outbox = outbox
         self._table = table
         self.store = store
+        self.reader: Store | StateReader = store
         self._service = service
         self.separate_commits = SeparateCommits(service)
         self._request_id = partial(request_id, session_timeout_s=session_timeout_s)
@@ -264,7 +266,7 @@ class StatefulApp:
             Problem: the state could not be read, or the application changed it.
         """
         try:
-            state = KeyState(key, await self.store.read(key))
+            state = KeyState(key, await self.reader.read(key))
         except SynodError as error:
             raise problem_of(self._service, error, is_applied=False) from None
         await self._call(scope, receive, SavingResponse(app, state, send))

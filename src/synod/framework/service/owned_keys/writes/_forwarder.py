@@ -151,7 +151,8 @@ class Forwarder:
             self._scope, self._ids = scope, self._ids._replace(idempotency_key=None)
         try:
             if is_function:
-                more_headers.append(await prove_write_access(instance.ownership.directory))
+                writer = None if instance.edge is None else instance.edge.writer
+                more_headers.append(await prove_write_access(instance.ownership.directory, writer))
             has_link = owner.link == LINK_VERSION and instance.loop is asyncio.get_running_loop()
             if has_link and body is not None and (head := encode_request(scope, body, more_headers)) is not None:
                 link = instance.links.writable.get(owner.name) or await self._open(owner)
