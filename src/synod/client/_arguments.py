@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING
 
 from synod.base import BadArguments, UserError
 
+from ._error_messages import READ_ONLY_CURE
+
 if TYPE_CHECKING:
     from ._blocking import BlockingCell
     from ._cell import Cell
@@ -153,10 +155,7 @@ def demand_writer(cell: Cell, what: str) -> None:
         UserError: it only reads.
     """
     if getattr(cell, "read_only", False):  # anything else than a client is refused where it is used
-        raise UserError(
-            f"{what} writes to the cell, but this client is read-only. Use a client that was created without "
-            "read_only=True."
-        )
+        raise UserError(f"{what} writes to the cell, but this client is read-only. {READ_ONLY_CURE}")
 
 
 def blocking_client(cell: BlockingCell, what: str) -> BlockingCell:

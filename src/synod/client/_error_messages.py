@@ -50,6 +50,11 @@ from synod.wire import (
     VALUE_BYTES_MAX,
 )
 
+READ_ONLY_CURE: Final = (
+    "Use a client that was created without read_only=True. At an edge site, where `app.cell` only reads, open "
+    "`synod.connect()` in the handler, or move this code into a keyed route or function, which runs in the cell."
+)
+
 _NAMES: Final = {
     OP_AUTH: "add_auth",
     OP_CHECK: "check",

@@ -95,7 +95,7 @@ from synod.wire import (
 )
 
 from ._chroot import Chroot
-from ._error_messages import beyond_rights, describe, refused, too_large, too_old
+from ._error_messages import READ_ONLY_CURE, beyond_rights, describe, refused, too_large, too_old
 from ._errors import Unavailable
 from ._event_zxids import EventZxids
 from ._hosts import Hosts
@@ -358,10 +358,7 @@ class Session:
         if self._closing is not None or self.state == "closed":
             self._refuse(op, path)
         if self.options.read_only and op in WRITE_OPS:
-            raise UserError(
-                f"{describe(op, path)}: this client is read-only. Nothing was sent. Use a client that was created "
-                "without read_only=True."
-            )
+            raise UserError(f"{describe(op, path)}: this client is read-only. Nothing was sent. {READ_ONLY_CURE}")
         if len(self.waiting) >= self.options.waiting_requests_max:
             raise QuotaExceeded(
                 f"{describe(op, path)}: {len(self.waiting)} requests are already queued. Nothing was sent. Send fewer "

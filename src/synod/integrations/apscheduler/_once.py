@@ -29,7 +29,7 @@ from apscheduler.util import get_callable_name, iscoroutinefunction_partial
 
 from synod.base import BadArguments, SynodError, UserError
 from synod.client import BlockingClaim, Cell, Claim, JobRecord, arguments, claims, job_path, process_cell
-from synod.client._internal import current_environment
+from synod.client._internal import current_environment, is_at_edge
 from synod.framework.jobs import CheckedClock
 from synod.system.libraries import require_fields
 
@@ -146,6 +146,8 @@ class Once(BaseExecutor):
         self._alias = alias
         self._started_by = scheduler
         self._log = logging.getLogger(f"apscheduler.executors.{alias}")
+        if is_at_edge():
+            self._log.info("%s: jobs run in the cell, and not at this edge site", self._directory)
         self._executor.start(scheduler, alias)
         scheduler.add_listener(self._look_at_new, EVENT_JOB_ADDED)
         scheduler.add_listener(self._forget, EVENT_JOB_REMOVED | EVENT_ALL_JOBS_REMOVED)
@@ -165,6 +167,8 @@ class Once(BaseExecutor):
         Raises:
             UserError: the processes cannot know that they mean the same job. APScheduler logs it.
         """
+        if is_at_edge():
+            return
         times = _RunTimes(run_times)
         path, apart = self._path_of(job), _distance(job.trigger)
         cause = self._requests.cause_of(job, times.all) if apart else "trigger"

@@ -29,7 +29,7 @@ from celery.utils.log import get_logger
 
 from synod.base import NotApplied, SessionExpired, SynodError, UserError
 from synod.client import BlockingCell, BlockingElection, waiting
-from synod.client._internal import check_environment
+from synod.client._internal import check_environment, is_at_edge
 from synod.framework.jobs import COMMON_APP_NAMES, CheckedClock
 from synod.system.libraries import require
 
@@ -89,6 +89,8 @@ class Scheduler(beat.Scheduler):
         """Take the schedule from the configuration; Celery calls this."""
         self.merge_inplace(self.app.conf.beat_schedule)
         self.install_default_entries(self.schedule)
+        if is_at_edge():
+            _log.info("beat sends its tasks in the cell, and not at this edge site")
         if not self.app.conf.get("synod_app") and self._app_name in (*COMMON_APP_NAMES, "celery", "__main__"):
             _log.warning(
                 "many Celery applications are named %r. If several of them share a cell, only one sends its tasks. "
@@ -100,6 +102,8 @@ class Scheduler(beat.Scheduler):
 
     def tick(self, *arguments: Any, **options: Any) -> float:  # noqa: ANN401 -- those of Celery
         """Send what is due if this process leads, else wait to lead; return the seconds until the next call."""
+        if is_at_edge():
+            return float(self.max_interval)
         try:
             if not self._leads():
                 return 0.0

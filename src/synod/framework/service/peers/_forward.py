@@ -74,6 +74,7 @@ async def forward(
     connect_s: float = CONNECT_S,
     answer_s: float | None = None,
     watch_from_start: bool = False,
+    on_sent: Callable[[PeerResponse], object] | None = None,
 ) -> None:
     """Send a write to a peer, and the peer's response to the caller.
 
@@ -90,6 +91,7 @@ async def forward(
         connect_s: the timeout for opening a connection.
         answer_s: how long the peer may neither start its response nor accept more of the body; None is no limit.
         watch_from_start: watch for the caller's disconnect immediately, instead of after `LOOK_S`.
+        on_sent: called when the request begins to leave.
 
     Raises:
         Misdirected: the peer does not own the key. Nothing was sent to the caller.
@@ -123,6 +125,7 @@ async def forward(
                 connect_s=connect_s,
                 answer_s=answer_s,
                 continue_s=CONTINUE_S if is_asking else None,
+                on_sent=on_sent,
             )
             async with response:
                 if (

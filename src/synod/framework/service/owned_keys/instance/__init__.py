@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ._access import ServiceAccess
+from ._edge import EdgeLink
 from ._instance import LocalInstance
 from ._instance_options import internal_ports_of, session_timeout_of
 from ._instance_reports import Traffic
@@ -11,6 +12,7 @@ from ._stored_keys import recorded_spellings
 from ._websocket_start import WebSocketStart
 
 __all__ = [
+    "EdgeLink",
     "InstanceLifecycle",
     "LocalInstance",
     "ServiceAccess",

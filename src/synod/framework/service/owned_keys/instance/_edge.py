@@ -1,32 +1,94 @@
-"""An instance at an edge site: it reads the site's observer, owns no keys, and forwards every keyed write.
+"""An instance at an edge site: the checks at its start, and its link to the cell, which `writes._edge_write` uses.
 
-Its client is read-only, so it works offline. A second, ordinary client is opened by the first write. It registers the caller
-of keyed functions, and waits for the observer to catch up, which on the first client would delay the reads behind it.
+An instance at a site is a client of its service, on a read-only session of the site's observer. It has two more clients:
+
+    client      session                                     purpose
+    ----------  ------------------------------------------  ---------------------------------------------------------
+    `_syncer`   read-only, so it causes no traffic          `sync`, which would delay the reads of the first client
+    `_caller`   regular, and closed after `CALLER_KEPT_S`   the ephemeral znode that allows calls of keyed functions
+
+A `sync` that succeeds proves two things: the link works, and the observer has every write that was acknowledged before. All
+instances of a site read that observer.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from collections.abc import Callable
 from typing import Final
 
-from synod.base import SynodError
+from synod.base import SynodError, UserError
 from synod.client import Cell
-from synod.framework.service.asgi import Message, Problem, Send
+from synod.framework.service.asgi import Message, Send
+from synod.framework.service.peers import Links, NotSent, prove_write_access
+from synod.framework.shards import Directory, KeyRules
+from synod.framework.state import StateOptions
 
-OFFLINE_S: Final = 5.0
-"""The age from which writes are refused unsent. With a working link, the age is up to two seconds plus a round trip."""
+_log = logging.getLogger("synod.service._member")
+
+CONNECT_S: Final = 2.0
+"""Maximum time for a connection to an owner. A link takes three round trips."""
+
+SYNC_S: Final = 3.0
+"""Time without a successful `sync` after which the site is offline. It allows for an election, or for several lost packets."""
+
+PROBE_S: Final = 1.0
+"""Pause between the checks of the link while a write is in flight. So a write notices a cut within `PROBE_S + SYNC_S`."""
+
+HEARD_S: Final = 2.0
+"""An owner that was heard this recently is reachable, because it answers a ping every second."""
+
+CALLER_KEPT_S: Final = 30.0
+"""Time without a call after which the regular session ends, because its pings cross the link."""
+
+_RETRY_S: Final = 0.1
+
+
+def check_state(service: str, state: StateOptions | None) -> None:
+    """Raise `UserError` unless a site has a copy of a service's state."""
+    if state is not None and state.url is not None:
+        raise UserError(
+            f"{service} cannot run at an edge site, because a site has no copy of state in PostgreSQL. Keep the state "
+            "in the cell (state=True), or send the site's requests to the service's regular instances."
+        )
+
+
+def check_service(directory: Directory, rules: KeyRules) -> None:
+    """Raise `UserError` if the cell does not have a service, and warn if its release has other keys."""
+    if directory.settings is None:
+        raise UserError(f"the cell has no service {directory.service}. Start it on the cell's machines first.")
+    if directory.rules.conflict_with(rules) is not None:
+        _log.warning(
+            "%s: this edge site and its cell run releases with different keys for the same request. Writes use the "
+            "cell's keys, so reads at the site may miss them. Run the cell's release here.",
+            directory.service,
+        )
 
 
 class EdgeLink:
-    """What the requests of an edge instance know about the link to the cell."""
+    """The link of one instance.
 
-    def __init__(self, local: Cell, connect: Callable[[], Cell]) -> None:
+    Args:
+        local: the instance's read-only client.
+        connect: creates another client of the observer, given the options of `synod.connect`.
+    """
+
+    def __init__(self, local: Cell, connect: Callable[..., Cell]) -> None:
+        self.links = Links(CONNECT_S)
         self._local = local
         self._connect = connect
+        self._loop = asyncio.get_running_loop()
+        self._syncer = connect(read_only=True)
+        self._caller: Cell | None = None
         self._opening = asyncio.Lock()
-        self.writer: Cell | None = None
+        self._idle: asyncio.TimerHandle | None = None
+        self._closing: set[asyncio.Task[None]] = set()
+
+    async def start(self) -> None:
+        """Connect to the observer. This works offline."""
+        await self._syncer.start()
 
     def with_age(self, send: Send) -> Send:
         """Add the header `Synod-Age`: the most seconds by which the data of this request can be out of date."""
@@ -40,27 +102,64 @@ class EdgeLink:
 
         return send_with_age
 
-    async def for_write(self, send: Send) -> Send:
-        """Hold a response back until the site's reads include its write. Raise `Problem` while the site is offline."""
-        offline = Problem(503, "this edge site cannot reach its cell. The request was not applied.", retry_after_s=5)
-        if (age := self._local.age) is None or age > OFFLINE_S:
-            raise offline
+    async def is_online(self) -> bool:
+        """Return whether a write is worth sending. An observer that has lost its leader says so immediately."""
+        age = self._local.age
+        return (age is not None and age < SYNC_S) or await self._sync(SYNC_S)
+
+    async def catch_up(self) -> bool:
+        """Wait until the site's reads include every write that was acknowledged before. Return False after `SYNC_S`."""
+        until = self._loop.time() + SYNC_S
+        while (left_s := until - self._loop.time()) > 0:
+            if await self._sync(left_s):
+                return True
+            await asyncio.sleep(_RETRY_S)
+        return False
+
+    async def _sync(self, timeout_s: float) -> bool:
         try:
-            async with asyncio.timeout(OFFLINE_S), self._opening:
-                writer = self.writer = self.writer or await self._connect()
-        except (SynodError, TimeoutError):
-            raise offline from None
+            await self._syncer.sync(timeout=timeout_s)
+        except SynodError:
+            return False
+        return True
 
-        async def send_when_visible(message: Message) -> None:
-            if message["type"] == "http.response.start":
-                with contextlib.suppress(SynodError):  # the response is true even if the link has just failed
-                    await writer.sync(timeout=OFFLINE_S)
-            await send(message)
+    async def until_offline(self, silence_s: Callable[[], float]) -> None:
+        """Return when neither the cell nor the owner of a write responds. `silence_s` tells how long the owner has not.
 
-        return send_when_visible
+        One of them is not enough: a handler may block its owner's event loop, and the observer may lag behind a working link.
+        """
+        while True:
+            await asyncio.sleep(PROBE_S)
+            if not await self.catch_up() and silence_s() > HEARD_S:
+                return
+
+    async def prove_write_access(self, directory: Directory) -> tuple[bytes, bytes]:
+        """Return the header for a call of a keyed function, or raise as `peers.prove_write_access` does."""
+        async with self._opening:
+            if self._caller is None:
+                try:
+                    self._caller = await self._connect(timeout=SYNC_S)
+                except SynodError as error:
+                    raise NotSent(f"this edge site could not open a session in the cell: {error}") from None
+            if self._idle is not None:
+                self._idle.cancel()
+            self._idle = self._loop.call_later(CALLER_KEPT_S, self._end_session)
+        return await prove_write_access(directory, self._caller)
+
+    def _end_session(self) -> None:
+        caller, self._caller = self._caller, None
+        if caller is not None:
+            self._closing.add(task := self._loop.create_task(_close(caller)))
+            task.add_done_callback(self._closing.discard)
 
     async def close(self) -> None:
-        """Close the second client."""
-        if self.writer is not None:
-            with contextlib.suppress(SynodError):
-                await self.writer.close()
+        """Close both clients."""
+        if self._idle is not None:
+            self._idle.cancel()
+        self._end_session()
+        await asyncio.gather(_close(self._syncer), *self._closing)
+
+
+async def _close(cell: Cell) -> None:
+    with contextlib.suppress(SynodError):
+        await cell.close()

@@ -47,7 +47,7 @@ from synod.framework.state import (
 from synod.system.own_address import LOOPBACK, host_variable, means_loopback, published_address
 from synod.system.version import __version__
 
-from ._edge import EdgeLink
+from ._edge import EdgeLink, check_service, check_state
 from ._health import Health
 from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
 from ._instance_reports import InstanceReports, Traffic, address_text
@@ -258,18 +258,20 @@ class LocalInstance:
         self._start_deliveries()
 
     async def _start_at_edge(self) -> None:
-        """Serve requests as a client of the service: see `_edge`."""
-        if self._state_options is not None and self._state_options.url is not None:
-            raise UserError(f"{self.service} cannot run at an edge site, which has no copy of state in PostgreSQL.")
+        """Serve requests as a client of the service. The cell never learns of this instance, so nothing there waits for it."""
         await self.connect(needs_cell=True)
-        if self.ownership.directory.settings is None:
+        try:
+            check_service(self.ownership.directory, self._rules)
+            if self._reader is not None:
+                store = self._reader.located
+                outbox = Outbox(store, self.ownership, self._key_table, partial(self._deliver, self), self.call_limits)
+                self.stateful = StatefulApp(self.service, store, SESSION_MS / 1000, self._key_table, outbox)
+                self.stateful.reader = self._reader
+            if self.preloads_views:
+                self.views()
+        except BaseException:
             await self.stop()
-            raise UserError(f"the cell has no service {self.service}. Start it on the cell's machines first.")
-        if self._reader is not None:
-            store = self._reader.located
-            outbox = Outbox(store, self.ownership, self._key_table, partial(self._deliver, self), self.call_limits)
-            self.stateful = StatefulApp(self.service, store, 0.0, self._key_table, outbox)
-            self.stateful.reader = self._reader
+            raise
 
     def end_standby(self) -> None:
         """Become a regular instance, now that the application's lifespan has started."""
@@ -293,12 +295,16 @@ class LocalInstance:
                 f"cannot connect to the service {self.service}, because no cell is configured. Set SYNOD_CELL to the "
                 "cell that its instances use."
             )
+        if is_at_edge():
+            check_state(self.service, self._state_options)
         self.loop = asyncio.get_running_loop()
         try:
             cell = self._cell = await self._client()
             ownership = self._ownership = Ownership(cell, self.service, self._rules, self.name)
             if cell.read_only:
                 self.edge = EdgeLink(cell, partial(connect_or_local, self._hosts))
+                self.links = self.edge.links
+                await self.edge.start()
             else:
                 await cell.sync()
             if await cell.exists(f"{ownership.directory.path}/.environment"):

@@ -26,6 +26,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
@@ -47,6 +48,7 @@ from synod.framework.service.peers import (
     Link,
     Misdirected,
     NotSent,
+    PeerResponse,
     chain_header,
     encode_request,
     forward,
@@ -88,6 +90,7 @@ class Forwarder:
         "_until",
         "_upload",
         "follows_run",
+        "sent_on",
     )
 
     def __init__(
@@ -105,6 +108,8 @@ class Forwarder:
     ) -> None:
         self.follows_run = True
         """Whether the write may go to a former owner that still runs a request for the key. This is tried once."""
+        self.sent_on: Link | PeerResponse | None = None
+        """Where the current attempt is in flight; None until it is sent, and between attempts."""
         self._instance = instance
         self._scope = scope
         self._upload = upload
@@ -149,14 +154,17 @@ class Forwarder:
             # With an idempotency key, an owner of 0.3.0 would reject a function's second block of `synod.fenced`.
             scope = {**scope, "headers": [pair for pair in scope["headers"] if pair[0] != b"idempotency-key"]}
             self._scope, self._ids = scope, self._ids._replace(idempotency_key=None)
+        if (edge := instance.edge) is not None:  # its release may have other keys, and its table may be old
+            more_headers.append((FORWARD_HEADER, b"yes"))
         try:
             if is_function:
-                writer = None if instance.edge is None else instance.edge.writer
-                more_headers.append(await prove_write_access(instance.ownership.directory, writer))
+                prove = prove_write_access if edge is None else edge.prove_write_access
+                more_headers.append(await prove(instance.ownership.directory))
             has_link = owner.link == LINK_VERSION and instance.loop is asyncio.get_running_loop()
             if has_link and body is not None and (head := encode_request(scope, body, more_headers)) is not None:
                 link = instance.links.writable.get(owner.name) or await self._open(owner)
                 call, adopt, is_adopted = link.call(head, body), scope.get(ADOPTER), False
+                self.sent_on = link
                 try:
                     if not is_function or adopt:
                         await call.pending
@@ -172,9 +180,11 @@ class Forwarder:
             else:
                 await self._supervise(owner, partial(self._by_http, owner, more_headers, is_function=is_function))
         except (Misdirected, NotSent) as failure:
+            self.sent_on = None
             self._check_time(owner, failure)
             return False
         except Broken as broken:
+            self.sent_on = None
             self._note_loss(broken)
             self._check_time(owner, broken)
             return False
@@ -203,8 +213,17 @@ class Forwarder:
             self._send_noted,
             more_headers=more_headers,
             size=self._upload.left,
+            connect_s=self._instance.links.connect_s,
             watch_from_start=is_function,
+            on_sent=self._note_sent,
         )
+
+    def _note_sent(self, response: PeerResponse) -> None:
+        self.sent_on = response
+
+    def silence_s(self) -> float:
+        """Return for how long the owner of the attempt in flight has not been heard. Only a link has pings."""
+        return self.sent_on.silence_s if isinstance(self.sent_on, Link) else math.inf
 
     async def _supervise(self, owner: Instance, attempt: Callable[[], Awaitable[None]]) -> None:
         """Run an attempt until the owner has had its time, or has left the service.
