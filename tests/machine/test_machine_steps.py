@@ -273,3 +273,10 @@ def test_the_leader_refuses_a_request_for_another_generation() -> None:
 def test_a_wiped_machine_that_lists_only_itself_is_told_to_use_the_full_list() -> None:
     """The cell has grown, and its members have rejected the disk. The firewall is not at fault."""
     assert waits(step("c", disk=replace(DISK, has_data=False, is_refused=True)), "with the full list")
+
+
+def test_a_new_voter_gets_a_low_id_beside_edge_sites() -> None:
+    """Also after so many changes that the next id would be a site's."""
+    site = {"role": "observer", "id": 16}
+    assert step("a,b,c,d,e", D, members=members("abcx", x=site)).id == 4
+    assert step("a,b,c,d,e", D, members=members("abcx", c={"id": 15}, x=site)).id == 3

@@ -31,6 +31,7 @@ from ._issue import Pair, Request, checked_host, checked_name, issue, self_signe
 from ._keyring import OPERATOR_SUBJECT, Keyring, find_keyring, fingerprint_in, require_keyring
 from ._login import client_context, validity_of_login
 from ._secret import NEW_CELL_WITHIN_S, SECRET, SECRET_FILE, Secret, is_older, is_superseded, parse_secrets
+from ._site import SiteId, site_in
 from ._subject import subject_in, subject_of
 from ._writing import inherit, write_file
 
@@ -55,6 +56,7 @@ __all__ = [
     "Pem",
     "Request",
     "Secret",
+    "SiteId",
     "add_certificate",
     "backup_in",
     "certificates_in",
@@ -78,6 +80,7 @@ __all__ = [
     "replica_uri",
     "require_keyring",
     "self_signed",
+    "site_in",
     "subject_in",
     "subject_of",
     "unpacked",

@@ -25,6 +25,7 @@ from ._identity import replica_uri
 from ._issue import LOOPBACK_NAMES, Pair, Request, issue, issue_forever
 from ._login import client_context
 from ._secret import SECRET, SECRET_FILE, Secret, secrets_in
+from ._site import SiteId
 from ._subject import issuer_in
 
 _ORGANIZATION: Final = "synod"
@@ -56,6 +57,13 @@ class Keyring:
         """The secret that signs. It has the `fingerprint` for messages, and the `cell_id` of a new cell."""
         return self.secrets[0]
 
+    @property
+    def rotates_to(self) -> str:
+        """The fingerprint of the newest secret during a rotation; empty if all secrets have one CA."""
+        if len({secret.fingerprint for secret in self.secrets}) == 1:
+            return ""
+        return max(self.secrets, key=lambda secret: secret.made).fingerprint
+
     def may_create_cell(self, now: float) -> bool:
         """Whether empty machines may create a cell. Several secrets never may: they mean that a cell is rotating its secret."""
         return len(self.secrets) == 1 and self.signer.may_create_cell(now)
@@ -73,6 +81,14 @@ class Keyring:
         """
         names = list(dict.fromkeys([*hosts, *LOOPBACK_NAMES]))
         request = Request(f"replica-{replica_id}", _ORGANIZATION, "replica", [replica_uri(cell_id, replica_id)], names)
+        return issue_forever(request, signer=_authority(self.signer))
+
+    def issue_site(self, site: SiteId) -> Pair:
+        """Issue the certificate of an edge site's replica, which listens on loopback. The site's instances log in with it.
+
+        It has the subject of `issue_instances`, so that an application's ACLs hold at the site too.
+        """
+        request = Request(_INSTANCES, _ORGANIZATION, "replica", [site.uri], LOOPBACK_NAMES)
         return issue_forever(request, signer=_authority(self.signer))
 
     def issue_instances(self) -> Pair:

@@ -444,6 +444,7 @@ class Machine:
             command = [*SYNOD, "serve", config, *(f"--set={each}" for each in self._settings)]
             listed = [] if self._me is None else [entry.address("peer") for entry in self._listed]
             told = {"list": listed, "deadline": _deadline(self._keyring), "restores": self._backup is not None}
+            told["new_secret"] = self._keyring.rotates_to
             environment = child_environment() | {MACHINE_VARIABLE: json.dumps(told)}
             self._replica = ChildProcess(command, None, environment=environment)
 

@@ -25,6 +25,11 @@ def machine_status() -> MachineStatus | None:
     return {"creates_with": listed, "restores": bool(listed) and told["restores"]}
 
 
+def new_secret() -> str:
+    """Return the fingerprint of the secret to which this machine is rotating; empty outside a rotation."""
+    return str(json.loads(os.environ.get(MACHINE_VARIABLE, "{}")).get("new_secret", ""))
+
+
 class UnknownCallers:
     """The client addresses of the replicas that recently called, and were rejected or are no known members."""
 

@@ -17,7 +17,19 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 
 from synod.base import REPLICA_ID_MAX, RemoteProtocolError
-from synod.certs import CertError, Files, Identity, explain, load, names_of, replica_uri, subject_of
+from synod.certs import (
+    CertError,
+    Files,
+    Identity,
+    SiteId,
+    explain,
+    fingerprint_in,
+    load,
+    names_of,
+    replica_uri,
+    site_in,
+    subject_of,
+)
 from synod.system.files import read_file
 
 from ._clients import GREETING_S, ClientConnection
@@ -51,6 +63,9 @@ class Security:
         self.handshakes = Handshakes()
         self._replicas = {replica_uri(config.cell_id, id_): id_ for id_ in range(1, REPLICA_ID_MAX + 1)}
         self._own = replica_uri(config.cell_id, config.id)
+        self._as_site = SiteId(config.cell_id, config.id, config.incarnation)
+        self.site_issuers: dict[int, tuple[SiteId, str]] = {}
+        """By id, the sites that have connected, and the fingerprint of the secret behind each one's latest certificate."""
         self.unusable = ""
         """Why the present files could not be used at a restart; empty if they are those of `identity`."""
         self.contents = contents(self.files)  # read before `load`, so that a change during it is noticed
@@ -63,7 +78,7 @@ class Security:
             CertError: the files cannot be used; the text says why.
         """
         identity = load(files)
-        if self._own not in identity.names:
+        if identity.names.isdisjoint((self._own, self._as_site.uri)):
             raise CertError(
                 f"{files.cert} is {self._whose(identity.names)}, but this replica is {self._own}. Install each "
                 "machine's own file"
@@ -71,6 +86,17 @@ class Security:
         for context in (identity.server, identity.peers, identity.client):
             context.options |= ssl.OP_NO_RENEGOTIATION
         return identity
+
+    @property
+    def is_site(self) -> bool:
+        """Whether this replica has the certificate of an edge site."""
+        return self._as_site.uri in self.identity.names
+
+    def login_of(self, client: ssl.SSLObject) -> str:
+        """The subject of a client's certificate; empty without one. A site's certificate counts only at that site."""
+        if site_in(names_of(client)) not in (None, self._as_site if self.is_site else None):
+            return ""
+        return subject_of(client)
 
     def replicas(self, names: frozenset[str]) -> frozenset[int]:
         """The replicas of this cell that a certificate names."""
@@ -89,7 +115,7 @@ class Security:
 
         def opened(tls: TlsConnection) -> None:
             client.opened_at = host.now()
-            subject = subject_of(tls.object)
+            subject = self.login_of(tls.object)
             if subject:
                 host.client_proved(client, subject)
 
@@ -113,6 +139,9 @@ class Security:
         def opened(tls: TlsConnection) -> None:
             names = names_of(tls.object)
             connection.certified = self.replicas(names)
+            if (site := site_in(names)) is not None and site.cell_id == self._as_site.cell_id:
+                connection.site, connection.certified = site, frozenset((site.id,))
+                connection.issuer = fingerprint_in(tls.object.getpeercert(binary_form=True) or b"") or ""
             if not connection.certified:
                 raise RemoteProtocolError(
                     f"the peer at {address} presented {self._whose(names)}, which does not belong to this cell"

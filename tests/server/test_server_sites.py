@@ -1,0 +1,242 @@
+"""What the certificate of an edge site is good for. Voters and sites are real servers in this process."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ssl
+import struct
+import tomllib
+from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from bench.peers import format_replica
+
+from _cells import PATIENCE_S
+from synod.base import LoginRequired, NoAuth, format_toml
+from synod.certs import OPERATOR_SUBJECT, Keyring, Pair, Pem, Secret, SiteId, client_context, write_file
+from synod.client import connect
+from synod.core.replica import USERS, decode_message, encode_message
+from synod.server import free_ports, load_config
+from synod.server._operator import Operator, operator_routes
+from synod.server._page_actions import Refused
+from synod.server._peers import BULK, LEFT, REFUSED
+from synod.server._run import Server
+
+pytestmark = pytest.mark.slow
+
+KEYRING = Keyring((Secret.new(0),))
+CELL_ID = KEYRING.signer.cell_id
+INSTANCES = "CN=instances,O=synod"
+
+
+def login(pair: Pair) -> ssl.SSLContext:
+    return client_context(Pem(KEYRING.authorities, "ca"), (Pem(pair.cert, "cert"), Pem(pair.key, "key")))
+
+
+def as_site(id_: int, incarnation: int = 1, cell_id: str = CELL_ID) -> ssl.SSLContext:
+    return login(KEYRING.issue_site(SiteId(cell_id, id_, incarnation)))
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(PATIENCE_S):
+        while not condition():  # noqa: ASYNC110 -- the replicas announce nothing
+            await asyncio.sleep(0.01)
+
+
+class Cell:
+    """Voters with the ids from 1 on, and the sites that a test adds."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._configs: dict[int, Path] = {}
+        self.running: dict[int, Server] = {}
+        self.closing = contextlib.ExitStack()
+
+    async def begin(self, voters: int = 1) -> None:
+        ports = dict(enumerate(free_ports(3 * voters)[::3], 1))
+        peers = [{"id": id_, "address": f"127.0.0.1:{port + 1}"} for id_, port in ports.items()]
+        for id_, port in ports.items():
+            config = {"id": id_, "cell_id": CELL_ID, "peers": peers, "auth": {"operators": [OPERATOR_SUBJECT]}}
+            self._format(config, KEYRING.issue_replica(CELL_ID, id_, []), port)
+            await self.start(id_)
+        await until(lambda: all(server.host.replica.can_read for server in self.running.values()))
+
+    def _format(self, config: dict, pair: Pair, port: int) -> None:
+        directory = self._path / f"{config['id']}-{config.get('incarnation', 1)}"
+        directory.mkdir()
+        listen = {kind: f"127.0.0.1:{port + n}" for n, kind in enumerate(("client", "peer", "http"))}
+        tls = {"ca": "ca.pem", "cert": "replica.pem", "key": "replica.key"}
+        text = format_toml({**config, "data_dir": "data", "listen": listen, "tls": tls})
+        files = {"ca.pem": KEYRING.authorities, "replica.pem": pair.cert, "replica.key": pair.key, "synod.toml": text}
+        for name, contents in files.items():
+            write_file(directory / name, contents)
+        self._configs[config["id"]] = directory / "synod.toml"
+        format_replica(directory / "synod.toml")
+
+    async def start(self, id_: int) -> Server:
+        server = self.running[id_] = Server(load_config(self._configs[id_]), owns_process=False)
+        await server.start()
+        return server
+
+    async def stop(self, *ids: int) -> None:
+        for id_ in ids:
+            await self.running.pop(id_).stop(hand_over=False)
+
+    async def leader(self) -> Server:
+        await until(lambda: any(server.host.replica.paxos.serving for server in self.running.values()))
+        return next(server for server in self.running.values() if server.host.replica.paxos.serving)
+
+    async def operator(self) -> Operator:
+        return Operator((await self.leader()).host)
+
+    async def add(self, id_: int, **config: object) -> Server:
+        """Add a site and start it. Wait until it serves."""
+        at = {key: f"site-{id_}.edge.invalid:{n}" for n, key in enumerate(("client", "address", "http"), 2181)}
+        answer = await (await self.operator()).member_add({"id": id_, "role": "observer", **at})
+        pair = KEYRING.issue_site(SiteId(CELL_ID, id_, answer["incarnation"]))
+        self._format(tomllib.loads(answer["config"]) | config, pair, free_ports(3)[0])
+        site = await self.start(id_)
+        await until(lambda: site.host.replica.can_read)
+        return site
+
+    async def greet(self, voter: int, tls: ssl.SSLContext, hello: bytes) -> tuple[bytes, asyncio.StreamReader]:
+        """Open a bulk connection. Returns the voter's first message, and the rest of the stream."""
+        reader, writer = await asyncio.open_connection("127.0.0.1", self.running[voter].config.peer.port, ssl=tls)
+        self.closing.callback(writer.transport.abort)
+        writer.write(struct.pack(">I", len(hello) + 1) + BULK + hello)
+        return await reader.readexactly(int.from_bytes(await reader.readexactly(4))), reader
+
+
+@pytest.fixture
+async def cell(tmp_path: Path) -> AsyncIterator[Cell]:
+    made = Cell(tmp_path)
+    with made.closing:
+        yield made
+    await made.stop(*made.running)
+
+
+def client(server: Server, tls: ssl.SSLContext):
+    return connect(f"127.0.0.1:{server.config.client.port}", tls=tls)
+
+
+def edited(hello: bytes, **fields: int) -> bytes:
+    return encode_message(replace(decode_message(hello), **fields))
+
+
+async def closes(reader: asyncio.StreamReader) -> None:
+    with contextlib.suppress(ConnectionError):
+        await asyncio.wait_for(reader.read(), PATIENCE_S)
+
+
+async def http_status(server: Server, tls: ssl.SSLContext, method: str, path: str) -> int:
+    reader, writer = await asyncio.open_connection("127.0.0.1", server.config.http.port, ssl=tls)
+    head = "Host: 127.0.0.1\r\nContent-Type: application/json\r\nContent-Length: 2"
+    writer.write(f"{method} {path} HTTP/1.1\r\n{head}\r\n\r\n{{}}".encode())
+    line = await reader.readline()
+    writer.transport.abort()
+    return int(line.split()[1])
+
+
+async def test_the_certificate_of_a_site_is_a_login_only_at_that_site(cell: Cell) -> None:
+    """So it has no client or HTTP connection that a removal would have to close, also not in a restored cell."""
+    await cell.begin()
+    voter, site = cell.running[1], await cell.add(16)
+    assert await http_status(site, as_site(16), "GET", "/status") == 200
+    async with client(site, as_site(16)) as local:
+        assert ("x509", INSTANCES) in await local.who_am_i()
+    of_another_cell = as_site(16, cell_id="0" * 32)
+    for server, tls in ((voter, as_site(16)), (voter, of_another_cell), (site, as_site(17)), (site, as_site(16, 2))):
+        assert await http_status(server, tls, "GET", "/status") == 401
+        with pytest.raises(LoginRequired):
+            async with client(server, tls) as refused:
+                await refused.get("/")
+
+
+async def test_a_site_has_no_operator_rights_whatever_its_config_says(cell: Cell) -> None:
+    await cell.begin()
+    voter, site = cell.running[1], await cell.add(16, auth={"operators": [INSTANCES]})
+    paths = [route.path for route in operator_routes(voter.host, None, None)]
+    assert {"/operator/member-add", "/backup/download"} < set(paths)
+    for path in paths:
+        assert [await http_status(server, as_site(16), "POST", path) for server in (voter, site)] == [401, 403], path
+    async with client(site, as_site(16)) as local:
+        with pytest.raises(NoAuth):
+            await local.create(USERS.decode())
+    async with client(voter, KEYRING.context()) as operator:
+        await operator.create(USERS.decode())
+
+
+async def test_a_site_cannot_vote(cell: Cell) -> None:
+    await cell.begin(3)
+    sites = [await cell.add(16), await cell.add(255)]
+    leader, operator = await cell.leader(), await cell.operator()
+    me = leader.config.id
+    other, last = (id_ for id_ in (1, 2, 3) if id_ != me)
+    with pytest.raises(Refused, match="never votes"):
+        await operator.member_promote({"id": 16})
+    with pytest.raises(Refused, match="can only be an observer"):
+        await operator.member_add({"id": 4, **dict.fromkeys(("address", "client", "http"), "x.edge.invalid:1")})
+    hello = cell.running[other].host.replica.hello(me)
+    for tls in (as_site(16), as_site(other)):  # the second one is from a time when a site had this id
+        assert (await cell.greet(me, tls, hello))[0].startswith(REFUSED)
+    await cell.stop(other, last)
+    await until(lambda: not leader.host.replica.can_read)
+    assert all(site.config.id in leader.host.replica.peers.connected for site in sites)
+
+
+async def test_a_removal_closes_the_connections_also_at_a_replica_that_was_down(cell: Cell) -> None:
+    await cell.begin(3)
+    site = await cell.add(16)
+    hellos = {id_: site.host.replica.hello(id_) for id_ in (1, 2, 3)}
+    await cell.stop(16)
+    up = (await cell.leader()).config.id
+    down, third = (id_ for id_ in (1, 2, 3) if id_ != up)
+    async with client(cell.running[down], KEYRING.context()) as writer:  # the log then records that the site is chosen
+        await writer.create("/later")
+    await cell.stop(down)
+    first, stream = await cell.greet(up, as_site(16), hellos[up])
+    assert not first.startswith(REFUSED)
+    await (await cell.operator()).member_remove({"id": 16})
+    await closes(stream)
+    assert (await cell.greet(up, as_site(16), hellos[up]))[0].startswith(REFUSED + LEFT)
+
+    await cell.stop(up, third)
+    await cell.start(down)
+    first, stream = await cell.greet(down, as_site(16), hellos[down])
+    assert not first.startswith(REFUSED)
+    await cell.start(up)
+    await closes(stream)
+    assert (await cell.greet(down, as_site(16), hellos[down]))[0].startswith(REFUSED + LEFT)
+
+
+async def test_a_file_stays_revoked_when_its_id_and_name_are_used_again(cell: Cell) -> None:
+    await cell.begin()
+    voter = cell.running[1].host.replica
+    for incarnation in (1, 2):
+        site = await cell.add(16)
+        async with client(site, as_site(16, incarnation)) as local:
+            await local.create(f"/by-{incarnation}")
+        if incarnation == 1:
+            await (await cell.operator()).member_remove({"id": 16})
+            await asyncio.wait_for(site.wait_stopped(), PATIENCE_S)
+            await cell.stop(16)
+    assert voter.configuration.retired == ()
+    hello = site.host.replica.hello(1)
+    await cell.stop(16)
+    assert (await cell.greet(1, as_site(16), edited(hello, incarnation=1)))[0].startswith(REFUSED + LEFT)
+    assert b"presented the certificate of the edge site" in (await cell.greet(1, as_site(16), hello))[0]
+    with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
+        await cell.greet(1, as_site(16, 2, cell_id="0" * 32), hello)
+    assert not (await cell.greet(1, as_site(16, 2), hello))[0].startswith(REFUSED)
+
+
+async def test_a_retired_id_does_not_revoke_the_certificate_of_a_machine(cell: Cell) -> None:
+    """Clients of released cells may log in with it, and a machine that gets the id again has the same names."""
+    await cell.begin()
+    operator = await cell.operator()
+    await operator.member_add({"id": 2, **dict.fromkeys(("address", "client", "http"), "127.0.0.1:1")})
+    await operator.member_remove({"id": 2})
+    assert await http_status(cell.running[1], login(KEYRING.issue_replica(CELL_ID, 2, [])), "GET", "/status") == 200
