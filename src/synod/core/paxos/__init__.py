@@ -40,6 +40,7 @@ The papers leave the rest to the implementation:
 | linearizable reads          | read index: a quorum confirms the leader; no clock is trusted       | `_read_index`    |
 | replicas that fall behind   | they fetch chosen slots, or a snapshot, from a peer                 | `_catch_up`      |
 | high latency                | the leader keeps several slots in flight                            | `_pipelining`    |
+| edge sites on slow links    | fewer heartbeats, and a small send window                           | `_sites`         |
 | membership changes          | a change is a log value; the new voters need a new phase 1          | `_paxos`         |
 | corrupted log records       | the acceptor reports the slot as unknown, never as empty            | `_acceptor`      |
 | a full disk                 | the replica *abstains*: it stops voting, but still confirms reads   | `_paxos`         |
@@ -80,8 +81,10 @@ from ._options import PaxosOptions
 from ._paxos import Paxos
 from ._pipelining import slots_for
 from ._quorum import is_quorum, quorum_mark, quorum_size
+from ._sites import SITE_HEARTBEAT
 
 __all__ = [
+    "SITE_HEARTBEAT",
     "Accept",
     "Accepted",
     "Chosen",

@@ -64,6 +64,7 @@ class Election:
         "leader",
         "leader_connected",
         "leader_read_only",
+        "patience",
         "probing",
         "round",
         "suspect_at",
@@ -79,6 +80,8 @@ class Election:
         self.leader_read_only = False
         self.vouched_at = now
         self.heard_at = now
+        self.patience: Micros = 0
+        """How much longer than the election timeout the leader may be silent."""
         self._timeout: Micros = 0
         self.hold_for: ReplicaId | None = None
         self.hold_until: Micros = now
@@ -113,7 +116,7 @@ class Election:
         self.heard_at = now
         if self.leader_connected:
             self.vouched_at = now
-            self.suspect_at = now + self._timeout
+            self.suspect_at = now + self._timeout + self.patience
             self.probing = False
         return new
 

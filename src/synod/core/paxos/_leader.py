@@ -26,6 +26,7 @@ from ._options import PaxosOptions
 from ._pipelining import RoundTrips, slots_for
 from ._quorum import is_quorum, quorum_mark
 from ._read_index import Confirmations
+from ._sites import SITE_HEARTBEAT, SITE_WINDOW_BYTES
 
 RESEND_BACKOFF_MAX: Final = 8
 """Maximum backoff for an unacknowledged Accept, as a multiple of the initial wait of 2 heartbeats. Each wait doubles.
@@ -55,8 +56,10 @@ class PeerProgress:
         "accepts",
         "acked_at",
         "confirms",
+        "heartbeat_at",
         "in_flight",
         "in_flight_bytes",
+        "is_site",
         "mark",
         "mark_sent",
         "next_slot",
@@ -68,7 +71,9 @@ class PeerProgress:
         "seq_sent",
     )
 
-    def __init__(self, next_slot: Slot, acked_at: Micros) -> None:
+    def __init__(self, next_slot: Slot, acked_at: Micros, *, is_site: bool = False) -> None:
+        self.is_site = is_site
+        self.heartbeat_at: Micros = 0  # of the last periodic heartbeat to a site
         self.accepts = True
         self.confirms = True
         self.acked_at = acked_at
@@ -243,9 +248,9 @@ class LeaderState:
 
     # -- sending -------------------------------------------------------------------------------------------
 
-    def add_peer(self, peer: ReplicaId, mark: Slot, acked_at: Micros) -> None:
+    def add_peer(self, peer: ReplicaId, mark: Slot, acked_at: Micros, *, is_site: bool = False) -> None:
         """Start tracking a peer that has connected."""
-        self.progress[peer] = PeerProgress(mark + 1, acked_at)
+        self.progress[peer] = PeerProgress(mark + 1, acked_at, is_site=is_site)
 
     def forget(self, peer: ReplicaId) -> None:
         """Drop the state of a disconnected peer, including its messages in flight."""
@@ -279,6 +284,8 @@ class LeaderState:
         while progress.next_slot < self.next_slot:
             if progress.in_flight and progress.in_flight_bytes >= self._options.send_window_bytes:
                 return None
+            if progress.is_site and progress.in_flight_bytes >= SITE_WINDOW_BYTES:
+                return None
             proposal = self.open[progress.next_slot]
             progress.next_slot += 1
             if peer not in proposal.accepted:
@@ -296,6 +303,9 @@ class LeaderState:
         longest = max(2 * RESEND_BACKOFF_MAX * options.heartbeat, RESEND_TIMEOUTS_MIN * options.election_timeout)
         for peer, progress in self.progress.items():
             if not progress.in_flight or now < progress.resend_at:
+                continue
+            if progress.is_site:  # more data would only wait behind what it has not read
+                progress.resend_at = now + longest
                 continue
             has_unaccepted = self._has_unaccepted(peer, progress)
             progress.in_flight.clear()
@@ -317,6 +327,20 @@ class LeaderState:
                 progress.mark_sent = mark
                 chosen = chosen or Chosen(self.ballot, mark)
                 out.messages.append((peer, chosen))
+
+    def take_due_peers(self, now: Micros) -> list[ReplicaId]:
+        """Return the peers that get this periodic heartbeat.
+
+        A site that lacks the opening slot may not know yet that it is a site, and expects every heartbeat.
+        """
+        due = []
+        for peer, progress in self.progress.items():
+            if progress.is_site and 0 < self.opening_slot <= progress.mark:
+                if now - progress.heartbeat_at < SITE_HEARTBEAT:
+                    continue
+                progress.heartbeat_at = now
+            due.append(peer)
+        return due
 
     def send_heartbeat(
         self, peer: ReplicaId, mark: Slot, now: Micros, out: PaxosReady, *, able: bool, read_only: bool

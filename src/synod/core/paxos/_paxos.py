@@ -73,6 +73,7 @@ from ._messages import (
 from ._options import PaxosOptions
 from ._quorum import is_quorum
 from ._read_index import ReadIndexRequests
+from ._sites import SITE_HEARTBEAT, SITE_PATIENCE, sites_of
 from ._write_barrier import SLOWDOWN_FACTOR_MAX, Fetched, OwnAccepted, OwnPromise, Send, WriteBarrier
 
 HAND_OVER_TIMEOUTS_MAX: Final = 2
@@ -156,6 +157,7 @@ class Paxos:
         "_out",
         "_promised_before",
         "_read_requests",
+        "_reask_after",
         "_undecidable",
         "_votes",
         "_woken_late",
@@ -164,6 +166,7 @@ class Paxos:
         "lags",
         "me",
         "options",
+        "sites",
         "voters",
     )
 
@@ -207,8 +210,8 @@ class Paxos:
         self._acceptor = Acceptor(durable, applied)
         self._learner = Learner(self._acceptor, durable, applied, configuration, options.cache_bytes_max)
         self._catch_up = CatchUp(me, self._learner, options)
-        self._load_members()
         self._election = Election(me, options, self._acceptor.promised, rng, now)
+        self._load_members()
         if len(self.voters) > 1:
             self._election.wait(now)  # give an existing leader time to make contact
         self._woken_late = False
@@ -224,6 +227,10 @@ class Paxos:
         self._changes = self._learner.changes
         self.voters = configuration.voters
         self._votes = configuration.votes(self.me, self._incarnation, self._disk, is_veteran=self._is_veteran)
+        self.sites = sites_of(configuration)
+        is_site = self.me in self.sites
+        self._election.patience = SITE_PATIENCE if is_site else 0
+        self._reask_after = SITE_HEARTBEAT if is_site else 2 * self.options.heartbeat  # for a read index
 
     # -- inputs: connections and messages ------------------------------------------------------------------
 
@@ -235,7 +242,8 @@ class Paxos:
         self._connected[peer] = None
         leader, candidacy = self._leader_state, self._candidacy
         if leader is not None:
-            leader.add_peer(peer, self._learner.mark, now - self.options.election_timeout - 1)
+            acked_at = now - self.options.election_timeout - 1
+            leader.add_peer(peer, self._learner.mark, acked_at, is_site=peer in self.sites)
             self._send_heartbeats(leader, (peer,))
             leader.send_accepts(peer, self._learner.mark, now, self._out)
         elif candidacy is not None:
@@ -472,7 +480,7 @@ class Paxos:
         if (
             self._leader_state is None
             and self._read_requests.latest
-            and now - self._read_requests.sent_at >= 2 * self.options.heartbeat
+            and now - self._read_requests.sent_at >= self._reask_after
         ):
             self._read_requests.resend_all()
         self._catch_up.tick(now)
@@ -493,7 +501,7 @@ class Paxos:
         else:
             due = self._election.suspect_at
         if leader is None and self._read_requests.sent and self._read_requests.latest:
-            due = min(due, self._read_requests.sent_at + 2 * options.heartbeat)
+            due = min(due, self._read_requests.sent_at + self._reask_after)
         if self._catch_up.asked is not None:
             due = min(due, self._catch_up.due)
         return max(due, self._now)
@@ -706,7 +714,8 @@ class Paxos:
         promised = candidacy.promised()
         for peer in self._connected:
             # The peers that promised have just responded, so the leader starts out connected to a quorum.
-            leader.add_peer(peer, mark, now if peer in promised else now - self.options.election_timeout - 1)
+            acked_at = now if peer in promised else now - self.options.election_timeout - 1
+            leader.add_peer(peer, mark, acked_at, is_site=peer in self.sites)
         leader.handing_over_until = NEVER if self.abstaining else None
         self._read_requests.resend_all()
         self._note(
@@ -779,7 +788,7 @@ class Paxos:
             leader.handing_over_until = None
         if now - leader.heartbeat_at >= options.heartbeat:
             leader.heartbeat_at = now
-            self._send_heartbeats(leader, leader.progress)
+            self._send_heartbeats(leader, leader.take_due_peers(now))
         leader.resend(self._learner.mark, now, self._out)
 
     def _on_heartbeat_ack(self, peer: ReplicaId, message: HeartbeatAck) -> None:
@@ -924,7 +933,7 @@ class Paxos:
 
     def _repair(self) -> None:
         """Fetch from any peer while there is no leader, since there may be no quorum without this replica."""
-        source = self._catch_up.next_source(self._connected)
+        source = self._catch_up.next_source(self.sources)
         if source is not None:
             self.fetch(source)
 
@@ -979,7 +988,7 @@ class Paxos:
         if election.leader is None and candidate != self.me and self._barrier.has_promise:
             election.hold(candidate, now)  # the candidate is waiting for this replica's disk
             return
-        if election.leader is not None and now - election.heard_at >= self.options.election_timeout:
+        if election.leader is not None and now - election.heard_at >= self.options.election_timeout + election.patience:
             self._note("election", f"replica {election.leader} was silent", "silence")
             election.forget_leader(now, 1)
             self._read_requests.resend_all()
@@ -1251,6 +1260,11 @@ class Paxos:
         if self._leader_state is not None:
             return self._leader_state.quorum_able(self._now)
         return self._election.leader is not None and self._election.leader_connected
+
+    @property
+    def sources(self) -> list[ReplicaId]:
+        """The connected peers that may be asked for missing slots or a snapshot. A site's link is too slow for that."""
+        return [peer for peer in self._connected if peer not in self.sites or len(self.voters) == 1]
 
     @property
     def asked(self) -> ReplicaId | None:

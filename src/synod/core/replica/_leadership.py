@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from synod.base import MILLISECOND, SECOND, Ballot, Micros, ReplicaId, Slot
-from synod.core.paxos import Paxos
+from synod.core.paxos import SITE_HEARTBEAT, Paxos
 from synod.core.tree import (
     PROPOSER_LEVEL,
     ZOOKEEPER_LEVEL,
@@ -373,6 +373,8 @@ class Leadership:
 
     def heard_again(self, peer: ReplicaId, gap: Micros, now: Micros) -> None:
         """A peer was silent for this long. If it was away, the heartbeats of its clients are still on their way."""
+        if peer in self._paxos.sites:
+            gap -= SITE_HEARTBEAT
         if self.deadlines is not None and gap > HEARTBEATS_AWAY * self._options.paxos.heartbeat:
             self.deadlines.extend(gap, self._clock.read(now), via=peer)
 

@@ -171,7 +171,7 @@ class MemberChange:
         if self._paxos.quorum_knows_chosen(made):
             self._known = made
             return
-        for peer in self._peers.connected:
+        for peer in self._paxos.sources:
             out.messages.append((peer, encode_paxos(Probe(0)), False))
 
     def propose(self, now: Micros, out: Ready) -> None:

@@ -19,6 +19,7 @@ from synod.base import SECOND, Micros, ReplicaId, Slot
 
 from ._messages import SnapshotAsk, SnapshotChunk
 from ._ready import Ready, SnapshotRead
+from ._site_reads import SiteReads
 from ._transfer import ASK_AGAIN_AFTER, DOWNLOAD_TIMEOUT
 
 PIN_MAX: Final = 3_600 * SECOND
@@ -109,15 +110,18 @@ class RetentionPin:
 class SnapshotSender:
     """Serves snapshot chunks to peers, and holds a retention pin for each peer."""
 
-    __slots__ = ("_asks", "_by_peer", "_chunk_bytes", "_last_id")
+    __slots__ = ("_asks", "_by_peer", "_chunk_bytes", "_last_id", "site_reads")
 
     def __init__(self, chunk_bytes: int) -> None:
         self._chunk_bytes = chunk_bytes
         self._by_peer: dict[ReplicaId, RetentionPin] = {}
         self._last_id = 0
         self._asks: dict[int, tuple[ReplicaId, SnapshotAsk]] = {}  # by the id of the read that answers them
+        self.site_reads = SiteReads()
 
-    def serve(self, peer: ReplicaId, ask: SnapshotAsk, latest: Slot, now: Micros, out: Ready) -> None:
+    def serve(
+        self, peer: ReplicaId, ask: SnapshotAsk, latest: Slot, now: Micros, out: Ready, *, is_site: bool = False
+    ) -> None:
         """Have the host read what a peer asks for; slot 0 asks for the latest snapshot."""
         slot = ask.slot or latest
         if slot == 0:
@@ -134,11 +138,16 @@ class SnapshotSender:
         self._last_id += 1
         self._asks[self._last_id] = wanted
         size = pin.pace.asked(ask.offset, now, self._chunk_bytes)
-        out.snapshot_reads += (SnapshotRead(self._last_id, slot, ask.offset, size),)
+        read = SnapshotRead(self._last_id, slot, ask.offset, size)
+        if is_site:
+            self.site_reads.add(read, out)
+        else:
+            out.snapshot_reads += (read,)
 
     def read(self, request_id: int, data: bytes, total: int, now: Micros, out: Ready) -> Slot:
         """The host has read it: send it. No data says that the snapshot is no longer there. Returns its slot."""
         peer, ask = self._asks.pop(request_id)
+        self.site_reads.done(request_id, out, of_log=False)
         pin = self._by_peer.get(peer)
         if pin is not None and pin.slot == ask.slot:
             pin.pace.sent(ask.offset, now)
