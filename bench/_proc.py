@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import resource
 import time
@@ -32,6 +33,16 @@ def tree_cpu_s(pid: int) -> float:
         return ended + own + sum(tree_cpu_s(int(child)) for child in children)
     except OSError:  # it has just ended, and its parent will account for it
         return 0.0
+
+
+def descendants(pid: int) -> list[int]:
+    """Return the running descendants of a process, whichever of its threads has started them."""
+    found = [pid]
+    for parent in found:
+        for listing in Path(f"/proc/{parent}/task").glob("*/children"):
+            with contextlib.suppress(OSError):  # the thread has just ended
+                found.extend(map(int, listing.read_text().split()))
+    return found[1:]
 
 
 def servers_cpu_s(system: Peer) -> float:
