@@ -111,3 +111,13 @@ def test_a_record_is_due_once_a_minute() -> None:
     assert age.record(NOW + 59 * SECOND, 9) is None
     age.confirm(age.ask(NOW + 60 * SECOND))
     assert age.record(NOW + 60 * SECOND, 9) is not None
+
+
+def test_a_clock_that_is_set_back_renews_the_record() -> None:
+    """Otherwise, a restart would make the state look younger by that step."""
+    age = confirmed()
+    assert age.record(NOW, 9) is not None
+    wall_ms = WALL_MS + 7_200_000 - 3_600_000
+    age.pass_time(NOW + 7_200 * SECOND, wall_ms)
+    restarted = StateAge(age.record(NOW + 7_200 * SECOND, 9), NOW, wall_ms)
+    assert (restarted.at(NOW, 9) or 0) >= 7_200 * SECOND

@@ -10,8 +10,9 @@ gap by jumping forward. After a restart, the age depends on the wall clock alone
 The age is known once a read index has been received and applied. Before that, it is unknown if the disk has no record,
 or until the wall clock is corrected if it was behind the record at startup.
 
-A clock that is set back to a moment between the last record and the end of the process makes the state look too young.
-A device without a battery-backed clock may do that, so it should set its time before the replica starts.
+A clock that is set back while the replica runs causes a new record. One that is set back between two runs, to a moment
+after the last record, makes the state look too young. A device without a battery-backed clock may do that, so it should
+set its time before the replica starts.
 
 `fake-hwclock` and `systemd-timesyncd` restore the last known time at boot, which misses the time that the device was
 off. Until the link returns, the age is too low by that amount. While the age is unknown, reads with `max_age` fail,
@@ -77,10 +78,12 @@ class StateAge:
         self._recall(now, wall_ms)
 
     def pass_time(self, now: Micros, wall_ms: int) -> None:
-        """Note a suspended machine."""
+        """Note a suspended machine, or a clock that was set back."""
         offset_ms = wall_ms - now // MILLISECOND
         if offset_ms - self._offset_ms >= JUMP_MS and self._offset_ms + now // MILLISECOND >= NOT_SET_MS:
             self._slept += (offset_ms - self._offset_ms) * MILLISECOND
+        elif self._offset_ms - offset_ms >= JUMP_MS:
+            self._recorded_at = None  # by this clock, the record on the disk would look too young after a restart
         self._offset_ms = offset_ms
         if self._recalled_at is None:
             self._recall(now, wall_ms)

@@ -2,7 +2,7 @@
 
     calls      requests to the cell
     ---------  ---------------------------------------------
-    `read`     `sync`, and one `multiRead` of all znodes
+    `read`     `sync`, and one `multiRead` of all znodes; a read-only client omits the `sync`
     `commit`   one transaction with the operations of all
 
 Nothing waits for a batch to fill. The members of a batch that the cell rejects are sent again one by one, so that no
@@ -54,6 +54,7 @@ class Batches:
 
     def __init__(self, cell: Cell) -> None:
         self._cell = cell
+        self._syncs = not cell.read_only
         self._loop = asyncio.get_running_loop()
         self._reads: list[_Read] = []
         self._commits: list[_Commit] = []
@@ -91,25 +92,24 @@ class Batches:
 
     def _send_reads(self, batch: list[_Read]) -> None:
         request = MultiRead(tuple([GetData(path) for _, paths in batch for path in paths]))
+        synced: asyncio.Future[None] | None = None
         try:
-            synced: asyncio.Future[None] = self._cell.submit(Sync("/"), "/", None, timeout=REQUEST_S, repeatable=True)
-        except SynodError as error:
-            self._fail_reads(batch, error)
-            return
-        try:
+            if self._syncs:
+                synced = self._cell.submit(Sync("/"), "/", None, timeout=REQUEST_S, repeatable=True)
             take = partial(_take_values, len(request.reads))
             reply = self._cell.submit(request, batch[0][1][0], take, timeout=REQUEST_S, repeatable=True)
         except SynodError as error:
-            synced.cancel()
+            if synced is not None:
+                synced.cancel()
             self._fail_reads(batch, error)
         else:
             reply.add_done_callback(partial(self._on_read, batch, synced))
 
     def _on_read(
-        self, batch: list[_Read], synced: asyncio.Future[None], reply: asyncio.Future[list[Found] | int]
+        self, batch: list[_Read], synced: asyncio.Future[None] | None, reply: asyncio.Future[list[Found] | int]
     ) -> None:
         error = reply.exception()
-        if not synced.cancel():  # it is done, unless the read has failed first
+        if synced is not None and not synced.cancel():  # it is done, unless the read has failed first
             error = synced.exception() or error
         if error is not None:
             self._fail_reads(batch, error)

@@ -4,6 +4,7 @@
     ----------------  ---------------------------------------------------------------------------------------
     synod             a multi-read shows a negative owner. The replica judges by cell time, so no clock matters
     Apache ZooKeeper  its `mtime` plus its lifetime has passed. The server also judges by the wall clock
+    synod, offline    either is true. Cell time stands still at a replica that is cut off, which a read-only client reads
 
 Readers treat such a key as absent. Only the holder of the key deletes the znode early, under its fence: the version
 alone could belong to a key that was created since.
@@ -13,6 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import time
+from typing import Final
 
 from synod.base import BadVersion, LockLost, NoNode, UserError
 from synod.client import Cell
@@ -21,6 +23,14 @@ from synod.wire import Check, Delete
 
 from ._batches import REQUEST_S, Found
 from ._store import Holder
+
+OFFLINE_S: Final = 5.0
+"""The age of a replica's data above which its client judges lifetimes by the wall clock. Until then, a wrong clock hides no key."""
+
+
+def is_offline(cell: Cell) -> bool:
+    """Return whether a client reads a replica that may have missed the expiry of a key."""
+    return cell.read_only and ((age := cell.age) is None or age > OFFLINE_S)
 
 
 def expires_at(data: bytes, mtime_ms: int) -> float | None:
@@ -37,7 +47,7 @@ def has_expired(cell: Cell, found: Found) -> bool:
     if found is None:
         return False
     data, _, mtime_ms, owner = found
-    if not cell.is_apache_zookeeper:
+    if not cell.is_apache_zookeeper and (owner < 0 or not cell.read_only or not is_offline(cell)):
         return owner < 0
     end = expires_at(data, mtime_ms)
     return end is not None and end < time.time()

@@ -7,8 +7,10 @@
     a round that failed                   the same
     a lifetime has ended                  a timer, because the server may delete the znode much later
     a new session                         it reads all keys, because the old zxid may belong to another history
+    a gap of a read-only client           it reads all keys, because `missed_events` needs a leader
+    a replica is no longer offline        it reads the keys that had expired by the wall clock, which may be wrong
 
-The barrier rests on the order of a connection: the events of earlier writes arrive before the response to a `sync`. A `sync`
+The barrier rests on the order of a connection: the events of earlier writes arrive before the response to a `barrier`. One
 that the client has repeated on a new connection proves nothing, because that connection has no watch.
 """
 
@@ -23,11 +25,11 @@ from typing import Final
 
 from synod.base import QuotaExceeded
 from synod.client import Cell, State
-from synod.client._internal import missed_events, watch_tree
+from synod.client._internal import barrier, missed_events, watch_tree
 from synod.formats.state import BUCKETS, Layout, StateValue
 from synod.wire import EVENT_CHILDREN_CHANGED, WatcherEvent
 
-from ._cell_expiry import expires_at, has_expired
+from ._cell_expiry import expires_at, has_expired, is_offline
 from ._cell_store import CellStore
 from ._change_signals import PAUSE_S
 from ._rows import PAGE_ROWS
@@ -65,6 +67,7 @@ class Marks:
         self._wake = wake
         self._marked: dict[str, None] = {}
         self._hidden: set[str] = set()  # empty or expired, but with a znode, which a write changes in place
+        self._presumed_expired: set[str] = set()
         self._lifetimes = _Lifetimes(known)
         self._has_gap = True
         self._position: tuple[int, int] | None = None  # the session, and the zxid up to which the copy lacks nothing
@@ -89,16 +92,21 @@ class Marks:
         """
         try:
             if is_barrier and not self._has_gap:
-                await self._cell.sync()
+                await barrier(self._cell)
             had_gap = self._has_gap
             while self._has_gap:
                 self._has_gap = False
                 await watch_tree(self._cell, self._root, self._on_event)  # before the reads, so no change is missed
                 if is_barrier:
-                    await self._cell.sync()
+                    await barrier(self._cell)
             position = (self._cell.session_id, self._cell.session.last_zxid)
             keys, self._marked = self._marked, {}
             keys |= dict.fromkeys(self._lifetimes.ended())
+            if self._presumed_expired and not is_offline(self._cell):
+                keys |= dict.fromkeys(self._presumed_expired)
+                self._presumed_expired.clear()
+            if had_gap and self._cell.read_only:
+                self._position = None
             if self._position is None or self._position[0] != position[0]:
                 self._hidden.clear()
                 yield None
@@ -121,6 +129,8 @@ class Marks:
                 _, ttl_ms, state = StateValue.of(path, found[0])
                 if ttl_ms is not None and (end := expires_at(found[0], found[2])) is not None:
                     self._lifetimes.add(key, end)
+            elif found is not None and is_offline(self._cell):
+                self._presumed_expired.add(key)
             (self._hidden.add if found is not None and state == EMPTY else self._hidden.discard)(key)
             page.append((key, state))
         return page
