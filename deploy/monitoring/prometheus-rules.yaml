@@ -120,6 +120,13 @@ groups:
         annotations:
           summary: Replica {{ $labels.instance }} serves data that is up to {{ $value | humanizeDuration }} old.
           description: Check the network between this replica and the leader.
+      - alert: SynodEdgeSiteStale
+        expr: min by (job, cell, site) (synod_site_age_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The edge site {{ $labels.site }} is offline or behind.
+          description: Run `synod doctor`, and check the site's machine and its link. The cell is not affected.
       - alert: SynodStateChecksStopped
         expr: synod_applied_slot - synod_digest_slot > 10000
         for: 15m

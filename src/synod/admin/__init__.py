@@ -2,6 +2,7 @@
 
 _status       the model of a status and of the member list; start here
 _validation   checks a response against that model
+_sites        combines the replicas' reports about edge sites
 _probe        asks for a status on the client port
 _client       the operations of the admin port
 findings      what is wrong with a cell; importing this package does not load it
@@ -14,7 +15,9 @@ from typing import TYPE_CHECKING
 from ._endpoint import REFUSALS, RefusedByCell, ReplicaEndpoint
 from ._probe import LOOPBACK, ONLY_TLS, Exchange, Failure, Probe, probe, read_response, why_closed
 from ._silence import silence_ms, silent_members
+from ._sites import site_age, site_state, sites_of
 from ._status import (
+    AtSiteStatus,
     ChangedMembers,
     CoreStatus,
     DiskStatus,
@@ -26,6 +29,7 @@ from ._status import (
     MemberList,
     PeerStatus,
     ReplicaStatus,
+    SiteStatus,
     SyncSummary,
     TlsStatus,
 )
@@ -51,6 +55,7 @@ __all__ = [
     "AdminClient",
     "AdminResponse",
     "AsyncAdminClient",
+    "AtSiteStatus",
     "ChangedMembers",
     "CoreStatus",
     "DiskStatus",
@@ -68,11 +73,15 @@ __all__ = [
     "RefusedByCell",
     "ReplicaEndpoint",
     "ReplicaStatus",
+    "SiteStatus",
     "SyncSummary",
     "TlsStatus",
     "probe",
     "read_response",
     "silence_ms",
     "silent_members",
+    "site_age",
+    "site_state",
+    "sites_of",
     "why_closed",
 ]

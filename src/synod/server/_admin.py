@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
+import math
 import socket
 import time
 from collections import Counter
@@ -73,6 +74,14 @@ class _Collector(Collector):
             "synod_disk_free_bytes": ([], {} if free_bytes is None else {(): free_bytes}),
             "synod_disk_free_min_bytes": ([], {} if free_bytes_min is None else {(): free_bytes_min}),
             "synod_state_age_seconds": ([], {} if age_ms is None else {(): age_ms / 1000}),
+            "synod_site_age_seconds": (
+                ["site"],
+                {
+                    (site["name"],): math.inf if site["age_ms"] is None else site["age_ms"] / 1000
+                    for site in status["sites"]
+                    if site["has_connected"]
+                },
+            ),
             "synod_plain_connections": (
                 ["of"],
                 {("clients",): tls["plain_clients"], ("peers",): tls["plain_peers"]} if tls else {},

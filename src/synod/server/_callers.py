@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from synod.base import SHARDS_PATH, SynodError
+from synod.base._internal import is_edge_address
 from synod.formats.services import (
     ReportRequest,
 )
@@ -62,11 +63,12 @@ def _questions(host: Host, chroot: bytes, services: list[str], every_s: float) -
         return
     if chroot + CALLERS not in tree.nodes:
         yield Create((chroot + CALLERS).decode(), b"", acl_of(root))
+    replicas = sum(not is_edge_address(member.address) for member in host.replica.configuration.members)
     for service in services:
         path, guard = chroot + CALLERS + b"/" + service.encode(), guard_of(tree, service, chroot)
         if guard is root:
             continue  # its name is no text, and only looks like this
-        watching = len(tree.watches.table.get(path, ())) * len(host.replica.configuration.members)
+        watching = len(tree.watches.table.get(path, ())) * replicas
         watching -= _count(tree, chroot + f"{SHARDS_PATH}/{service}/instances".encode())
         data = ReportRequest(share=min(1.0, REPORTS / max(1, watching)), every_s=round(every_s, 1)).encode()
         if path in tree.nodes:

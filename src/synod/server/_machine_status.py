@@ -8,7 +8,7 @@ import time
 from typing import Final
 
 from synod.admin import MachineStatus
-from synod.base._internal import MACHINE_VARIABLE
+from synod.base._internal import MACHINE_VARIABLE, is_edge_address
 from synod.core.replica import Hello
 
 CALLER_S: Final = 10.0
@@ -38,8 +38,8 @@ class UnknownCallers:
         self._called_at: dict[str, float] = {}
 
     def note(self, hello: Hello | None) -> None:
-        """Record a hello, unless it is of another cell id, such as the one before a recovery."""
-        if hello is not None and hello.cell_id == self._cell_id and hello.client:
+        """Record a hello, unless it is of another cell id, such as the one before a recovery, or of an edge site."""
+        if hello is not None and hello.cell_id == self._cell_id and hello.client and not is_edge_address(hello.client):
             self.add(hello.client)
 
     def add(self, client_address: str) -> None:

@@ -32,6 +32,10 @@ FAMILIES: Final[dict[str, tuple[Kind, str]]] = {
         "gauge",
         "Maximum staleness of the local data, if known. Reported by observers and by voters with read-only sessions",
     ),
+    "synod_site_age_seconds": (
+        "gauge",
+        "Maximum staleness of an edge site's data, or +Inf if this replica does not know it. Absent until the site first connects",
+    ),
     "synod_digest_slot": (
         "gauge",
         "Log slot at which this replica last compared its state digest with its peers, or of the snapshot that it has loaded since",
@@ -108,6 +112,7 @@ LABELS: Final = {
     ),
     "synod_plain_connections": "`of` is `clients` or `peers`.",
     "synod_peer_connected": "`peer` is the other replica's ID.",
+    "synod_site_age_seconds": "`site` is its name.",
     "synod_peer_lag_slots": "`peer` is the other replica's ID.",
     "synod_peer_silence_seconds": "`peer` is the other replica's ID.",
     "synod_elections": "For `reason`, see docs/reference/metrics.md#election-reasons.",

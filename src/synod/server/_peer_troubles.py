@@ -43,12 +43,14 @@ class Rejections:
 
     Attributes:
         expects_removed: whether this process stops a removed replica itself, so that rejecting one needs no report.
+        of_this_replica: why a peer has last rejected this replica, until a peer accepts it.
     """
 
     def __init__(self, replica: Replica, report: Callable[[str], None]) -> None:
         self._replica = replica
         self._report = report
         self.expects_removed = False
+        self.of_this_replica: str | None = None
         self._reasons: dict[Member, str] = {}  # a replaced or moved member is another key
         self._suspects: dict[int, asyncio.TimerHandle] = {}
 
@@ -68,6 +70,8 @@ class Rejections:
     def _keep(self, peer: int | None, reason: str) -> None:
         self._report(reason)
         members, is_about_peer = self._replica.configuration.members, "rejected this replica" not in reason
+        if not is_about_peer:
+            self.of_this_replica = reason
         self._reasons = {member: why for member, why in self._reasons.items() if member in members}
         for member in members:
             # A lost disk remains the reason when that replica stops, perhaps in the middle of a handshake.
@@ -76,6 +80,7 @@ class Rejections:
 
     def accepted(self, peer: int) -> None:
         """Forget everything about a peer whose main connection was accepted."""
+        self.of_this_replica = None
         self._reasons = {member: why for member, why in self._reasons.items() if member.id != peer}
         if (suspicion := self._suspects.pop(peer, None)) is not None:
             suspicion.cancel()

@@ -242,3 +242,19 @@ def test_the_graphs_are_drawn_and_the_locks_have_pages(cell, browser):
         page.get_by_text("/many/0", exact=True).wait_for()
         page.close()
         client.delete("/many", recursive=True)
+
+
+def test_a_hundred_edge_sites_are_folded(cell, browser):
+    """The list is short until it is opened, fits a phone, and rounds ages up."""
+    site = {"state": "offline", "has_connected": True, "age_ms": 60_001, "version": "0.5.0"}
+    sites = [{**site, "name": f"store-{n}-" + "x" * 50} for n in range(100)]
+    page = browser(f"http://127.0.0.1:{cell.http_ports[0]}/", viewport={"width": 390, "height": 800})
+    page.route("**/page/now*", lambda route: route.fulfill(json={**route.fetch().json(), "sites": sites}))
+    page.get_by_text("0 of 100 online").wait_for()
+    rows = page.locator(".row.site:visible")
+    assert rows.count() == 8
+    assert "≤ 2 min" in rows.first.inner_text()
+    page.get_by_text("92 more").click()
+    assert rows.count() == 100
+    assert page.evaluate("document.documentElement.scrollWidth") <= 390
+    page.unroute_all(behavior="ignoreErrors")

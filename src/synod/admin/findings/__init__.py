@@ -5,6 +5,7 @@ An observer collects `Observations`, mostly with `synod.admin`. The pure functio
     _diagnose       the table of checks; start here
     _members        combines the replicas' statuses into one picture of each member
     _replicas, _network, _disks, _upkeep      the rules about the cell, with their sentences
+    _sites          the rules about edge sites
     _applications, _services, _jobs, _calls   the rules about what runs on it
     _coverage       what those rules could not see
 """

@@ -15,6 +15,7 @@ from ._machines import machines
 from ._members import CellView
 from ._observations import Observations
 from ._services import refusal_findings, service_findings
+from ._sites import edge_sites
 
 Rule = Callable[[CellView, Observations], Iterable[Finding]]
 
@@ -41,6 +42,9 @@ TREE_CHECKS: Final = {
 
 CHECKS: Final = (*CELL_RULES, *TREE_CHECKS)
 
+SITE_RULES: Final = ("access", "disks")
+"""The rules that also apply at an edge site."""
+
 
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
@@ -66,8 +70,10 @@ class Diagnosis:
 def diagnose(seen: Observations) -> Diagnosis:
     """Return what is wrong with a cell. The result depends on nothing but the observations."""
     cell = CellView.of(seen.probes)
-    by_check = {name: [*rule(cell, seen)] for name, rule in CELL_RULES.items()}
+    names = SITE_RULES if cell.is_edge_site else CELL_RULES
+    by_check = {name: [*rule(cell, seen)] if name in names else [] for name, rule in CELL_RULES.items()}
     by_check["replicas"][:0] = machines(cell, seen)
+    by_check["replicas"] += edge_sites(cell)
     by_check["access"] += coverage(seen)
     in_tree = [
         *_applications.locks(seen),
@@ -92,6 +98,8 @@ def _skipped(cell: CellView, seen: Observations) -> dict[str, str]:
             else "no replica gave its status"
         )
         return {name: why for name in CHECKS if name != "access"}
+    if cell.is_edge_site:
+        return {name: "this is an edge site" for name in CHECKS if name not in (*SITE_RULES, "replicas")}
     skipped = dict.fromkeys(seen.denied, "your credentials may not read all of their znodes")
     if seen.is_chroot_missing:
         skipped |= dict.fromkeys(TREE_CHECKS, f"the chroot {seen.chroot} does not exist")

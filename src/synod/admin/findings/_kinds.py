@@ -169,6 +169,24 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
         "restore-left-over": Kind(
             ("note",), "A machine runs with `--restore`, and the secret can still create a cell.", "Remove the option."
         ),
+        "site-offline": Kind(
+            ("warning", "note"),
+            "An edge site is not connected. Findings about sites are warnings only at the site itself.",
+            "Check its machine and its link, or remove it.",
+        ),
+        "site-behind": Kind(
+            ("warning", "note"),
+            "An edge site is connected, but its data may be over a minute old.",
+            "Wait. If the age grows, check its link, disk and CPU.",
+        ),
+        "site-rejected": Kind(
+            ("warning", "note"),
+            "The cell rejects an edge site. The finding says why.",
+            "Upgrade the site, or remove it and add it again.",
+        ),
+        "site-never-connected": Kind(
+            ("warning", "note"), "An edge site was added, but has never connected.", "Start `synod run --edge` there."
+        ),
     },
     "ports": {
         "client-port-blocked": Kind(

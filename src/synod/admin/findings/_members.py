@@ -172,6 +172,11 @@ class CellView:
         """Whether the machines manage their replicas themselves, as with `--join`."""
         return any(status.get("uses_join") for status in self.statuses)
 
+    @property
+    def is_edge_site(self) -> bool:
+        """Whether only an edge site responded, which reports nothing about the cell's machines."""
+        return bool(self.statuses) and all(status.get("at_site") for status in self.statuses)
+
     def is_disk_lost(self, member: Member) -> bool:
         """Whether the cell has rejected a member's disk. The member may have stopped for that reason."""
         if member.connected_to:

@@ -1,4 +1,4 @@
-"""The dashboard's table of replicas.
+"""The dashboard's tables of replicas and of edge sites.
 
 A replica's *lag* is the number of committed slots that it still lacks. A slot holds one batch of writes, so a few slots
 of lag are normal under load.
@@ -6,7 +6,7 @@ of lag are normal under load.
 
 from __future__ import annotations
 
-from synod.admin import Probe, ReplicaStatus
+from synod.admin import Probe, ReplicaStatus, site_state, sites_of
 from synod.admin.findings import CellView, Member, version_of
 from synod.base import Address
 
@@ -26,6 +26,12 @@ def replica_rows(cell: CellView, own: ReplicaStatus) -> list[Document]:
         own: the status of the replica that serves the dashboard.
     """
     return [_row(member, own) for member in cell.members]
+
+
+def site_rows(cell: CellView) -> list[Document]:
+    """Return a row for each edge site, those that are not online first."""
+    rows: list[Document] = [{**site, "state": site_state(site)} for site in sites_of(cell.statuses)]
+    return sorted(rows, key=lambda row: row["state"] == "online")
 
 
 def _row(member: Member, own: ReplicaStatus) -> Document:

@@ -38,7 +38,7 @@ from ._lock_troubles import deadlocks, long_waits
 from ._locks import LockScan, LockScanner, Queue, VisibleLocks, described, queue_at
 from ._losses import Losses
 from ._refusals import refusals
-from ._replicas import own_probe, replica_rows
+from ._replicas import own_probe, replica_rows, site_rows
 from ._result_cache import KEPT_S, ResultCache
 from ._state import state_of, state_usage
 from ._state_keys import KeyLister
@@ -387,6 +387,7 @@ async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> 
         "troubles": [one.document() for one in findings if one.level != "note"],
         "notes": [one.document() for one in findings if one.level == "note"],
         "replicas": replica_rows(found.cell, status),
+        "sites": site_rows(found.cell),
         "summary": summarize(services=services, jobs=jobs),
         "clients": status["connections"],
         "znodes": status["znodes"],

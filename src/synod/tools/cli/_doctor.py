@@ -133,7 +133,9 @@ async def _observe_replicas(hosts: str, timeout: float) -> tuple[Observations, C
 
 
 def _rows(cell: CellView) -> dict[int, Row]:
-    return {one.id: status_row(one.probe.address, status) for one, status in cell.responses if one.probe}
+    """Return the replicas whose HTTP ports are tried. An edge site's published address does not resolve."""
+    responses = [(one, status) for one, status in cell.responses if not status.get("at_site")]
+    return {one.id: status_row(one.probe.address, status) for one, status in responses if one.probe}
 
 
 def _is_settled(found: Diagnosis) -> bool:

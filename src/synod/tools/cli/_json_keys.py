@@ -32,7 +32,7 @@ JSON_KEYS: Final = {
         "skipping) and `ignored` (how many findings --ignore left out)."
     ),
     "status": (
-        "`serving`, `leader`, `replicas`, `silent`. Each of the `replicas` has `address`, `state`, and all "
+        "`serving`, `leader`, `replicas`, `silent`, `sites`. Each of the `replicas` has `address`, `state`, and all "
         "fields of `/status`; `silent` lists the members that did not respond. See docs/reference/http.md."
     ),
     "transfer-leader": "`from`, `leader`.",
@@ -43,7 +43,7 @@ JSON_KEYS: Final = {
     ),
     "member list": (
         "`generation`, `leader`, `election_timeout_ms`, and `members` with `id`, `role`, `incarnation`, "
-        "`address`, `disk`, `connected`, `lag`, `silent_ms`."
+        "`address`, `disk`, `connected`, `lag`, `silent_ms`; `sites` as in `/status`."
     ),
     "member promote": "The keys of `member list`.",
     "member remove": "The keys of `member list`.",

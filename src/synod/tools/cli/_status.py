@@ -7,6 +7,9 @@ only that replica. `staleness` is how old an observer's data can be at most. War
 certificate that expires soon or a blocked peer. For an unreachable replica, they say which replicas are still connected
 to it, and how long the leader has had no response. A replica that is connected but unresponsive is usually frozen.
 
+Edge sites have a table of their own, in which `age` is how old a site's data can be at most. They do not affect the exit
+code. At a site, the command shows only that site.
+
 With `--details`, `batch bytes` is the size of each log write, and `writes per sync` is how many shared a sync. Both
 grow with the load. `log` is the log's disk space, which is trimmed after snapshots. `digest slot` and `snapshot slot`
 are where the replica last compared its data with its peers, and last took a snapshot. Both are 0 in a new cell.
@@ -22,12 +25,22 @@ from typing import Final
 
 import click
 
-from synod.admin import Election, Probe, silent_members
+from synod.admin import Election, Probe, SiteStatus, silent_members, site_age, site_state, sites_of
 from synod.tools.common import DONE, UNAVAILABLE, format_duration
 
 from ._options import Command, cell_options, flag
 from ._output import print_error, print_json
-from ._survey import CELL_OPTION_HINT, UNREACHABLE, FailedRow, Row, StatusCredentials, probe_cell, row_of, with_status
+from ._survey import (
+    CELL_OPTION_HINT,
+    UNREACHABLE,
+    FailedRow,
+    Row,
+    StatusCredentials,
+    is_serving,
+    probe_cell,
+    row_of,
+    with_status,
+)
 from ._text import format_table
 
 COLUMNS: Final = (
@@ -90,10 +103,11 @@ def show_status(hosts: str, *, timeout: float, as_json: bool, details: bool = Fa
     probes = asyncio.run(probe_cell(hosts, timeout, login=login))
     rows = [row_of(one, login) for one in probes]
     answered = with_status(rows)
-    serving = any(row["readable"] for row in answered)
+    serving = any(map(is_serving, answered))
     leader = next((row["id"] for row in answered if row["state"] == "leader"), None)
+    sites, silent = sites_of(answered), silent_members(answered)
     if as_json:
-        print_json({"serving": serving, "leader": leader, "replicas": rows, "silent": silent_members(answered)})
+        print_json({"serving": serving, "leader": leader, "replicas": rows, "silent": silent, "sites": sites})
     else:
         width = _width()
         sys.stdout.write("".join(f"{line}\n" for line in table(rows, width, bold=sys.stdout.isatty())))
@@ -103,6 +117,7 @@ def show_status(hosts: str, *, timeout: float, as_json: bool, details: bool = Fa
             "".join(f"replica {row['id']}: {danger}\n" for row in answered for danger in row.get("dangers", ()))
         )
         sys.stdout.write("".join(f"{line}\n" for line in _explanations(probes)))
+        sys.stdout.write("".join(f"{line}\n" for line in sites_table(sites)))
     if all(row["state"] == UNREACHABLE for row in rows):
         print_error(f"no replica of {hosts} responds. Is the cell running? {CELL_OPTION_HINT}")
     return DONE if serving else UNAVAILABLE
@@ -158,6 +173,13 @@ def table(rows: list[Row | FailedRow], width: int, *, bold: bool = False, now: f
             who = f"it is connected to {noun} {heard}, but has been {silent_for(member['silent_ms'])}"
         lines.append(f"replica {member['id']} (peer address {member['peer_address']}) did not respond; {who}")
     return lines
+
+
+def sites_table(sites: list[SiteStatus]) -> list[str]:
+    """Return an empty line, the table of the edge sites, and why any were rejected; nothing without sites."""
+    rows = [[one["name"], str(one["id"]), site_state(one), site_age(one), one["version"] or "-"] for one in sites]
+    reasons = [f"{one['name']}: {one['rejected']}" for one in sites if one["rejected"]]
+    return ["", *format_table([["edge site", "id", "state", "age", "version"], *rows]), *reasons] if sites else []
 
 
 def details_table(rows: list[Row]) -> list[str]:

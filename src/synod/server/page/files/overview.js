@@ -7,6 +7,7 @@ import { graphs, missingSamples } from "./graphs.js";
 import { t } from "./language.js";
 import { lockHead, lockRow } from "./locks.js";
 import { button, columns, heading, marked } from "./parts.js";
+import { edgeSites } from "./sites.js";
 import { summary } from "./summary.js";
 
 const NEVER_MS = Date.UTC(9999, 11, 31); // the expiry date of a certificate that never expires
@@ -167,6 +168,7 @@ export const overviewTab = {
     ];
     const [figures, updateGraphs] = graphs();
     const facts = h("p.under.small.quiet");
+    const [sites, updateSites] = edgeSites();
     const [applications, updateSummary] = summary();
     const lockWaits = h(
       "section",
@@ -182,6 +184,7 @@ export const overviewTab = {
       troubles,
       figures,
       h("section", {}, h("h2", {}, t("Replicas"), transfer), h(".sheet", {}, replicaHead, replicas), facts),
+      sites,
       applications,
       lockWaits,
       notes,
@@ -200,6 +203,7 @@ export const overviewTab = {
         keep(list, findings, (one) => one.id, findingRow);
       }
       updateGraphs(cell);
+      updateSites(cell);
       updateSummary(cell);
       keep(
         replicas,
