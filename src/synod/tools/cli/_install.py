@@ -154,6 +154,11 @@ def install(file: Path, root: Path, *, service: bool) -> None:
     Raises:
         UserError: the machine or the file cannot be used; the text says why, and what was changed.
     """
+    if file.suffix == ".edge":
+        raise UserError(
+            f"{file} is the file of an edge site, which runs together with your application. Nothing was changed. Use "
+            "deploy/edge/shop.service as its systemd unit; see docs/operations/edge-sites.md."
+        )
     files = dict(unpacked(file))
     moves = files.pop(MOVES, None) is not None
     is_system = root == Path("/")

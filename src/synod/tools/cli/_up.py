@@ -15,6 +15,7 @@ from synod.client import find_credentials
 from synod.tools.runner import (
     Joined,
     LocalCell,
+    join_cell,
 )
 
 from ._join import is_given, join_options, refuse_empty_join, refuse_options
@@ -70,7 +71,7 @@ def up(
     if join is not None:
         refuse_options("replicas", "client_port", because="cannot be combined with --join or SYNOD_JOIN")
         chosen = data_dir if is_given("data_dir") else None
-        _run_machine(Joined(join, data_dir=chosen, restore=restore, settings=settings), as_json=as_json)
+        _run_machine(join_cell(join, data_dir=chosen, restore=restore, settings=settings), as_json=as_json)
         return
     refuse_options("restore", because="needs --join. For a local cell, use `synod restore FILE --data-dir DIR`")
     refuse_empty_join()

@@ -18,7 +18,7 @@ from synod.tools.common import lazy_exports
 if TYPE_CHECKING:
     from ._application import load
     from ._instance import run_instance
-    from ._joined import Joined
+    from ._joined import Joined, join_cell
     from ._launch import run_instances
     from ._local_cell import LocalCell
     from ._logging import configure_supervisor
@@ -30,7 +30,7 @@ else:
         {
             "_application": ["load"],
             "_instance": ["run_instance"],
-            "_joined": ["Joined"],
+            "_joined": ["Joined", "join_cell"],
             "_launch": ["run_instances"],
             "_local_cell": ["LocalCell"],
             "_logging": ["configure_supervisor"],
@@ -49,6 +49,7 @@ __all__ = [
     "LocalCell",
     "RunOptions",
     "configure_supervisor",
+    "join_cell",
     "load",
     "request_reload",
     "run_instance",
