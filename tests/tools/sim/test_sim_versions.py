@@ -132,14 +132,14 @@ def test_an_older_version_is_refused_and_stops_once_the_level_is_raised() -> Non
 OBSERVER = 4
 
 
-def with_observer(level: int) -> World:
+def with_observer(level: int, address: str = "127.0.0.1:7004") -> World:
     """Three voters of the new version, and an observer that runs this one."""
     world = running((LEVEL_NEW, LEVEL_NEW, LEVEL_NEW) if level == LEVEL_NEW else (1, 1, 1))
     world.quiet = True  # from now on clients only keep their sessions, which is cheap to simulate
     leader = next(m for m in world.machines.values() if m.replica and m.replica.paxos.serving)
     assert leader.replica is not None
     before = leader.replica.configuration
-    after = before.added(OBSERVER, "127.0.0.1:7004", "observer")
+    after = before.added(OBSERVER, address, "observer")
     leader.replica.change_members(Change(after, before.digest(), world.rng.randbytes(16)), leader.now())
     leader.drain()
     world.run(world.now + 5 * SECOND)
@@ -175,6 +175,19 @@ def test_an_observer_that_is_away_for_a_day_does_not_hold_the_level_down() -> No
     assert observer.replica.frontend.read_only_sessions.cannot_serve == ""
     restart(world, observer, LEVEL_NEW)
     assert level_of(observer) == LEVEL_NEW
+
+
+def test_an_edge_site_holds_the_level_down_only_until_it_is_offline_for_a_minute() -> None:
+    world = with_observer(1, "north.edge.invalid:7004")
+    voters = [world.machines[id_] for id_ in (1, 2, 3)]
+    world.machines[OBSERVER].kill(power_cut=False)
+    world.run(world.now + 5 * SECOND)
+    assert {level_of(m) for m in voters} == {1}
+    for machine in voters:
+        machine.offset += 60 * SECOND
+        world.wake_at(machine, world.now + 1)
+    world.run(world.now + 10 * SECOND)
+    assert {level_of(m) for m in voters} == {LEVEL_NEW}
 
 
 def test_an_observer_that_meets_an_unknown_level_serves_its_last_state() -> None:

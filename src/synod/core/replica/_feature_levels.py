@@ -1,6 +1,6 @@
 """Feature levels: the cell's level rises once every member is connected to the leader and supports the higher level.
 
-An observer that has been unreachable for a day is ignored.
+An observer that has been unreachable for a day is ignored, and an edge site after a minute.
 
 Every change to how the log is applied belongs to a level. No replica may apply a level's rules while another replica
 lacks them, or their states would diverge. The level is therefore part of the replicated state: a logged command raises
@@ -15,13 +15,22 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
-from synod.base import SECOND, ReplicaId
+from synod.base import SECOND, Member, Micros, ReplicaId
+from synod.base._internal import is_edge_address
 
 from ._messages import Hello
 
 OBSERVER_AWAY_MAX: Final = 24 * 3_600 * SECOND
 """Time without a connection after which an observer no longer holds the level down. One that comes back with an older
 version serves its last state to clients that only read, until it is upgraded."""
+
+SITE_AWAY_MAX: Final = 60 * SECOND
+"""The same for an edge site. It is long enough for the sites to reconnect to a leader that has just restarted."""
+
+
+def away_max(observer: Member) -> Micros:
+    """Return for how long an observer without a connection holds the level down."""
+    return SITE_AWAY_MAX if is_edge_address(observer.address) else OBSERVER_AWAY_MAX
 
 
 def level_refusal(hello: Hello, cell_level: int, supported_level: int) -> str | None:

@@ -34,7 +34,7 @@ from synod.core.tree import (
 from ._backlog import LagTolerance
 from ._batching import BatchDelay, Batcher
 from ._clock import READ_EVERY, CellClock
-from ._feature_levels import OBSERVER_AWAY_MAX, Levels
+from ._feature_levels import Levels, away_max
 from ._liveness import SessionDeadlines
 from ._messages import SessionHeartbeat, SessionHeartbeatAck
 from ._options import ReplicaOptions
@@ -264,7 +264,7 @@ class Leadership:
             member.id
             for member in peers.configuration.members
             if member.id != peers.me
-            and (member.role != "observer" or peers.absence(member.id, now) < OBSERVER_AWAY_MAX)
+            and (member.role != "observer" or peers.absence(member.id, now) < away_max(member))
         ]
         level = self._levels.to_raise(tree.feature_level, tree.supported_level, others, peers.connected, peers.hellos)
         if level is not None:
