@@ -339,14 +339,14 @@ tests:
         exp_samples:
           - {labels: '{alertname="SynodCellsNotLabeled", cell="prod"}', value: 1}
 
-  - name: one edge site is offline, and the other is unknown to one replica
+  - name: one edge site is offline, and the other is cut off from only one replica
     interval: 1m
     input_series:
       - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x40}
       - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x40}
       - {series: 'synod_site_age_seconds{job="synod", cell="prod", instance="a", site="north"}', values: 5+60x40}
       - {series: 'synod_site_age_seconds{job="synod", cell="prod", instance="a", site="south"}', values: 5x40}
-      - {series: 'synod_site_age_seconds{job="synod", cell="prod", instance="b", site="south"}', values: +Infx40}
+      - {series: 'synod_site_age_seconds{job="synod", cell="prod", instance="b", site="south"}', values: 900+60x40}
     promql_expr_test:
       - expr: *firing
         eval_time: 15m
