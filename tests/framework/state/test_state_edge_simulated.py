@@ -12,9 +12,11 @@ from framework.state.simulated_service import repeatable_writes
 from framework.state.simulated_world import _use_one_bucket
 from synod.base import SECOND
 from synod.formats.state import POSTGRESQL, Layout, Location
+from synod.framework.distributed_system import _system_connection
 from synod.framework.service.owned_keys.instance import _instance
 from synod.framework.state import _feed_marks
 from synod.framework.state._location import Locator
+from synod.service import AsyncDistributedSystem, Request
 from synod.sim import Simulation
 from tools.sim.test_sim_edge import PLAN, SITE, SNAPSHOTS, cut, mend, site, with_site
 
@@ -324,5 +326,60 @@ def test_a_command_that_begins_during_a_read_fails_the_read():
             store.read = read_during_a_move
             with pytest.raises(synod.UserError, match="is changing the state"):
                 await app.state_of(TEA)
+
+    simulate(script)
+
+
+def test_the_header_has_the_age_of_the_data_when_the_response_starts():
+    """The link returns between the read and the response."""
+
+    async def script(here):
+        async with here.reading():
+            await here.offline_for(10)
+            sent = asyncio.Queue()
+            respond = here.client.edge.with_age(sent.put)
+            await asyncio.sleep(5)
+            mend(here.world)
+            await here.until(lambda: here.client.cell.age < 3)
+            await respond({"type": "http.response.start"})
+            assert float(dict(sent.get_nowait()["headers"])[b"synod-age"]) > 15
+
+    simulate(script)
+
+
+def test_named_nodes_read_at_a_site(monkeypatch):
+    """The system starts offline, and writes once the link is back."""
+    monkeypatch.setenv("SYNOD_CELL", LOCAL)
+    monkeypatch.setattr(
+        _system_connection, "connect_or_local", lambda hosts, **more: synod.connect(hosts or LOCAL, **more)
+    )
+    monkeypatch.setattr(_system_connection, "is_at_edge", lambda: True)
+
+    async def script(here):
+        async with AsyncDistributedSystem(["a", "b"], cell=CELL) as system, here.reading():
+            await system.process_request(Request("write", "tea", 1))
+            await asyncio.sleep(1)
+            await here.offline_for(6)
+            await system.process_request(Request("write", "tea", 2))
+            assert system.age == 0
+        async with AsyncDistributedSystem(["a", "b"]) as system:
+
+            async def read(**options):
+                return (await system.process_request(Request("read", "tea"), **options)).value
+
+            assert [await read(), await read(timeout=5)] == [1, 1]
+            assert system.age > 6
+            for attempt in (lambda: system.process_request(Request("write", "tea", 3)), lambda: system.get_lock("a")):
+                with pytest.raises(synod.Unavailable, match="can only read"):
+                    await attempt()
+            mend(here.world)
+            await here.until(lambda: system._connection.store is not None and system.age < 3)
+            assert await system.process_request(Request("write", "tea", 4))
+            assert await read() == 4
+            cut(here.world, told=True)
+            await here.until(lambda: system.age > 6)
+            with pytest.raises(synod.Unavailable, match="can only read"):
+                await system.process_request(Request("write", "tea", 5))
+            assert await read() == 4
 
     simulate(script)

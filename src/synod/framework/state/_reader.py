@@ -31,6 +31,7 @@ class StateReader:
     def __init__(self, located: LocatedStore) -> None:
         self.located = located
         self._locator = located.locator
+        self.cell = self._locator.cell
         self._events = 0
         self._checked: int | None = None  # the number of events before the latest successful check
 
@@ -38,7 +39,7 @@ class StateReader:
         """Return the current state of a key."""
         store = self.located.store
         if isinstance(store, CellStore):
-            while (events := self._events) == self._checked or await self._check_and_watch(store, key):
+            while (events := self._events) == self._checked or await self._check_and_watch(key):
                 state = await store.read(key)
                 if events == self._events:
                     return state
@@ -65,15 +66,15 @@ class StateReader:
 
     async def close(self) -> None:
         """Close the store's connections."""
-        self._locator.cell.remove_listener(self._on_event)
+        self.cell.remove_listener(self._on_event)
         await self.located.store.close()
 
     async def _check_for_listing(self) -> bool:
-        check_served(self._locator.cell, f"the state of {self._locator.name}")
+        check_served(self.cell, f"the state of {self._locator.name}")
         return await self.located.check()
 
-    async def _check_and_watch(self, store: CellStore, key: str) -> bool:
-        cell, events = store.cell, self._events
+    async def _check_and_watch(self, key: str) -> bool:
+        cell, events = self.cell, self._events
         check_served(cell, f"the state of {key}")
         cell.remove_listener(self._on_event)
         cell.add_listener(self._on_event)
@@ -82,7 +83,7 @@ class StateReader:
                 await cell.exists(path, watch=self._on_event, timeout=REQUEST_S if cell.read_only else None)
             exists = await self.located.check()
         except SessionExpired:
-            return await self._check_and_watch(store, key)  # unlike other reads, a watch ends with its session
+            return await self._check_and_watch(key)  # unlike other reads, a watch ends with its session
         except Unavailable as error:
             cause = f"the state of {key} could not be read, because {silence_of(cell)}"
             raise unsaved(Unavailable, cause, "Try again later.", source=error, outcome=UNCHANGED) from error

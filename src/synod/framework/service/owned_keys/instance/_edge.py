@@ -19,9 +19,10 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from synod.base import SynodError, UserError
+from synod.base import SECOND, SynodError, UserError
 from synod.client import Cell
-from synod.framework.service.asgi import Message, Send
+from synod.client._internal import silence_of
+from synod.framework.service.asgi import Message, Problem, Send
 from synod.framework.service.peers import Links, NotSent, prove_write_access
 from synod.framework.shards import Directory, KeyRules
 from synod.framework.state import StateOptions
@@ -90,14 +91,32 @@ class EdgeLink:
         """Connect to the observer. This works offline."""
         await self._syncer.start()
 
+    def why_unserved(self) -> str:
+        """Return why the site's replica serves no reads, or an empty string if it does."""
+        return "" if self._local.state == "connected" else silence_of(self._local)
+
+    def explaining_outage(self, send: Send) -> Send:
+        """Replace the 500 of a read by 503 while the replica serves nothing: a framework turns `Unavailable` into 500."""
+        is_replaced = False
+
+        async def send_or_explain(message: Message) -> None:
+            nonlocal is_replaced
+            if message.get("status") == 500 and (why := self.why_unserved()):
+                is_replaced = True
+                await Problem(503, f"this edge site cannot read, because {why}.", retry_after_s=5).respond(send)
+            elif not is_replaced:
+                await send(message)
+
+        return send_or_explain
+
     def with_age(self, send: Send) -> Send:
         """Add the header `Synod-Age`: the most seconds by which the data of this request can be out of date."""
-        age = self._local.age
-        header = (b"synod-age", b"unknown" if age is None else b"%.1f" % (age + 0.05))
+        age, began = self._local.age, self._local.now()  # before the reads: a later age may be that of newer data
 
         async def send_with_age(message: Message) -> None:
             if message["type"] == "http.response.start":
-                message["headers"] = [*message.get("headers", ()), header]
+                value = b"unknown" if age is None else b"%.1f" % (age + (self._local.now() - began) / SECOND + 0.05)
+                message["headers"] = [*message.get("headers", ()), (b"synod-age", value)]
             await send(message)
 
         return send_with_age

@@ -184,5 +184,8 @@ async def respond_to_health_check(lifecycle: InstanceLifecycle, send: Send) -> N
     is_ready = instance is not None and instance.is_ready and not supervisor.is_leaving
     if instance is not None and instance.ownership.is_drained and not supervisor.is_there:
         is_ready = False  # a load balancer then leaves this instance out; under `synod run`, others share its port
+    body = b"ready\n" if is_ready else b"not ready\n"
+    if instance is not None and instance.edge is not None and (why := instance.edge.why_unserved()):
+        body = f"not ready: {why}\n".encode()
     await send({"type": "http.response.start", "status": 200 if is_ready else 503, "headers": []})
-    await send({"type": "http.response.body", "body": b"ready\n" if is_ready else b"not ready\n"})
+    await send({"type": "http.response.body", "body": body})
