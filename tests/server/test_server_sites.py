@@ -24,6 +24,7 @@ from synod.server._operator import Operator, operator_routes
 from synod.server._page_actions import Refused
 from synod.server._peers import BULK, LEFT, REFUSED
 from synod.server._run import Server
+from synod.server._site_trust import rotation_warnings
 
 pytestmark = pytest.mark.slow
 
@@ -231,6 +232,17 @@ async def test_a_file_stays_revoked_when_its_id_and_name_are_used_again(cell: Ce
     with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
         await cell.greet(1, as_site(16, 2, cell_id="0" * 32), hello)
     assert not (await cell.greet(1, as_site(16, 2), hello))[0].startswith(REFUSED)
+
+
+async def test_a_rotation_names_the_sites_with_a_file_of_the_old_secret(cell: Cell) -> None:
+    await cell.begin()
+    await cell.add(16)
+    host, new = cell.running[1].host, Secret.new(1)
+    rotations = [Keyring((KEYRING.signer, new)), Keyring((new, KEYRING.signer))]
+    assert [each.rotates_to for each in (KEYRING, *rotations)] == ["", new.fingerprint, new.fingerprint]
+    known = host.replica.configuration, host.security.site_issuers
+    assert "site-16" in "".join(rotation_warnings(*known, new.fingerprint))
+    assert rotation_warnings(*known, KEYRING.signer.fingerprint) == rotation_warnings(*known, "") == []
 
 
 async def test_a_retired_id_does_not_revoke_the_certificate_of_a_machine(cell: Cell) -> None:
