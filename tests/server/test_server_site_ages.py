@@ -12,7 +12,7 @@ from test_server_sites import Cell, cell, until  # noqa: F401 -- a fixture
 
 from synod.admin import Probe, site_age, site_state, sites_of
 from synod.admin.findings import Observations, diagnose
-from synod.base import SECOND, Address, Member, RemoteProtocolError
+from synod.base import SECOND, Address, Member, RemoteProtocolError, UserError
 from synod.core.replica import decode_message
 from synod.machine._view import Report
 from synod.server._admin import _Collector
@@ -22,6 +22,7 @@ from synod.server._status import host_status
 from synod.system.version import __version__
 from synod.tools.cli._doctor import report_of
 from synod.tools.cli._member import show_members
+from synod.tools.cli._operator import Deadline, find_member
 from synod.tools.cli._survey import is_serving
 
 SITE = Member(16, "north.edge.invalid:7101", 1, "observer", 7)
@@ -63,6 +64,15 @@ def test_the_age_includes_the_time_that_the_response_was_delayed() -> None:
 @pytest.mark.parametrize(("age_ms", "text"), [(1, "1 s"), (120_001, "3 min"), (7_200_000, "2 h"), (None, "unknown")])
 def test_an_age_is_rounded_up(age_ms: int | None, text: str) -> None:
     assert site_age({"age_ms": age_ms, "has_connected": True}) == text
+
+
+def test_a_command_that_needs_the_cell_says_so_at_a_site(monkeypatch) -> None:
+    async def survey(*_, **__) -> list[dict]:
+        return [{"id": SITE.id, "at_site": {"serves_reads": True}}]
+
+    monkeypatch.setattr("synod.tools.cli._operator.survey", survey)
+    with pytest.raises(UserError, match="is an edge site"):
+        find_member("127.0.0.1:1", Deadline(1))
 
 
 def report(*servers: Server) -> tuple[bool, list[str]]:
