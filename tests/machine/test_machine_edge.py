@@ -6,6 +6,7 @@ import asyncio
 import codecs
 import os
 import socket
+import subprocess
 import sys
 import time
 from dataclasses import replace
@@ -30,7 +31,7 @@ def site_file(name: str = "store-17", **config: object) -> SiteFile:
     member = {"id": 32, "cell_id": KEYRING.signer.cell_id, "incarnation": 2, **config}
     pair = KEYRING.issue_instances()
     return SiteFile(
-        name=name, chroot="", config=format_toml(member), ca=KEYRING.authorities, cert=pair.cert, key=pair.key
+        name=name, chroot="/läden", config=format_toml(member), ca=KEYRING.authorities, cert=pair.cert, key=pair.key
     )
 
 
@@ -94,6 +95,15 @@ def test_a_file_that_every_user_can_read_is_refused(path: Path) -> None:
 def test_install_points_to_the_unit_of_a_site(path: Path) -> None:
     done = synod("install", str(path), "--root", str(path.parent))
     assert (done.returncode, "deploy/edge/shop.service" in sentence(done.stderr)) == (2, True)
+
+
+@pytest.mark.requires("systemd-analyze")
+def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
+    text = (Path(__file__).parents[2] / "deploy/edge/shop.service").read_text()
+    unit = tmp_path / "shop.service"
+    unit.write_text(text.replace("/opt/synod/bin/synod", sys.executable))
+    done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
+    assert (done.returncode, [line for line in done.stderr.splitlines() if "shop" in line]) == (0, [])
 
 
 # -- the data directory --------------------------------------------------------------------------------------
@@ -214,4 +224,4 @@ def test_a_secret_and_another_cell_leave_the_environment(path: Path, monkeypatch
         monkeypatch.setenv(name, "value")
     joined = join_as_site(str(path), data_dir=None, settings=["listen.client=127.0.0.1:4000"])
     assert [name for name in names if name in os.environ] == []
-    assert joined.machine.hosts == "127.0.0.1:4000"
+    assert joined.machine.hosts == "127.0.0.1:4000/läden"

@@ -43,9 +43,10 @@ class SiteFile:
     key: str = field(repr=False)
 
     def text(self) -> str:
-        """Return the contents of the file, which must get mode 0600."""
+        """Return the contents of the file, which must get mode 0600. They are ASCII, even if the chroot is not."""
         document = {"format": FORMAT, "version": VERSION, **asdict(self)}
-        return _NOTICE + format_toml({**document, "sha256": _checksum(document)})
+        text = format_toml({**document, "sha256": _checksum(document)})
+        return _NOTICE + "".join(char if char.isascii() else f"\\U{ord(char):08x}" for char in text)
 
     @classmethod
     def read(cls, path: Path) -> SiteFile:
