@@ -252,3 +252,14 @@ async def test_a_retired_id_does_not_revoke_the_certificate_of_a_machine(cell: C
     await operator.member_add({"id": 2, **dict.fromkeys(("address", "client", "http"), "127.0.0.1:1")})
     await operator.member_remove({"id": 2})
     assert await http_status(cell.running[1], login(KEYRING.issue_replica(CELL_ID, 2, [])), "GET", "/status") == 200
+
+
+@pytest.mark.thorough
+async def test_the_last_of_240_sites_joins_and_writes(cell: Cell) -> None:
+    await cell.begin()
+    operator = await cell.operator()
+    for id_ in range(16, 255):
+        at = dict.fromkeys(("address", "client", "http"), f"{id_:x<63}.edge.invalid:1")
+        await operator.member_add({"id": id_, "role": "observer", **at})
+    async with client(await cell.add(255), as_site(255)) as local:
+        await local.create("/last", ephemeral=True)
