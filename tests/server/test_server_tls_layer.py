@@ -289,3 +289,24 @@ async def test_tls_overhead_does_not_count_as_read_data(tmp_path) -> None:
     assert client._taken() == before
     pair.socket.taken += 1
     assert client._taken() == before + 1
+
+
+@pytest.mark.parametrize("is_tls", [True, False])
+async def test_only_the_first_byte_of_a_response_tells_whether_it_is_tls(tmp_path: Path, is_tls: bool) -> None:
+    """A real network splits the handshake into packets, which begin anywhere. A caller could fall back to plaintext."""
+    pair, socket = Pair(tmp_path, at_once), Socket()
+    context = client_context(user_files(tmp_path))
+    context.check_hostname = False
+    caller = TlsConnection(
+        Above(), context, at_once, is_server=False, timeout_s=10.0, opened=lambda tls: None, failed=pair.failures.append
+    )
+    caller.connection_made(socket)
+    while not caller.settled.done():
+        await asyncio.sleep(0)
+        if hello := socket.take():
+            pair.server.data_received(hello)
+        response = pair.socket.take() if is_tls else b"plain"
+        for at in range(0, len(response), 7):
+            caller.data_received(response[at : at + 7])
+    assert caller.settled.result() == is_tls
+    assert not pair.failures

@@ -114,6 +114,7 @@ class TlsConnection:
         self._raw: Any = None
         self._early: list[bytes] = []  # received while the thread works on the handshake
         self._early_bytes = 0
+        self._awaits_response = not is_server
         self._in_thread = False
         self._is_paused = False
         self._waits: asyncio.TimerHandle | None = None
@@ -143,10 +144,11 @@ class TlsConnection:
             return
         if self._is_closing:
             return
-        if not self._is_server and not self.settled.done() and data[0] not in _RECORDS:
+        if self._awaits_response and not self.settled.done() and data[0] not in _RECORDS:
             self.settled.set_result(False)
             self.close()
             return
+        self._awaits_response = False  # later packets may begin in the middle of a record
         self._early.append(data)
         self._early_bytes += len(data)
         if self._early_bytes > EARLY_BYTES_MAX:
