@@ -138,7 +138,7 @@ class Place:
             connection.connect()
         return connection
 
-    def ask(self, path: str, method: str = "GET") -> Any:
+    def ask(self, path: str, method: str = "GET") -> Any:  # noqa: ANN401 -- JSON
         """Return the JSON of a successful response, or None."""
         with contextlib.suppress(OSError, HTTPException), contextlib.closing(self.connect()) as connection:
             connection.request(method, path)

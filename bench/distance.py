@@ -3,6 +3,8 @@
 It prints three tables: writes to voters that are far apart, reads at a far observer, and a silent cut of that observer's
 link. The systems run one after the other on this machine. `_links` makes the distance, `_far_peers` starts the systems,
 `_far_writes` and `_site` measure.
+
+`--only edge` prints a fourth table instead, with the costs of an edge site (`_edge_costs`). It needs root.
 """
 
 from __future__ import annotations
@@ -18,6 +20,9 @@ from pathlib import Path
 from statistics import median
 from typing import Final, NamedTuple
 
+from synod.tools.torment import why_no_namespaces
+
+from ._edge_costs import edge_costs
 from ._far_peers import ONE_SLOT, SITE, FarCell, FarZooKeeper
 from ._far_writes import ARRIVALS_PER_S, CLIENTS, arriving, waiting, writers
 from ._links import NEAR, Links
@@ -151,6 +156,21 @@ def _compare_sites(sites: Sequence[Site], lengths: Lengths) -> None:
         _row(*cells)
 
 
+def _print_edge_costs(lengths: Lengths) -> None:
+    with tempfile.TemporaryDirectory(prefix="synod-distance-") as directory:
+        costs = edge_costs(Path(directory), turns=round(3 * lengths.measure_s), idle_s=lengths.cut_s)
+    _head(
+        "An edge site of three voters: the CPU time of an HTTP read, and the IP traffic of its link.",
+        ["round trip, ms"],
+        ["read, µs", "relative to the cell", "idle, bytes/s", "with a job each second, bytes/s"],
+    )
+    for round_trip_ms, turns in costs.items():
+        read_us = median(turn["site_us"] for turn in turns)
+        ratio = median(turn["site_us"] / turn["cell_us"] for turn in turns)
+        rates = (f"{turns[0][name]:,.0f}" for name in ("idle_bytes_s", "job_bytes_s"))
+        _row(round_trip_ms, f"{read_us:,.0f}", f"{ratio:.2f}", *rates)
+
+
 def _described(outage: Outage) -> Sequence[str]:
     stop, writes_s = outage
     writes = "only reads" if writes_s is None else _seconds(writes_s, f"not within {WRITES_WITHIN_S:.0f} s")
@@ -167,11 +187,18 @@ def main(arguments: Sequence[str] | None = None) -> None:
     """Parse the options, measure, and print the tables."""
     parser = argparse.ArgumentParser(prog="python -m bench.distance", description=__doc__.partition("\n")[0])
     parser.add_argument("--quick", action="store_true", help="a minute: fewer setups, a short cut, and cold JVMs")
-    parser.add_argument("--only", choices=["writes", "site"], help="the first table, or the other two")
+    parser.add_argument(
+        "--only", choices=["writes", "site", "edge"], help="the first table, the next two, or the fourth"
+    )
     given = parser.parse_args(arguments)
+    lengths = QUICK if given.quick else FULL
+    if given.only == "edge":
+        if reason := why_no_namespaces():
+            parser.error(f"cannot create network namespaces: {reason}")
+        _print_edge_costs(lengths)
+        return
     if zookeeper_command() is None:
         parser.error("Apache ZooKeeper is not installed: `apt install zookeeper`")
-    lengths = QUICK if given.quick else FULL
     if given.only != "site":
         _compare_writes(VOTERS, lengths)
     if given.only != "writes":

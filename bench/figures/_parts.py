@@ -14,12 +14,18 @@ from pathlib import Path
 from typing import Final
 
 import synod.wire
+from bench._edge_costs import edge_costs
 from bench._proc import disk
 from bench._report import machine
 
 from . import _balancing, _cell, _failures, _lists, _popular_key, _requests, _services, _transfers
 from ._results import store
-from ._rounds import Effort
+from ._rounds import Effort, Result
+
+
+def _edge(directory: Path, effort: Effort) -> Result:
+    return Result(edge_costs(directory, turns=effort.turns, idle_s=effort.turn_s))
+
 
 PARTS: Final = {
     "cell": (_cell.throughput, Effort(turns=15, turn_s=0.6, jvm_warm_s=60)),
@@ -34,10 +40,11 @@ PARTS: Final = {
     "timers": (_services.stored_calls, Effort(turns=3, turn_s=3, size=10_000)),
     "requests": (_requests.compare, Effort(turns=5, turn_s=0.4, jvm_warm_s=20)),
     "balancing": (_balancing.compare, Effort(turns=5, turn_s=1.2)),
+    "edge": (_edge, Effort(turns=9, turn_s=20)),
     "join": (_services.joining, Effort(turns=1, size=10_000)),
     "memory": (_cell.memory, Effort(turns=1, size=100_000)),
 }
-ANY_BUILD: Final = {"transfers", "lists"}
+ANY_BUILD: Final = {"transfers", "lists", "edge"}
 """The parts whose table names the build. The others are published only for the compiled build."""
 PART_S_MAX: Final = 1_500
 
