@@ -21,7 +21,7 @@ from synod.celery import Scheduler
 def at_site(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     monkeypatch.setenv(EDGE_VARIABLE, "store-17")
     monkeypatch.setenv("SYNOD_CELL", "local")
-    caplog.set_level(logging.INFO)
+    caplog.set_level(logging.WARNING)  # what `synod run` shows by default
 
 
 @pytest.mark.parametrize("cell", [None, "local"])

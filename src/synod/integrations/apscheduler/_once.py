@@ -147,7 +147,7 @@ class Once(BaseExecutor):
         self._started_by = scheduler
         self._log = logging.getLogger(f"apscheduler.executors.{alias}")
         if is_at_edge():
-            self._log.info("%s: jobs run in the cell, and not at this edge site", self._directory)
+            self._log.warning("%s: jobs run in the cell, and not at this edge site", self._directory)
         self._executor.start(scheduler, alias)
         scheduler.add_listener(self._look_at_new, EVENT_JOB_ADDED)
         scheduler.add_listener(self._forget, EVENT_JOB_REMOVED | EVENT_ALL_JOBS_REMOVED)

@@ -90,7 +90,7 @@ class Scheduler(beat.Scheduler):
         self.merge_inplace(self.app.conf.beat_schedule)
         self.install_default_entries(self.schedule)
         if is_at_edge():
-            _log.info("beat sends its tasks in the cell, and not at this edge site")
+            _log.warning("beat sends its tasks in the cell, and not at this edge site")
         if not self.app.conf.get("synod_app") and self._app_name in (*COMMON_APP_NAMES, "celery", "__main__"):
             _log.warning(
                 "many Celery applications are named %r. If several of them share a cell, only one sends its tasks. "
