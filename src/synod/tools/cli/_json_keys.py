@@ -48,6 +48,7 @@ JSON_KEYS: Final = {
     "member promote": "The keys of `member list`.",
     "member remove": "The keys of `member list`.",
     "member add": "The keys of `member list`, and `id`, `incarnation`, `config`; with `--bundle` also `file`.",
+    "member add-edge": "`id`, `file`.",
     "member replace": "The keys of `member add`.",
     "member move": "The keys of `member add`.",
     "backup": (
