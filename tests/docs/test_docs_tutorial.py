@@ -1,0 +1,16 @@
+"""Every block of the tutorial works as written, in its order."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from deploy.test_deploy_join import output_of
+
+
+@pytest.mark.slow
+@pytest.mark.requires("namespaces")
+@pytest.mark.timeout(600)
+def test_a_reader_builds_tests_crashes_and_deploys_the_bank(tmp_path_factory: pytest.TempPathFactory) -> None:
+    output_of(Path(__file__).with_name("paste_tutorial.py"), tmp_path_factory.mktemp("bank"))
