@@ -68,7 +68,7 @@ def test_an_age_is_rounded_up(age_ms: int | None, text: str) -> None:
 
 def test_a_command_that_needs_the_cell_says_so_at_a_site(monkeypatch) -> None:
     async def survey(*_, **__) -> list[dict]:
-        return [{"id": SITE.id, "at_site": {"serves_reads": True}}]
+        return [{"id": SITE.id, "address": "127.0.0.1:1", "state": "edge site", "at_site": {"serves_reads": True}}]
 
     monkeypatch.setattr("synod.tools.cli._operator.survey", survey)
     with pytest.raises(UserError, match="is an edge site"):

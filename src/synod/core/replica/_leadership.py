@@ -263,8 +263,7 @@ class Leadership:
         others = [
             member.id
             for member in peers.configuration.members
-            if member.id != peers.me
-            and (member.role != "observer" or peers.absence(member.id, now) < away_max(member))
+            if member.id != peers.me and (member.role != "observer" or peers.absence(member.id, now) < away_max(member))
         ]
         level = self._levels.to_raise(tree.feature_level, tree.supported_level, others, peers.connected, peers.hellos)
         if level is not None:
