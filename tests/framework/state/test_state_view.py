@@ -2,6 +2,7 @@
 
 import asyncio
 import enum
+import re
 import subprocess
 import sys
 import textwrap
@@ -19,7 +20,7 @@ from state_world import serving
 import synod
 from _peers import JVM, ZooKeeper
 from client.client_systems import PATIENCE_S, shared, unique_root, wait_until
-from synod.framework.service.owned_keys import READY_PATH
+from synod.framework.service.owned_keys import READY_PATH, _view
 from synod.framework.service.owned_keys.instance import _instance_views
 from synod.framework.state import Query, ViewSpec, _view_sqlite, _view_tables, cursor_of
 from synod.framework.state._feed import Feed
@@ -180,7 +181,7 @@ class Box:
     color: Color | None = None
 
 
-async def test_typed_fields_match_their_values_and_the_text_of_a_url():
+async def test_typed_fields_match_their_values_and_the_text_of_a_url(caplog):
     shop, owner = Shop(Typed, list(Typed.model_fields)), uuid.uuid4()
     due = datetime(2030, 1, 1, 13, tzinfo=ZoneInfo("Europe/Berlin"))
     values = {"color": Color.BLUE, "level": 2, "price": Decimal("1.50"), "ratio": 0.5, "is_sold": True, "owner": owner}
@@ -196,6 +197,7 @@ async def test_typed_fields_match_their_values_and_the_text_of_a_url():
             assert await shop.keys(**{name: value}) == ["b"], name
         assert await shop.keys(price__lt=2) == ["a"]
         assert [item for _, item in (await shop.view.find()).items] == [shop.value, Typed(amount=6)]
+    assert "stored value" not in caplog.text
 
 
 class Event(pydantic.BaseModel):
@@ -238,12 +240,17 @@ async def test_a_second_release_adds_a_field_and_an_index():
         ({"tags": "a"}, "unknown filter"),
         *(({"stock": value}, "does not fit") for value in ("1 OR 1", 1.5, True, 2**63, float("nan"), object())),
         *(({"title": value}, "does not fit") for value in ("\ud800", ["a"])),
-        ({"stock__lt": None}, "Omit a filter"),
+        ({"stock__lt": None}, "To omit a filter"),
+        *(({name: None}, "To omit a filter") for name in ("stock", "title__eq", "tags__contains")),
         *(({"limit": value}, "limit must be") for value in (0, 1001, "many", True, None)),
         *(({"after": value}, "after must be") for value in ("nonsense", "é", 5, cursor_of("", ["\0"]))),
         *(
-            ({"order_by": "stock", "after": cursor_of(order, [value, ".a"])}, "after must be")
-            for order, value in [("-stock", 1), ("stock", "1"), ("stock", 2**63)]
+            ({"order_by": "stock", "after": cursor_of(order, [value, ".a"])}, reason)
+            for order, value, reason in [
+                ("-stock", 1, "another order_by"),
+                ("stock", 1.0, "changed the type"),
+                ("stock", 2**63, "after must be"),
+            ]
         ),
     ],
 )
@@ -253,6 +260,60 @@ def test_a_bad_query_is_refused(query, message):
     page = [filters.pop(name, default) for name, default in (("order_by", ""), ("limit", 50), ("after", None))]
     with pytest.raises(BadQuery, match=message):
         Query(spec, _view_tables.Tables([spec]).dialects[spec], filters).page(*page)
+
+
+@dataclass
+class Choices:
+    color: Color | None
+    level: Literal[1, 2, None]  # noqa: PYI061 -- users write this
+    colors: list[Color]
+    free: Color | str
+    rights: enum.IntFlag("Rights", "READ WRITE")
+    note: str = None
+
+
+def test_an_enum_or_a_literal_takes_only_its_values_and_an_optional_field_takes_none():
+    spec = ViewSpec("/items/{}", Choices, list(Choices.__annotations__))
+    dialect = _view_tables.Tables([spec]).dialects[spec]
+    Query(spec, dialect, {"color": None, "level": None, "note": None})
+    Query(spec, dialect, {"level": "2", "level__gt": 0, "colors__contains": "red", "free": "green", "rights": 3})
+    for name, valid in {"color": "'red', 'blue'", "colors__contains": "'red', 'blue'", "level": "1, 2"}.items():
+        with pytest.raises(BadQuery, match=f"The valid values are {valid}.$"):
+            Query(spec, dialect, {name: "3"})
+
+
+class Migrated(pydantic.BaseModel):
+    title: str = ""
+    labels: list[str] = pydantic.Field(default_factory=lambda: ["new"])
+    tags: list[str] = pydantic.Field(default_factory=list)
+    stock: int = pydantic.Field(default_factory=int)
+
+    @pydantic.field_validator("title")
+    @classmethod
+    def renamed(cls, title):
+        return {"closed": "done"}.get(title, title)
+
+
+@pytest.mark.parametrize("is_sampled", [False, True])
+async def test_a_field_that_loading_changes_warns_once_and_the_cure_works(is_sampled, monkeypatch, caplog):
+    if is_sampled:
+        monkeypatch.setattr(_view, "_CHECKED_FIRST", 0)
+        monkeypatch.setattr(_view, "_CHECKED_EVERY", 3)
+    shop = Shop(Migrated, list(Migrated.model_fields))
+
+    @shop.app.writes(key="/items/{sku}")
+    async def migrate(sku: str):
+        loaded = synod.state(Migrated).model_dump(mode="json", by_alias=True, include={"title", "labels"})
+        synod.state().update(loaded)
+
+    async with shop.app:
+        await shop.put("a", {"title": "open", "labels": []})
+        await shop.put("b", {"title": "closed"})
+        for _ in range(3):
+            assert await shop.keys(stock=0) == ["a", "b"]
+        assert re.findall(r"stored value of (\w+).* '/items/(.)'", caplog.text) == [("title", "b"), ("labels", "b")]
+        await migrate("b")
+        assert await shop.keys(title="done", labels__contains="new") == ["b"]
 
 
 async def test_values_never_become_sql():
@@ -350,7 +411,7 @@ def may_load(monkeypatch):
 
     monkeypatch.setattr(Feed, "batches", delayed)
     monkeypatch.setattr(_instance_views, "_STEP_S", 0.01)
-    monkeypatch.setattr(_instance_views, "LOAD_S", 3600)
+    monkeypatch.setattr(_instance_views, "UNSUPERVISED_LOAD_S", 3600)
     return event
 
 
@@ -358,14 +419,13 @@ async def test_the_only_instance_serves_writes_while_it_loads(may_load, monkeypa
     shop = Shop()
     async with asyncio.timeout(PATIENCE_S / 4), serving(shop.app) as client:
         await shop.put("a", {"stock": 1})
-        assert (await client.get(READY_PATH)).status_code == 503
+        assert (await client.get(READY_PATH)).status_code == 200
         with monkeypatch.context() as patch:
             patch.setattr(_view_sqlite, "WAIT_S", 0.01)
             with pytest.raises(synod.Unavailable, match="still loading"):
                 await shop.keys()
         may_load.set()
         assert await shop.keys() == ["a"]
-        assert (await client.get(READY_PATH)).status_code == 200
 
 
 async def test_a_further_instance_loads_first_unless_the_others_leave(may_load, monkeypatch):
@@ -386,10 +446,18 @@ async def test_a_further_instance_loads_first_unless_the_others_leave(may_load, 
     await second.app.close()
 
 
+async def test_a_further_instance_starts_without_a_copy_that_does_not_load(may_load, monkeypatch, caplog):
+    first, second = Shop(), Shop()
+    async with asyncio.timeout(PATIENCE_S / 4), first.app:
+        monkeypatch.setattr(_instance_views, "UNSUPERVISED_LOAD_S", 0.05)
+        async with second.app:
+            await second.put("a", {"stock": 1})
+    assert "its views are still loading" in caplog.text
+
+
 async def test_a_copy_that_fails_costs_no_write_and_is_rebuilt(monkeypatch, caplog):
     monkeypatch.setattr(_view_sqlite, "_RETRY_S_MIN", 0.05)
     monkeypatch.setattr(_view_sqlite, "_RETRY_S_MAX", 0.05)
-    monkeypatch.setattr(_instance_views, "LOAD_S", 0)
     shop = Shop()
     async with serving(shop.app) as client:
         await shop.put("a", {"stock": 1})

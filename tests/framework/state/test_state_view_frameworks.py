@@ -1,14 +1,16 @@
-"""The guide to lists runs as it is written, and each web framework responds to a `BadQuery` with 400."""
+"""The guide to lists runs as it is written, and each web framework responds to a `BadQuery` with 400, and to an outage with 503."""
 
 # ruff: noqa: F401, F811 -- pytest collects the imported fixture
 
 import asyncio
+import logging
 import sys
 from dataclasses import dataclass
 from types import ModuleType
 
 import fastapi
 import flask
+import litestar
 import pytest
 from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
@@ -23,6 +25,7 @@ from test_state_frameworks import urls
 
 import synod
 from _docs import example, page
+from synod.framework.state import SqliteViews
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 
@@ -36,6 +39,10 @@ def test_the_guide(monkeypatch, caplog):
             client.put(f"/auctions/{name}", json={"ends_at": f"2030-01-0{day}", "price": 99 + day, "bidders": ["ann"]})
         listed = client.get("/auctions").json()
         assert (list(listed["auctions"]), listed["next"]) == (["/auctions/soon", "/auctions/late"], None)
+        assert [len(client.get(f"/auctions?{query}").json()["auctions"]) for query in ("bidder=ann", "bidder=bo")] == [
+            2,
+            0,
+        ]
         assert client.get("/auctions?after=x").status_code == 400
         lines = example(guide, "queries").splitlines()
         mine, priced, count = (asyncio.run(eval(line.removeprefix("await "), vars(house))) for line in lines)
@@ -50,7 +57,7 @@ class Item:
 
 def with_fastapi(count, _urls):
     api = fastapi.FastAPI()
-    api.get("/count")(lambda stock: asyncio.run(count(stock)))
+    api.api_route("/count", methods=["GET", "POST"])(lambda stock: asyncio.run(count(stock)))
     return api
 
 
@@ -58,12 +65,12 @@ def with_starlette(count, _urls):
     async def handler(request):
         return JSONResponse(await count(request.query_params["stock"]))
 
-    return Starlette(routes=[Route("/count", handler)])
+    return Starlette(routes=[Route("/count", handler, methods=["GET", "POST"])])
 
 
 def with_flask(count, _urls):
     api = flask.Flask("shop")
-    api.get("/count")(lambda: asyncio.run(count(flask.request.args["stock"])))
+    api.route("/count", methods=["GET", "POST"])(lambda: asyncio.run(count(flask.request.args["stock"])))
     return api
 
 
@@ -78,6 +85,25 @@ def with_django(count, urls):
 def with_django_wsgi(count, urls):
     urls.urlpatterns = [path("count", lambda request: JsonResponse(asyncio.run(count(request.GET["stock"]))))]
     return WSGIHandler()
+
+
+def with_litestar(count, _urls):
+    @litestar.route("/count", http_method=["GET", "POST"])
+    async def handler(request: litestar.Request) -> dict:
+        return await count(request.query_params["stock"])
+
+    return litestar.Litestar([handler], logging_config=None)
+
+
+FRAMEWORKS = [with_fastapi, with_starlette, with_flask, with_django, with_django_wsgi, with_litestar]
+
+
+@pytest.fixture
+def outage(monkeypatch):
+    async def fetch(*_):
+        raise synod.Unavailable("no majority")
+
+    monkeypatch.setattr(SqliteViews, "fetch", fetch)
 
 
 def shop(framework, urls):
@@ -97,7 +123,7 @@ def shop(framework, urls):
     return api, app, put
 
 
-@pytest.mark.parametrize("framework", [with_fastapi, with_starlette, with_flask, with_django, with_django_wsgi])
+@pytest.mark.parametrize("framework", FRAMEWORKS)
 async def test_a_bad_query_gets_400(framework, urls):
     _, app, put = shop(framework, urls)
     async with serving(app, raise_app_exceptions=False) as client:
@@ -118,3 +144,50 @@ async def test_an_error_handler_of_the_application_comes_first(framework, urls):
         api.add_exception_handler(ValueError, lambda *_: JSONResponse("", 422))
     async with serving(app) as client:
         assert (await client.get("/count?stock=five")).status_code == 422
+
+
+@pytest.mark.parametrize("framework", FRAMEWORKS)
+async def test_an_outage_gets_503_in_a_read_and_invites_no_retry_of_a_write(framework, urls, outage):
+    _, app, _ = shop(framework, urls)
+    async with serving(app, raise_app_exceptions=False) as client:
+        read, write = await client.get("/count?stock=5"), await client.post("/count?stock=5")
+    assert (read.status_code, read.headers["retry-after"], read.json()["detail"]) == (503, "1", "no majority")
+    assert (write.status_code, {"retry-after", "synod-applied"} & set(write.headers)) == (500, set())
+
+
+@pytest.mark.parametrize("handler", [synod.Unavailable, 500, "middleware"])
+@pytest.mark.parametrize("framework", [with_fastapi, with_flask])
+async def test_the_application_handles_an_outage_first(framework, handler, urls, outage):
+    api, app, _ = shop(framework, urls)
+
+    async def catching(request, call_next):
+        try:
+            return await call_next(request)
+        except synod.Unavailable:
+            return JSONResponse("", 418)
+
+    if framework is with_flask:
+        api.register_error_handler(Exception if handler == "middleware" else handler, lambda _: ("", 418))
+    elif handler == "middleware":
+        api.middleware("http")(catching)
+    else:
+        api.add_exception_handler(handler, lambda *_: JSONResponse("", 418))
+    async with serving(app, raise_app_exceptions=False) as client:
+        assert (await client.get("/count?stock=5")).status_code == 418
+
+
+async def test_other_reads_of_state_get_503_without_a_view_and_the_server_logs_no_traceback(caplog):
+    api = fastapi.FastAPI()
+    app = synod.Service("shop", api, key="/items/{sku}", state=True)
+
+    @api.get("/report")
+    async def report():
+        raise synod.Unavailable("as `state_of`, `states` and `watch` do")
+
+    async with serving(app, raise_app_exceptions=False) as client:
+        assert (await client.get("/report")).status_code == 503
+    async with serving(app) as client:
+        with pytest.raises(synod.Unavailable) as raised:
+            await client.get("/report")
+    logging.getLogger("uvicorn.error").error("Exception in ASGI application", exc_info=raised.value)
+    assert "Exception in ASGI" not in caplog.text

@@ -47,6 +47,7 @@ class Scripted:
     """A process that sends the given heartbeats, one for each check of the watchdog, and then exits."""
 
     pid = 7
+    extra_start_s = 0.0
 
     def __init__(self, beats: list[bytes], *, is_ready: bool = True, is_stopping: bool = False) -> None:
         reading, self._writing = os.pipe()
@@ -99,6 +100,43 @@ async def test_a_slow_start_is_explained_and_a_breakpoint_does_not_count(caplog)
     assert await Scripted([PAUSED] * 300, is_ready=False).watched() == []
     assert await Scripted([ALIVE] * 300, is_ready=False).watched() == [DUMP, KILL]
     assert re.search("migration.*--start", caplog.text)
+
+
+@pytest.mark.usefixtures("_no_waiting")
+async def test_the_time_that_an_instance_asks_for_extends_its_start():
+    for beats, signals in [(400, []), (450, [DUMP, KILL])]:
+        process = Scripted([ALIVE] * beats, is_ready=False)
+        process.extra_start_s = 45
+        assert await process.watched() == signals
+
+
+WAITS_FOR_VIEWS = """
+import asyncio, pathlib, types
+from synod.framework.service.owned_keys.instance._instance_views import InstanceViews
+
+async def main():
+    engine = types.SimpleNamespace(is_loaded=asyncio.Event(), run=asyncio.Event().wait)
+
+    async def has_others():
+        return not pathlib.Path("alone").exists()
+
+    await InstanceViews(engine).wait(has_others)
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+async def test_the_wait_for_views_does_not_count_toward_the_start(tmp_path):
+    with socket.socket() as public:
+        process = InstanceProcess([sys.executable, "-c", WAITS_FOR_VIEWS], public, tmp_path, {})
+        await process.start()
+        try:
+            await asyncio.to_thread(wait_for, lambda: process.extra_start_s == 45, "the extension")
+        finally:
+            (tmp_path / "alone").touch()
+            code = await process.wait()
+    assert (code, 0 < process.extra_start_s < 45) == (0, True)
 
 
 LONG_RUNS = """

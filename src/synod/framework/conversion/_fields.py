@@ -19,6 +19,7 @@ class ClassField(NamedTuple):
         default: returns the default value, or None if the field has no default that can be computed in isolation.
         has_factory: whether the default comes from a `default_factory` without arguments.
         has_default: whether `default` returns a real default.
+        factory: the `default_factory`, with `has_factory`.
     """
 
     name: str
@@ -27,6 +28,7 @@ class ClassField(NamedTuple):
     default: Callable[[], Any] = lambda: None
     has_factory: bool = False
     has_default: bool = False
+    factory: object = None
 
 
 def class_fields(kind: object) -> tuple[ClassField, ...]:
@@ -75,13 +77,15 @@ def _of_pydantic(name: str, field: Any) -> ClassField:  # noqa: ANN401 -- pydant
         default=lambda: field.get_default(call_default_factory=True),
         has_factory=field.default_factory is not None,
         has_default=True,
+        factory=field.default_factory,
     )
 
 
 def _of_dataclass(field: dataclasses.Field[Any], annotation: object) -> ClassField:
     member = ClassField(field.name, (field.name,), annotation)
     if field.default_factory is not dataclasses.MISSING:
-        return member._replace(default=field.default_factory, has_factory=True, has_default=True)
+        factory = field.default_factory
+        return member._replace(default=factory, has_factory=True, has_default=True, factory=factory)
     return (
         member
         if field.default is dataclasses.MISSING

@@ -55,6 +55,7 @@ class InstanceProcess:
         self._sessions: dict[int, dict[str, Any]] = {}
         self.began = time.monotonic()
         self.is_ready = False
+        self.extra_start_s = 0.0  # the wait for its views, which does not count toward --start
         self.is_stopping = False
         self.failure: str | None = None
         """Why it did not start, if that is known. Callers see this, so it never has the text of an exception."""
@@ -134,6 +135,8 @@ class InstanceProcess:
                     self._takes_connections = event.get("takes_connections", False)
                     self.is_ready = True
                     self.settled.set()
+                elif event["event"] == "extend start":
+                    self.extra_start_s += event["seconds"]
                 elif event["event"] == "failed":
                     self.failure = event["reason"]
                 elif event["event"] == "warning":

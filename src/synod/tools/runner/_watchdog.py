@@ -52,7 +52,7 @@ class Watchdog:
                 log.warning("instance %d is paused in a debugger and cannot exit, so it is killed", process.pid)
                 process.signal(signal.SIGKILL)
                 return
-            if not process.is_ready and starting_s >= self._start_s:
+            if not process.is_ready and starting_s >= self._start_s + process.extra_start_s:
                 log.error(
                     "instance %d was not ready after %g s, and is killed; its stack follows. If it runs a migration or "
                     "loads a model, allow more time with --start, and check whether the migration was left half done",

@@ -1,7 +1,10 @@
-"""Makes web frameworks respond with 400 to a `BadQuery` that neither a handler nor an error handler has caught.
+"""Makes web frameworks respond with 400 to an uncaught `BadQuery`, and with 503 to an uncaught `Unavailable` in a read.
 
 A framework turns an unknown exception into a 500 and logs it, before the service could see it. So each patch sits at
 the point where its framework has tried the application's own error handlers, and is about to give up.
+
+`Unavailable` in a write stays an exception. An earlier part of the write may have been applied, so the response must not
+invite a retry, and middleware may need the exception to roll back.
 """
 
 # ruff: noqa: ANN401 -- classes and objects of the frameworks
@@ -12,22 +15,30 @@ import functools
 import json
 import sys
 from collections.abc import Callable
+from http import HTTPStatus
 from typing import Any, Final
 
-from synod.framework.service.asgi import Message, Receive, Scope, Send
+from synod.client import Unavailable
+from synod.framework.service.asgi import Message, Receive, Scope, Send, writes_by_method
 from synod.framework.state import BadQuery
 from synod.system.libraries import require
 
+from ._expected_errors import expected
+
 _MEDIA_TYPE: Final = "application/problem+json"
+_LITESTAR_ERRORS: Final = "litestar.middleware._internal.exceptions.middleware"
 
 
-def refuse_bad_queries() -> None:
+def refuse_bad_queries(*, has_views: bool) -> None:
     """Patch the frameworks that the application has imported, once for the whole process."""
+    # These two give a 400 the headers of middleware, such as CORS. Unlike the others, they cost every request a call.
+    routes = ("fastapi.routing", "APIRoute", "handle", _starlette), ("starlette.routing", "Route", "handle", _starlette)
     for name, kind, method, wrap in (
         ("flask", "Flask", "handle_user_exception", _flask),
         ("django.core.handlers.base", "BaseHandler", "process_exception_by_middleware", _django),
-        ("fastapi.routing", "APIRoute", "handle", _starlette),
-        ("starlette.routing", "Route", "handle", _starlette),
+        ("starlette.middleware.errors", "ServerErrorMiddleware", "error_response", _starlette_server_error),
+        (_LITESTAR_ERRORS, "ExceptionHandlerMiddleware", "default_http_exception_handler", _litestar),
+        *(routes if has_views else ()),
     ):
         if (module := sys.modules.get(name)) is not None:
             require(name.partition(".")[0], module, kind)
@@ -41,26 +52,63 @@ def _patch(kind: Any, method: str, wrap: Callable[[Any], Any]) -> None:
     setattr(kind, method, functools.wraps(original)(wrap(original)))
 
 
-def _body(error: BadQuery) -> bytes:
-    return json.dumps({"title": "Bad Request", "status": 400, "detail": str(error)}).encode()
+def _response(error: Exception, method: str) -> tuple[bytes, int, dict[str, str]] | None:
+    """Return the body, the status and the headers for an error, or None to leave it to the framework."""
+    if isinstance(error, BadQuery):
+        status, headers = HTTPStatus.BAD_REQUEST, {}
+    elif isinstance(error, Unavailable) and not writes_by_method({"method": method}):
+        status, headers = HTTPStatus.SERVICE_UNAVAILABLE, {"Retry-After": "1"}
+    else:
+        return None
+    body = json.dumps({"title": status.phrase, "status": status.value, "detail": str(error)})
+    return body.encode(), status.value, headers
 
 
 def _flask(handle: Any) -> Any:
     def refusing(self: Any, error: Exception) -> Any:
         try:
             return handle(self, error)
-        except BadQuery as bad:
-            return self.response_class(_body(bad), status=400, content_type=_MEDIA_TYPE)
+        except (BadQuery, Unavailable) as uncaught:
+            has_handler = any(
+                by_status.get(500) for by_status in self.error_handler_spec.values()
+            )  # Flask tries it later
+            response = _response(uncaught, sys.modules["flask"].request.method)
+            if response is None or (has_handler and isinstance(uncaught, Unavailable)):
+                raise
+            return self.response_class(*response, content_type=_MEDIA_TYPE)
 
     return refusing
 
 
 def _django(process: Any) -> Any:
-    def refusing(self: object, exception: Exception, request: object) -> Any:
-        response = process(self, exception, request)
-        if response is None and isinstance(exception, BadQuery):
-            return sys.modules["django.http"].HttpResponse(_body(exception), status=400, content_type=_MEDIA_TYPE)
-        return response
+    def refusing(self: object, exception: Exception, request: Any) -> Any:
+        own = process(self, exception, request)
+        if own is not None or (response := _response(exception, request.method)) is None:
+            return own
+        body, status, headers = response
+        return sys.modules["django.http"].HttpResponse(body, _MEDIA_TYPE, status, headers=headers)
+
+    return refusing
+
+
+def _litestar(respond: Any) -> Any:
+    def refusing(self: object, request: Any, error: Exception) -> Any:
+        if (response := _response(error, request.method)) is None:
+            return respond(self, request, error)
+        body, status, headers = response
+        return sys.modules["litestar"].Response(body, status_code=status, headers=headers, media_type=_MEDIA_TYPE)
+
+    return refusing
+
+
+def _starlette_server_error(respond: Any) -> Any:
+    """Replace the 500 of an application that has no handler for it. Starlette then raises the error to the server."""
+
+    def refusing(self: object, request: Any, error: Exception) -> Any:
+        if (response := _response(error, request.method)) is None:
+            return respond(self, request, error)
+        expected(error)
+        return sys.modules["starlette.responses"].Response(*response, _MEDIA_TYPE)
 
     return refusing
 
@@ -77,9 +125,8 @@ def _starlette(handle: Any) -> Any:
         try:
             await handle(self, scope, receive, note_and_send)
         except BadQuery as bad:
-            if has_begun:
+            if has_begun or (response := _response(bad, scope["method"])) is None:
                 raise
-            response = sys.modules["starlette.responses"].Response(_body(bad), 400, media_type=_MEDIA_TYPE)
-            await response(scope, receive, send)
+            await sys.modules["starlette.responses"].Response(*response, _MEDIA_TYPE)(scope, receive, send)
 
     return refusing

@@ -194,8 +194,6 @@ class LocalInstance:
         """Whether this instance can serve all keys. With state in the cell, that needs the cell, even if it is fenced."""
         if self._health is not None and self._health.has_given_up_keys:
             return False  # reads would still run here, and fail
-        if self._views is not None and self._views.is_loading:
-            return False
         cell, state = self.cell, self._state_options
         if self.edge is not None:
             return cell.state == "connected"
