@@ -74,14 +74,14 @@ async def main(home: Path) -> None:
         (terminal.directory / program.splitlines()[0].removeprefix("# ")).write_text(program)
     nodes = step("nodes")
     assert terminal.paste(nodes).strip() == promised(nodes)
-    *install, serve = step("serve").splitlines()
-    terminal.paste("\n".join(install))
     variables = {"PATH": terminal.variables["PATH"], "PYTHONPATH": "", "no_proxy": "*"}
 
     def start(machine: Machine, commands: str) -> None:
         machine.process = machine.launch([commands], variables, machine.log, program=BASH)
 
-    async with cluster_of(home, "abc", (terminal.directory / "shop.py").read_text()) as cluster:
+    async with cluster_of(home, "abc") as cluster:
+        for machine in cluster.machines.values():
+            shutil.copy(terminal.directory / "bank.py", machine.directory)
         laptop = cluster[LAPTOP]
 
         async def on_laptop(commands: str) -> str | None:
@@ -100,7 +100,7 @@ async def main(home: Path) -> None:
             output = await on_laptop(commands)
             assert output == promised(commands), output
 
-        start(laptop, serve)
+        start(laptop, step("serve"))
         await ready("127.0.0.1")
         await call(step("call"))
         laptop.kill()
@@ -116,9 +116,9 @@ async def main(home: Path) -> None:
 
         cluster["a"].kill()
         retrying = "curl -f --retry 60 --retry-delay 1 -H 'Idempotency-Key: third'"
-        await call(retrying + ' -X POST http://c:8000/items/tea  # {"stock":3}')
+        await call(retrying + """ -X POST 'c:8000/transfers?sender=ann&to=bob&amount=10'  # {"bob":130,"ann":70}""")
     assert tuple(taken) == STEPS
-    print("The README's commands work, and the stock has survived the loss of a machine.")
+    print("The README's commands work, and the balances have survived the loss of a machine.")
 
 
 if __name__ == "__main__":

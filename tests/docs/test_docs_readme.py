@@ -1,4 +1,4 @@
-"""The examples of the README and the tutorials run when they are pasted."""
+"""The examples of the README, the home page, the quickstart and the tour run when they are pasted."""
 
 from __future__ import annotations
 
@@ -15,14 +15,16 @@ from pathlib import Path
 import pytest
 import uvicorn
 import yaml
+from fastapi.testclient import TestClient
 from paste_readme import STEPS
 
 from _cells import PATIENCE_S, wait_for
 from _docs import README, ROOT, blocks, example, page, paste, printed
 from synod.testing import CellFixture
 
+HOME = page("index")
 QUICKSTART = page("start/quickstart")
-TUTORIAL = page("start/distributed-system")
+TOUR = page("start/distributed-system")
 Terminal = Callable[[str], subprocess.Popen[str]]
 
 
@@ -86,24 +88,38 @@ def test_ci_runs_every_command_of_the_readme() -> None:
     assert set(apt.removeprefix("apt-get install ").split()) <= set(installed.split())
 
 
-def test_the_basic_program_prints_what_it_says_and_exits_quietly() -> None:
-    """The README and the tutorial have the same program. It needs no cell, and never closes its system."""
-    [code] = [block for block in blocks("python") if "DistributedSystem" in block]
-    assert code == "# nodes.py\n" + example(TUTORIAL, "system-basic")
+def test_the_home_page_has_the_programs_of_the_readme() -> None:
+    assert blocks("python") == [example(HOME, "home-nodes"), example(HOME, "home-bank")]
+    assert blocks("sh", HOME) == example(README, "deploy").splitlines(keepends=True)[-1:]
+
+
+@pytest.mark.usefixtures("synod_cell")
+def test_the_bank_responds_as_the_quickstart_shows() -> None:
+    names = {}
+    exec(compile(example(HOME, "home-bank"), "bank.py", "exec", dont_inherit=True), names)
+    with TestClient(names["app"]) as client:
+        for name in ("quickstart-transfer", "quickstart-transfer-again"):
+            command, response = example(QUICKSTART, name).splitlines()
+            assert client.post(command.partition(":8000")[2].rstrip("'")).text == response
+
+
+@pytest.mark.parametrize("code", [example(HOME, "home-nodes"), example(TOUR, "system-basic")], ids=["home", "tour"])
+def test_the_basic_program_prints_what_it_says_and_exits_quietly(code: str) -> None:
+    """The program needs no cell, and never closes its system."""
     command = [sys.executable, "-W", "error::ResourceWarning", "-c", code]
     done = subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE_S, check=False)
     assert (done.returncode, done.stdout.splitlines(), done.stderr) == (0, printed(code), "")
 
 
-def test_a_node_of_the_tutorial_fails_and_recovers(capsys: pytest.CaptureFixture[str]) -> None:
-    code = example(TUTORIAL, "system-failure")
+def test_a_node_of_the_tour_fails_and_recovers(capsys: pytest.CaptureFixture[str]) -> None:
+    code = example(TOUR, "system-failure")
     exec(code, {})
     assert capsys.readouterr().out.splitlines() == printed(code) != []
 
 
 @pytest.mark.slow
-def test_the_nodes_of_the_tutorial_grow_and_shrink(capsys: pytest.CaptureFixture[str]) -> None:
-    code = example(TUTORIAL, "system-growth")
+def test_the_nodes_of_the_tour_grow_and_shrink(capsys: pytest.CaptureFixture[str]) -> None:
+    code = example(TOUR, "system-growth")
     exec(code, {})
     assert capsys.readouterr().out.splitlines() == printed(code) != []
 
@@ -124,10 +140,8 @@ def test_the_second_holder_of_the_quickstart_gets_a_higher_token(terminal: Termi
 
 
 @pytest.mark.slow
-def test_another_worker_of_the_home_page_takes_over(terminal: Terminal, lines: queue.Queue[str]) -> None:
-    """The quickstart has the same program."""
+def test_another_worker_of_the_quickstart_takes_over(terminal: Terminal, lines: queue.Queue[str]) -> None:
     code = example(QUICKSTART, "quickstart-worker")
-    assert blocks("python", page("index"))[0] == code
     workers = {worker.pid: worker for worker in (terminal(code), terminal(code))}
     workers.pop(int(lines.get(timeout=PATIENCE_S).split()[-1])).terminate()
     [other] = workers
@@ -137,18 +151,18 @@ def test_another_worker_of_the_home_page_takes_over(terminal: Terminal, lines: q
 def test_the_lock_of_the_home_page_has_a_token(
     hosts: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    [code] = [block for block in blocks("python", page("index")) if "cell.lock(" in block]
+    code = example(HOME, "home-lock")
     monkeypatch.setenv("SYNOD_CELL", hosts)
     paste("async def write_report(token):\n    print(token)\n" + code, hosts)
     assert int(capsys.readouterr().out) > 0
 
 
 @pytest.mark.usefixtures("synod_cell")
-def test_the_tutorial_sends_one_write_to_each_server(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_tour_sends_one_write_to_each_server(capsys: pytest.CaptureFixture[str]) -> None:
     names = {}
-    exec(example(TUTORIAL, "system-node"), names)
-    code = example(TUTORIAL, "system-urls")
-    [expected] = blocks("text", TUTORIAL)[-1:]
+    exec(example(TOUR, "system-node"), names)
+    code = example(TOUR, "system-urls")
+    [expected] = blocks("text", TOUR)[-1:]
     with contextlib.ExitStack() as stack:
         for documented in re.findall(r":(800\d)", code):
             server = uvicorn.Server(uvicorn.Config(names["app"], port=0, log_config=None, ws="none", lifespan="off"))
