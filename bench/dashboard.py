@@ -35,7 +35,7 @@ div { border-radius: 10px; overflow: hidden; background: #f7f7f5; box-shadow: 0 
 div:first-child { grid-column: 1 / 3; }
 img { display: block; width: 100%; }
 """
-"""Arranges the screenshots of three tabs in the README's picture."""
+"""Arranges the screenshots of three tabs in the home page's picture."""
 
 
 async def write(hosts: str) -> None:
