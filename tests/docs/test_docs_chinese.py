@@ -30,6 +30,7 @@ TRANSLATED = [
             "security",
             "sizing",
             "edge-sites",
+            "observers",
             "upgrading",
             "backup",
             "recovery",

@@ -1,4 +1,4 @@
-"""A site with an observer, whose link to the voters is cut, or long: docs/operations/edge-sites.md."""
+"""A site with an observer, whose link to the voters is cut, or long: docs/operations/observers.md."""
 
 from __future__ import annotations
 
