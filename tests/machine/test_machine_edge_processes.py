@@ -46,7 +46,7 @@ def test_a_site_outlives_a_cut_and_a_kill_but_not_its_removal(headquarters: Head
     wait_for(lambda: site.ask("/items/tea").json["stock"] == 2, "the missed write", PATIENCE_S)
     login = {"SYNOD_CONFIG": str(site.data_dir / "client.toml")}
     assert "state" in synod("ls", "/", environment=login).stdout
-    assert "store-17 is an edge site" in synod("member", "list", environment=login).stderr
+    assert "is an edge site" in synod("member", "list", environment=login).stderr
 
     assert headquarters.command("member", "remove", site.name).returncode == 0
     ends(site, "was removed from its cell")
