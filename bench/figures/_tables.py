@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from statistics import median
 
 from bench._state_report import CELL
 from bench._timers_cost import ROUTES
@@ -35,6 +36,7 @@ def tables(parts: Mapping[str, Part]) -> dict[str, Table]:
         **_timers(parts["timers"]),
         "requests": _process_request(parts["requests"]),
         "balancing": _relative(parts["balancing"], "Policy", {"mean_ms": "Mean latency, ms", "p95_ms": "p95, ms"}),
+        "edge": _edge(parts["edge"]),
         "join": _join(parts["join"]),
         "conditions": _conditions(parts),
     }
@@ -215,6 +217,21 @@ def _join(join: Part) -> Table:
         [title, (_count if title.startswith("Failed") else float)(join.median(title, "value"))] for title in join.cases
     ]
     return [["Three machines", "Measured"], *rows]
+
+
+def _edge(part: Part) -> Table:
+    rows = [
+        [
+            Verbatim(round_trip_ms),
+            median(site / cell for site, cell in zip(figures["site_us"], figures["cell_us"], strict=True)),
+            part.median(round_trip_ms, "idle_bytes_s"),
+            part.median(round_trip_ms, "job_bytes_s"),
+        ]
+        for round_trip_ms, figures in part.cases.items()
+    ]
+    build = "compiled" if part.conditions["is_compiled"] else "pure Python"
+    head = [f"CPU time of a read, relative to the cell ({build})", "Idle link, bytes/s", "With a job each second"]
+    return [["Round trip, ms", *head], *rows]
 
 
 def _conditions(parts: Mapping[str, Part]) -> Table:
