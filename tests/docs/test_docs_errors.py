@@ -31,7 +31,8 @@ def test_every_error_is_explained() -> None:
     unknown = tables.errors().partition("## The outcome is unknown")[2].partition("##")[0]
     name = re.compile(r"^\| `[\w.]+\.(\w+)` \| .* \| \w.* \|$", flags=re.MULTILINE)
     known = {error.__name__: error for error in errors_below(synod.SynodError) if error.__name__[0] != "_"}
-    internal = {"UnreadableTable", "LenderLost", "OwnKey"}  # a service handles them, or callers catch `NotApplied`
+    # A service handles these, or callers catch their base class.
+    internal = {"UnreadableTable", "LenderLost", "OwnKey", "BadKeyArgument"}
     assert set(known) - set(name.findall(tables.errors())) == internal
     assert set(name.findall(unknown)) == {
         key for key, error in known.items() if issubclass(error, synod.OutcomeUnknown)

@@ -45,6 +45,20 @@ async def test_a_write_without_a_fenced_block_is_reported_once_for_each_route(lo
     assert "POST /orders/a/forgotten succeeded without a synod.fenced block" in warning
 
 
+async def test_the_warning_of_an_atomic_service_names_only_its_own_option(local_hosts, unique, caplog):
+    api = FastAPI()
+
+    @api.post("/accounts/{name}/ping")
+    async def ping(name: str): ...
+
+    service = synod.Service(unique, api, key="/accounts/{name}", state=True, atomic=True, cell=local_hosts)
+    async with service, httpx2.AsyncClient(transport=httpx2.ASGITransport(service), base_url="http://bank") as http:
+        await http.post("/accounts/ann/ping")
+    [warning] = complaints(caplog)
+    assert all(part in warning for part in ("ann/ping succeeded, but saved no state", "`await`", "atomic=True"))
+    assert "fenced=True" not in warning
+
+
 def chat(started):
     api = FastAPI()
 

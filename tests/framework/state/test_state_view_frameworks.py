@@ -106,14 +106,16 @@ def outage(monkeypatch):
     monkeypatch.setattr(SqliteViews, "fetch", fetch)
 
 
-def shop(framework, urls):
+def shop(framework, urls, **options):
     async def count(stock):
         if stock == "bug":
             raise ValueError
+        if stock == "nameless":
+            await put("")
         return {"count": await view.count(stock=stock)}
 
     api = framework(count, urls)
-    app = synod.Service("shop", api, state=True, session_timeout_ms=20_000)
+    app = synod.Service("shop", api, state=True, session_timeout_ms=20_000, **options)
     view = app.view("/items/{sku}", Item, index=["stock"])
 
     @app.writes(key="/items/{sku}")
@@ -133,6 +135,16 @@ async def test_a_bad_query_gets_400(framework, urls):
         assert response.status_code == 400
         assert "the value of stock" in response.json()["detail"]
         assert (await client.get("/count?stock=bug")).status_code == 500
+
+
+@pytest.mark.parametrize(("atomic", "write_status"), [(True, 404), (False, 500)])
+@pytest.mark.parametrize("framework", FRAMEWORKS)
+async def test_an_empty_key_argument_gets_404_if_nothing_can_have_been_applied(framework, atomic, write_status, urls):
+    _, app, _ = shop(framework, urls, atomic=atomic)
+    async with serving(app, raise_app_exceptions=False) as client:
+        read, write = await client.get("/count?stock=nameless"), await client.post("/count?stock=nameless")
+    assert (read.status_code, write.status_code) == (404, write_status)
+    assert "put was not called: its argument `sku`" in read.json()["detail"]
 
 
 @pytest.mark.parametrize("framework", [with_fastapi, with_flask])

@@ -196,6 +196,34 @@ async def test_each_limit_is_named_and_saves_nothing(state):
         assert [(await on_keys(*most)).status_code for most in [(31, small), (8, fill)]] == [200, 200]
 
 
+async def test_an_argument_that_forms_no_key_is_the_error_of_the_client():
+    async def pay(to, node):
+        await node.add("b")
+        await node.add(to)
+
+    async def send(node):
+        node.add.send("")
+
+    async def save_first(node):
+        bump()
+        await synod.current_run().save()
+        await node.add("")
+
+    async with running() as world:
+        for to, status in {"": 404, "\ud800": 404, "é" * 600: 414}.items():
+            for key in ("a", None):
+                response = await world.post(key, partial(pay, to))
+                assert problem(response) == (status, "no")
+                assert "add was not called: its argument `k`" in response.text
+            with pytest.raises(synod.NotApplied, match="add was not called: its argument `k`"):
+                await world.first.add(to)
+        assert problem(await world.post("a", send)) == (404, "no")
+        assert await world.values(["b"]) == [0]
+        for to in ("x/y", "x\n", "\0"):  # these do form keys
+            assert (await world.post(None, partial(pay, to))).status_code == 200
+        assert problem(await world.post("a", save_first)) == (500, "perhaps")
+
+
 async def test_the_options_of_a_function_apply_in_a_transaction():
     async def hangs(_):
         bump()

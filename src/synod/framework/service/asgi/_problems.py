@@ -6,6 +6,7 @@ response has the header `synod-applied: no`, and `Transport` may retry the reque
     status  applied   cause
     ------  --------  ------------------------------------------------------------------------------
     400     no        the `Idempotency-Key` is too long, or the server dropped the body
+    404     no        in a transaction, an argument of a keyed function cannot be part of a key
     408     no        the request's body stalled, or did not arrive in time
     409     no *      the key is busy and the route does not wait; or the request would wait for itself
     413     no        the request's body is too large

@@ -4,7 +4,8 @@ A framework turns an unknown exception into a 500 and logs it, before the servic
 the point where its framework has tried the application's own error handlers, and is about to give up.
 
 `Unavailable` in a write stays an exception. An earlier part of the write may have been applied, so the response must not
-invite a retry, and middleware may need the exception to roll back.
+invite a retry, and middleware may need the exception to roll back. Likewise, a `BadKeyArgument` gets its 404 here only in
+a read. In a write, only a transaction knows whether anything was applied.
 """
 
 # ruff: noqa: ANN401 -- classes and objects of the frameworks
@@ -20,6 +21,7 @@ from typing import Any, Final
 
 from synod.client import Unavailable
 from synod.framework.service.asgi import Message, Receive, Scope, Send, writes_by_method
+from synod.framework.service.routes import BadKeyArgument
 from synod.framework.state import BadQuery
 from synod.system.libraries import require
 
@@ -56,8 +58,12 @@ def _response(error: Exception, method: str) -> tuple[bytes, int, dict[str, str]
     """Return the body, the status and the headers for an error, or None to leave it to the framework."""
     if isinstance(error, BadQuery):
         status, headers = HTTPStatus.BAD_REQUEST, {}
-    elif isinstance(error, Unavailable) and not writes_by_method({"method": method}):
+    elif writes_by_method({"method": method}):
+        return None
+    elif isinstance(error, Unavailable):
         status, headers = HTTPStatus.SERVICE_UNAVAILABLE, {"Retry-After": "1"}
+    elif isinstance(error, BadKeyArgument):
+        status, headers = HTTPStatus.NOT_FOUND, {}
     else:
         return None
     body = json.dumps({"title": status.phrase, "status": status.value, "detail": str(error)})
@@ -68,12 +74,12 @@ def _flask(handle: Any) -> Any:
     def refusing(self: Any, error: Exception) -> Any:
         try:
             return handle(self, error)
-        except (BadQuery, Unavailable) as uncaught:
+        except (BadQuery, BadKeyArgument, Unavailable) as uncaught:
             has_handler = any(
                 by_status.get(500) for by_status in self.error_handler_spec.values()
             )  # Flask tries it later
             response = _response(uncaught, sys.modules["flask"].request.method)
-            if response is None or (has_handler and isinstance(uncaught, Unavailable)):
+            if response is None or (has_handler and not isinstance(uncaught, BadQuery)):
                 raise
             return self.response_class(*response, content_type=_MEDIA_TYPE)
 

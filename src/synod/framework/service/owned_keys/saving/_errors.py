@@ -7,6 +7,7 @@ import logging
 from synod.base import NoAuth, OutcomeUnknown, QuotaExceeded, SynodError, UserError
 from synod.framework.service.asgi import Problem
 from synod.framework.service.owned_keys.transactions import OwnKey
+from synod.framework.service.routes import BadKeyArgument
 from synod.framework.shards import KeyTooLong
 from synod.framework.state import cause_of
 
@@ -26,6 +27,8 @@ def problem_of(service: str, error: SynodError, *, is_applied: bool) -> Problem:
         return Problem(507, detail, applied=is_applied)
     if isinstance(error, KeyTooLong):
         return Problem(414, detail, applied=is_applied)
+    if isinstance(error, BadKeyArgument) and not is_applied:
+        return Problem(404, detail)
     if isinstance(error, OwnKey):
         return Problem(409, detail, applied=is_applied)
     if isinstance(error, UserError | NoAuth):

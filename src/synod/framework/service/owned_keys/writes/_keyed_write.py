@@ -187,7 +187,7 @@ async def keyed_write(
         if error is not None or not response.is_over:
             await response.conclude(error, instance.service, is_fenced=ownership.settings.fenced)
         elif ownership.settings.fenced and not (run.has_used_state or run.blocks or run.calls or turn.why):
-            warn_if_unfenced(instance, scope, key, keyed, response.status)
+            warn_if_unfenced(instance, scope, key, keyed, response.status, is_atomic=is_atomic)
     except Problem as problem:
         raise problem if forwarder is None else forwarder.after_attempts(problem) from problem.__cause__
     finally:

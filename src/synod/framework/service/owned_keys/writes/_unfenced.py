@@ -2,6 +2,8 @@
 
 That flag promises that the database checks every write. The service relies on the promise: it retries a write whose instance
 was lost, and keeps serving while the cell is unreachable. A handler that breaks the promise can be applied twice.
+
+`atomic=True` implies the flag. Such a service often has no database, so its warning also names the other causes.
 """
 
 from __future__ import annotations
@@ -21,11 +23,24 @@ _log = logging.getLogger("synod.service._unfenced")
 ROUTES_MAX: Final = 1_000
 """Maximum number of routes that one instance warns about."""
 
+_FENCED: Final = (
+    "succeeded without a synod.fenced block, although the service has fenced=True. A retry would apply it twice, and "
+    "an instance that has lost the key could overwrite newer data. Write inside `with synod.fenced(connection):`, or "
+    "decorate a route that writes nothing with @synod.writes(read_only=True)"
+)
+_ATOMIC: Final = (
+    "succeeded, but saved no state and called no keyed function. Check for a missing `await`. If it "
+    "writes to a database, do that inside `with synod.fenced(connection):`, because with atomic=True a handler can run "
+    "twice. If the route is meant to write nothing, decorate it with @synod.writes(read_only=True)"
+)
+
 _WITH_DIGIT: Final = re.compile(r"[^/]*\d[^/]*")
 _warned: Final[weakref.WeakKeyDictionary[LocalInstance, set[object]]] = weakref.WeakKeyDictionary()
 
 
-def warn_if_unfenced(instance: LocalInstance, scope: Scope, key: str, keyed: Keyed, status: int) -> None:
+def warn_if_unfenced(
+    instance: LocalInstance, scope: Scope, key: str, keyed: Keyed, status: int, *, is_atomic: bool
+) -> None:
     """Log, once for each route, a request that ended without a block although it must be assumed to have written."""
     if status >= 400 or status in REPEAT_ELSEWHERE or keyed.read_only or not writes_by_method(scope):
         return
@@ -39,11 +54,4 @@ def warn_if_unfenced(instance: LocalInstance, scope: Scope, key: str, keyed: Key
     if (scope["method"], route) in warned or len(warned) >= ROUTES_MAX:
         return
     warned.add((scope["method"], route))
-    _log.warning(
-        "%s: %s %s succeeded without a synod.fenced block, although the service has fenced=True. A retry would apply "
-        "it twice, and an instance that has lost the key could overwrite newer data. Write inside `with "
-        "synod.fenced(connection):`, or decorate a route that writes nothing with @synod.writes(read_only=True)",
-        instance.service,
-        scope["method"],
-        scope["path"],
-    )
+    _log.warning("%s: %s %s %s", instance.service, scope["method"], scope["path"], _ATOMIC if is_atomic else _FENCED)
