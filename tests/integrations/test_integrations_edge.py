@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pytest
 from apscheduler.executors.debug import DebugExecutor
@@ -13,13 +14,13 @@ from celery import Celery
 
 import synod
 from synod.apscheduler import Once
-from synod.base._internal import EDGE_VARIABLE
 from synod.celery import Scheduler
 
 
 @pytest.fixture(autouse=True)
-def at_site(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
-    monkeypatch.setenv(EDGE_VARIABLE, "store-17")
+def at_site(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path) -> None:
+    (tmp_path / "client.toml").write_text('edge = "store-17"')
+    monkeypatch.setenv("SYNOD_CONFIG", str(tmp_path / "client.toml"))
     monkeypatch.setenv("SYNOD_CELL", "local")
     caplog.set_level(logging.WARNING)  # what `synod run` shows by default
 

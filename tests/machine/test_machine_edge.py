@@ -18,6 +18,7 @@ import pytest
 from _cells import contents, sentence, synod, wait_for
 from synod.base import SynodError, UserError, format_toml
 from synod.certs import Keyring, Secret, write_file
+from synod.client._internal import is_at_edge
 from synod.machine import EdgeMachine, SiteFile, _edge, _site_directory, _site_file
 from synod.machine._site_directory import SiteDirectory, SiteEnded
 from synod.server import free_ports
@@ -225,3 +226,11 @@ def test_a_secret_and_another_cell_leave_the_environment(path: Path, monkeypatch
     joined = join_as_site(str(path), data_dir=None, settings=["listen.client=127.0.0.1:4000"])
     assert [name for name in names if name in os.environ] == []
     assert joined.machine.hosts == "127.0.0.1:4000/läden"
+
+
+def test_only_the_login_says_that_a_process_is_at_a_site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write_file(tmp_path / "other.toml", 'cell = "127.0.0.1:4000"')
+    login = SiteDirectory(tmp_path, FILE, LISTEN).write_login("127.0.0.1:4000")
+    for file in (login, tmp_path / "other.toml", tmp_path / "missing.toml"):
+        monkeypatch.setenv("SYNOD_CONFIG", str(file))
+        assert is_at_edge() == (file == login)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import signal
 
@@ -63,6 +64,7 @@ def test_a_site_needs_a_link_at_first_and_keeps_to_one_disk(headquarters: Headqu
     site.link.cut()
     site.start("--instances=0")
     site.says("has no copy of the cell's data yet")
+    assert re.search(r"cannot reach \S+:\d+ ", site.log.read_text())
     assert site.ask("/").status == 0
     site.link.mend()
     site.says("maintenance")
@@ -72,6 +74,7 @@ def test_a_site_needs_a_link_at_first_and_keeps_to_one_disk(headquarters: Headqu
     second.start("--instances=0")
     try:
         ends(second, "has already run with another data directory")
+        assert "member replace" not in second.log.read_text()
     finally:
         second.kill()
     assert site.process.poll() is None

@@ -7,6 +7,7 @@
     user = "app"            # or a name with a token
     token = "..."
     prefer = "db1.example.com:2181"     # the replica to try first
+    edge = "store-17"       # written by `synod run --edge`; see `is_at_edge`
 
 Arguments override variables, and variables override the file. The cell's secret, in `SYNOD_SECRET` or
 `SYNOD_SECRET_FILE`, is an operator's login. It replaces the credentials of the user's default `client.toml`. It yields to
@@ -65,7 +66,7 @@ _JOIN: Final = "SYNOD_JOIN"
 _SECRETS: Final = ("SYNOD_SECRET", "SYNOD_SECRET_FILE")
 """As in `synod.certs`, which most clients need not import."""
 _LOGIN_KEYS: Final = frozenset({"ca", "cert", "key", "user", "token"})
-_KEYS: Final = ("cell", "ca", "cert", "key", "user", "token", "prefer")
+_KEYS: Final = ("cell", "ca", "cert", "key", "user", "token", "prefer", "edge")
 _PEM: Final = "-----BEGIN "
 
 
@@ -343,6 +344,19 @@ def credentials_file() -> Path | None:
     except RuntimeError:  # this user has no home
         return None
     return path if os.access(path, os.F_OK) else None
+
+
+def is_at_edge() -> bool:
+    """Return whether this process has the login of an edge site. It then reads the site's replica, and runs no jobs."""
+    try:
+        return (path := credentials_file()) is not None and _names_site(path)
+    except ConfigError:  # a client that needs the file reports this
+        return False
+
+
+@cache  # schedulers ask before every job
+def _names_site(path: Path) -> bool:
+    return "edge" in _settings_in(path)
 
 
 def _is_other_cell_here(hosts: str, own: str) -> bool:

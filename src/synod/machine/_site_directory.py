@@ -1,7 +1,7 @@
 """The data directory of an edge site.
 
     lock                 held by the supervisor that uses the directory
-    client.toml          the login of the instances, and of commands at the site
+    client.toml          the login of the instances, and of commands and scripts at the site
     edge/
         site.json        the member for which `data` was formatted, and why that member has ended, if it has
         synod.toml       with the three files of its certificate: written again at every start
@@ -127,7 +127,8 @@ class SiteDirectory:
     def write_login(self, hosts: str) -> Path:
         """Write the client config file for the site's replica, and return its path."""
         path, file = self._path / "client.toml", self._file
-        write_file(path, format_toml({"cell": hosts, "ca": file.ca, "cert": file.cert, "key": file.key}))
+        login = {"cell": hosts, "edge": file.name, "ca": file.ca, "cert": file.cert, "key": file.key}
+        write_file(path, format_toml(login))
         return path
 
     def _has_lost_data(self) -> bool:

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from synod.admin import AtSiteStatus, SiteStatus
+from synod.admin import AtSiteStatus, PeerStatus, SiteStatus
 from synod.base import MILLISECOND, SECOND, Member, Micros, RemoteProtocolError, printable
 from synod.base._internal import is_edge_address, site_name
 from synod.system.version import __version__
@@ -105,13 +105,14 @@ class SiteAges:
             return [self._own_status()]
         return [self._status(member) for member in self._members()]
 
-    def at_site(self) -> AtSiteStatus | None:
+    def at_site(self, peers: list[PeerStatus]) -> AtSiteStatus | None:
         """Return what only a site says about itself; None at any other replica."""
         if not self.is_site:
             return None
         replica, now = self._host.replica, self._now()
         age, applied = replica.age, replica.tree.slot
-        return {"serves_reads": age.was_current(applied) and age.at_least(now, applied) <= replica.options.stale_max}
+        serves_reads = age.was_current(applied) and age.at_least(now, applied) <= replica.options.stale_max
+        return {"serves_reads": serves_reads, "peers": peers}
 
     def _members(self) -> list[Member]:
         return [member for member in self._host.replica.configuration.members if is_edge_address(member.address)]

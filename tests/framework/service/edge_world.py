@@ -10,9 +10,11 @@ import contextlib
 import json
 import os
 import random
+import tempfile
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -20,7 +22,6 @@ import pytest
 import synod
 from framework.service.shop_world import repeatable
 from synod.base import SECOND, Change
-from synod.base._internal import EDGE_VARIABLE
 from synod.framework.service.asgi import internal_scope
 from synod.framework.service.peers import Broken
 from synod.sim import Plan, Process, Simulation, World
@@ -78,6 +79,10 @@ class Shop:
             await self.add("left")
             await self.add("right")
             self.add.send_after(1, "timer")
+        elif action == "calls":
+            await self.add("left")
+            await asyncio.sleep(2)
+            await self.add("right")
         elif scope["method"] == "POST" and scope["path"].startswith("/items/"):
             self._add()
         if action == "slow":
@@ -247,8 +252,8 @@ def run_at_site(
 
     def variable(name: str, default: str | None = None) -> str | None:
         with contextlib.suppress(RuntimeError):
-            if name == EDGE_VARIABLE and asyncio.get_running_loop() in edge.site_loops:
-                return "store-17"
+            if name == "SYNOD_CONFIG" and asyncio.get_running_loop() in edge.site_loops:
+                return str(login)
         return get(name, default)
 
     async def main() -> None:
@@ -263,7 +268,9 @@ def run_at_site(
         else:
             outcome.append(None)
 
-    with repeatable(seed, []), pytest.MonkeyPatch.context() as patch:
+    with repeatable(seed, []), pytest.MonkeyPatch.context() as patch, tempfile.TemporaryDirectory() as directory:
+        login = Path(directory, "client.toml")
+        login.write_text('edge = "store-17"')
         patch.setattr(os.environ, "get", variable)
         patch.setattr("time.time", lambda: edge.simulation.now)
         patch.setattr(_app_sockets, "travel_time", edge.travel_time)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 
 import pytest
 
@@ -188,6 +189,45 @@ def test_a_response_is_withheld_if_the_site_cannot_read_its_write() -> None:
         await asyncio.sleep(3)
         assert (await edge.ask("/items/tea", key="first")).status == 200
         assert await edge.stock("tea") == 1
+
+    run_at_site(test)
+
+
+def test_a_local_route_tells_the_truth_about_its_calls_and_its_retry_completes_them() -> None:
+    async def test(edge: EdgeWorld) -> None:
+        async def retry() -> tuple[int, str]:
+            return (await edge.ask("/calls", key="first")).problem
+
+        await edge.shop.add("tea")
+        later(1.5, edge.cut)  # between the two calls
+        assert await retry() == (502, "perhaps")
+        assert await retry() == (503, "no")
+        assert [await edge.stock(sku) for sku in ("left", "right")] == [1, 0]
+        edge.mend()
+        await asyncio.sleep(5)
+        assert (await edge.ask("/calls", key="first")).json == {"at": "site"}
+        assert [await edge.stock(sku) for sku in ("left", "right")] == [1, 1]
+
+    run_at_site(test)
+
+
+def test_a_site_logs_that_a_firewall_blocks_its_writes(caplog: pytest.LogCaptureFixture) -> None:
+    async def test(edge: EdgeWorld) -> None:
+        edge.cut_ports()
+        for _ in range(2):
+            assert (await edge.ask("/items/tea")).problem == (503, "no")
+
+    run_at_site(test)
+    assert len(re.findall(r"cannot connect to the instance at 127\.0\.0\.1:\d+.*firewall", caplog.text)) == 1
+
+
+def test_a_script_with_the_login_of_a_site_reads_offline() -> None:
+    async def test(edge: EdgeWorld) -> None:
+        await edge.shop.add("tea")
+        edge.cut()
+        await asyncio.sleep(6)
+        async with edge.at_site().service.connect() as script:
+            assert (await script.state_of("/items/tea"))["stock"] == 1
 
     run_at_site(test)
 

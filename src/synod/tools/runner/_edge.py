@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import ConfigError, parse_address
-from synod.base._internal import EDGE_VARIABLE
 from synod.system.own_address import LOOPBACK
 
 from ._joined import Joined, check_settings
@@ -58,7 +57,7 @@ def join_as_site(file: str, *, data_dir: str | None, settings: Sequence[str]) ->
         log.warning("ignoring %s, because the site's file names the cell and the login", ", ".join(ignored))
 
     def log_in_instances() -> str:
-        os.environ.update({"SYNOD_CONFIG": str(machine.write_login()), EDGE_VARIABLE: machine.name})
+        os.environ["SYNOD_CONFIG"] = str(machine.write_login())
         return machine.hosts
 
     return Joined(machine, log_in_instances)

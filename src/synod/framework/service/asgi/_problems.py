@@ -104,8 +104,9 @@ class Problem(Exception):
         except ValueError:
             return "Client Closed Request"
 
-    async def respond(self, send: Send) -> None:
-        """Send this problem as the response."""
+    @property
+    def body(self) -> bytes:
+        """The JSON body of the response."""
         members = {
             "title": self.title,
             "status": self.status,
@@ -113,7 +114,11 @@ class Problem(Exception):
             "applied": "perhaps" if self.applied else "no",
             **self.more,
         }
-        body = json.dumps(members, ensure_ascii=False).encode("utf-8", "replace")
+        return json.dumps(members, ensure_ascii=False).encode("utf-8", "replace")
+
+    async def respond(self, send: Send) -> None:
+        """Send this problem as the response."""
+        body = self.body
         headers = [(b"content-type", b"application/problem+json"), (b"content-length", b"%d" % len(body))]
         if not self.applied:
             headers.append(UNAPPLIED)

@@ -12,6 +12,7 @@ from ._log_escaping import escape_logged_errors, escape_request_logs
 from ._loops import on_loop
 from ._middleware_deadline import DEADLINE_IN_SCOPE, MiddlewareDeadline
 from ._probe import READY_PATH, probe, unreachable
+from ._site_calls import RETRY_AFTER_S, SiteCalls
 from ._supervisor import PIPE, supervisor
 from ._workers import report_sibling_workers, server_of_worker
 from ._wsgi import as_asgi
@@ -21,10 +22,12 @@ __all__ = [
     "FINALIZER_IN_SCOPE",
     "PIPE",
     "READY_PATH",
+    "RETRY_AFTER_S",
     "FirstIterationHook",
     "Lifespan",
     "MiddlewareDeadline",
     "ResponseFinalizer",
+    "SiteCalls",
     "StartupGate",
     "as_asgi",
     "close_streams",

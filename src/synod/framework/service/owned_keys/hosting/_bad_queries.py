@@ -5,7 +5,7 @@ the point where its framework has tried the application's own error handlers, an
 
 `Unavailable` in a write stays an exception. An earlier part of the write may have been applied, so the response must not
 invite a retry, and middleware may need the exception to roll back. Likewise, a `BadKeyArgument` gets its 404 here only in
-a read. In a write, only a transaction knows whether anything was applied.
+a read. In a write, only a transaction knows whether anything was applied. At an edge site, `SiteCalls` knows it too.
 """
 
 # ruff: noqa: ANN401 -- classes and objects of the frameworks
@@ -26,6 +26,7 @@ from synod.framework.state import BadQuery
 from synod.system.libraries import require
 
 from ._expected_errors import expected
+from ._site_calls import RETRY_AFTER_S, SiteCalls
 
 _MEDIA_TYPE: Final = "application/problem+json"
 _LITESTAR_ERRORS: Final = "litestar.middleware._internal.exceptions.middleware"
@@ -56,6 +57,8 @@ def _patch(kind: Any, method: str, wrap: Callable[[Any], Any]) -> None:
 
 def _response(error: Exception, method: str) -> tuple[bytes, int, dict[str, str]] | None:
     """Return the body, the status and the headers for an error, or None to leave it to the framework."""
+    if (problem := SiteCalls.current().problem_for(error)) is not None:
+        return problem.body, problem.status, {"Retry-After": str(RETRY_AFTER_S)}
     if isinstance(error, BadQuery):
         status, headers = HTTPStatus.BAD_REQUEST, {}
     elif writes_by_method({"method": method}):
@@ -74,7 +77,7 @@ def _flask(handle: Any) -> Any:
     def refusing(self: Any, error: Exception) -> Any:
         try:
             return handle(self, error)
-        except (BadQuery, BadKeyArgument, Unavailable) as uncaught:
+        except Exception as uncaught:
             has_handler = any(
                 by_status.get(500) for by_status in self.error_handler_spec.values()
             )  # Flask tries it later

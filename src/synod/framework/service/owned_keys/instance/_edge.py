@@ -44,6 +44,9 @@ HEARD_S: Final = 2.0
 CALLER_KEPT_S: Final = 30.0
 """Time without a call after which the regular session ends, because its pings cross the link."""
 
+WARN_S: Final = 60.0
+"""Minimum time between two warnings about the cell's ports."""
+
 _RETRY_S: Final = 0.1
 
 
@@ -86,6 +89,7 @@ class EdgeLink:
         self._opening = asyncio.Lock()
         self._idle: asyncio.TimerHandle | None = None
         self._closing: set[asyncio.Task[None]] = set()
+        self._warn_at = 0.0
 
     async def start(self) -> None:
         """Connect to the observer. This works offline."""
@@ -151,6 +155,17 @@ class EdgeLink:
             await asyncio.sleep(PROBE_S)
             if not await self.catch_up() and silence_s() > HEARD_S:
                 return
+
+    def warn_of_closed_port(self, address: str, cause: OSError) -> None:
+        """Log that a write has failed, although the site is online. Only its caller would learn of that otherwise."""
+        if (now := self._loop.time()) >= self._warn_at:
+            self._warn_at = now + WARN_S
+            _log.warning(
+                "writes fail, because this edge site cannot connect to the instance at %s (%s). If this persists, allow "
+                "the site through the firewall to the internal ports of the service's machines, by default 7200-7299.",
+                address,
+                str(cause) or "timed out",
+            )
 
     async def prove_write_access(self, directory: Directory) -> tuple[bytes, bytes]:
         """Return the header for a call of a keyed function, or raise as `peers.prove_write_access` does."""

@@ -32,7 +32,7 @@ from synod.framework.service.asgi import (
     Send,
     Upload,
 )
-from synod.framework.service.owned_keys.hosting import ResponseFinalizer, expected
+from synod.framework.service.owned_keys.hosting import RETRY_AFTER_S, ResponseFinalizer, SiteCalls, expected
 from synod.framework.service.owned_keys.instance import EdgeLink, LocalInstance
 from synod.framework.service.owned_keys.retries import OPTIONS_IN_SCOPE, ids_of
 from synod.framework.service.peers import Broken, chain_of
@@ -45,7 +45,6 @@ _SHARES_MIN: Final = 16
 """A site's instance takes at most one of this many shares of the space for automatic retries. Nobody counts the sites."""
 
 _OFFLINE: Final = "this edge site cannot reach its cell"
-_RETRY_AFTER_S: Final = 5
 
 
 async def edge_write(
@@ -64,12 +63,36 @@ async def edge_write(
         Problem: the write did not run, or its outcome is unknown.
         Broken: the response was cut short.
     """
+    assert instance.edge is not None
+    calls, entry, response = SiteCalls.current(), object(), _HeldResponse(instance.edge, send)
+    calls.maybe_applied.add(entry)  # beforehand, because the request may fail while this write is in flight
+    try:
+        await _write(instance, app, scope, receive, response, key, keyed, max_body_bytes)
+    except (Problem, Broken) as failure:
+        calls.has_failed = True
+        if isinstance(failure, Problem) and not failure.applied:
+            calls.maybe_applied.remove(entry)
+        raise
+    if response.is_unapplied:
+        calls.maybe_applied.remove(entry)
+
+
+async def _write(
+    instance: LocalInstance,
+    app: App,
+    scope: Scope,
+    receive: Receive,
+    response: _HeldResponse,
+    key: str,
+    keyed: Keyed,
+    max_body_bytes: int | None,
+) -> None:
     link, directory, stateful = instance.edge, instance.ownership.directory, instance.stateful
     assert link is not None
     if not await link.is_online():
         raise _not_sent()
     scope[OPTIONS_IN_SCOPE] = keyed
-    response, upload = _HeldResponse(link, send), Upload(receive)
+    upload = Upload(receive)
     with contextlib.ExitStack() as stack:
         stack.callback(upload.close)
         try:
@@ -105,7 +128,7 @@ def _is_repeatable(directory: Directory, key: str, keyed: Keyed) -> bool:
 
 
 def _not_sent() -> Problem:
-    return Problem(503, f"{_OFFLINE}. The request was not applied.", retry_after_s=_RETRY_AFTER_S)
+    return Problem(503, f"{_OFFLINE}. The request was not applied.", retry_after_s=RETRY_AFTER_S)
 
 
 async def _forward_while_online(link: EdgeLink, forwarder: Forwarder, directory: Directory, key: str) -> None:
@@ -127,7 +150,7 @@ async def _forward_while_online(link: EdgeLink, forwarder: Forwarder, directory:
         if forwarder.sent_on is None:
             raise _not_sent() from None
         what = f"{_OFFLINE} any more. The request was sent before, and may have been applied."
-        raise Problem(502, what, applied=True, retry_after_s=_RETRY_AFTER_S) from None
+        raise Problem(502, what, applied=True, retry_after_s=RETRY_AFTER_S) from None
 
 
 async def _owner_of(key: str, directory: Directory, forwarder: Forwarder) -> Instance:
@@ -153,14 +176,14 @@ class _HeldResponse:
         self._send = send
         self._held: list[Message] = []
         self._status = 0
-        self._is_unapplied = False
+        self.is_unapplied = False
         self._is_complete = False
         self._bytes_left: int | None = None
 
     async def send(self, message: Message) -> None:
         self._held.append(message)
         if message["type"] == "http.response.start":
-            self._status, self._is_unapplied = message["status"], UNAPPLIED in message["headers"]
+            self._status, self.is_unapplied = message["status"], UNAPPLIED in message["headers"]
             length = b"0" if self._status in (204, 304) else dict(message["headers"]).get(b"content-length", b"")
             self._bytes_left = int(length) if length.isdigit() else None
             if self._bytes_left is not None:
@@ -182,12 +205,12 @@ class _HeldResponse:
             await self._release()
 
     async def _catch_up(self) -> None:
-        if not self._is_unapplied and not await self._link.catch_up():
+        if not self.is_unapplied and not await self._link.catch_up():
             what = (
                 f"the key's owner responded with status {self._status}, but {_OFFLINE} any more, so its reads may "
                 "not include this write. The request may have been applied."
             )
-            raise Problem(502, what, applied=True, retry_after_s=_RETRY_AFTER_S)
+            raise Problem(502, what, applied=True, retry_after_s=RETRY_AFTER_S)
 
     async def _release(self) -> None:
         self.is_begun = True

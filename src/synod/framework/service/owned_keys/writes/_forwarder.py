@@ -296,6 +296,8 @@ class Forwarder:
 
     def _check_time(self, owner: Instance, failure: Exception) -> None:
         if asyncio.get_running_loop().time() > self._until:
+            if (edge := self._instance.edge) is not None and isinstance(failure.__cause__, OSError):
+                edge.warn_of_closed_port(owner.address, failure.__cause__)
             why = unreachable(owner, failure, is_cell_connected=self._instance.cell.state == "connected")
             what = f"the owner of {self._key} could not be reached in time: {why}. The request was not applied."
             raise Problem(503, what, retry_after_s=1) from None

@@ -1,0 +1,60 @@
+"""A web framework at an edge site responds truthfully to an uncaught failure of a call, after the application's handlers."""
+
+from __future__ import annotations
+
+import asyncio
+
+import flask
+import httpx
+import pytest
+from fastapi import FastAPI
+from fastapi.responses import PlainTextResponse
+
+import synod
+from synod.framework.service.owned_keys.hosting import SiteCalls, as_asgi, refuse_bad_queries
+
+UNSENT, UNKNOWN = synod.NotApplied("offline"), synod.OutcomeUnknown("offline")
+
+
+def application(framework: str, error: Exception, *, has_handler: bool = False):
+    def scan() -> None:
+        raise error
+
+    if framework == "flask":
+        wsgi = flask.Flask("till")
+        wsgi.post("/")(scan)
+        if has_handler:
+            wsgi.errorhandler(500)(lambda _: ("own", 500))
+        return as_asgi(wsgi, threads=1, max_body_bytes=None)
+    api = FastAPI()
+    api.post("/")(scan)
+    if has_handler:
+        api.exception_handler(Exception)(lambda *_: PlainTextResponse("own", 500))
+    return api
+
+
+def post(app, *, has_failed: bool = True, applied: int = 0) -> httpx.Response:
+    refuse_bad_queries(has_views=False)
+    calls = SiteCalls()
+    calls.has_failed, calls.maybe_applied = has_failed, set(range(applied))
+    transport = httpx.ASGITransport(lambda *request: calls.serve(app, *request), raise_app_exceptions=False)
+    return asyncio.run(httpx.AsyncClient(transport=transport).post("http://till/"))
+
+
+@pytest.mark.parametrize("framework", ["fastapi", "flask"])
+def test_an_uncaught_failure_becomes_a_problem(framework: str) -> None:
+    for error, applied, expected in (
+        (UNSENT, 0, (503, "no")),
+        (ExceptionGroup("tasks", [UNSENT, UNSENT]), 0, (503, "no")),
+        (UNSENT, 1, (502, "perhaps")),
+        (UNKNOWN, 0, (502, "perhaps")),
+    ):
+        response = post(application(framework, error), applied=applied)
+        assert (response.status_code, response.json()["applied"]) == expected
+
+
+@pytest.mark.parametrize("framework", ["fastapi", "flask"])
+def test_handlers_and_other_errors_are_left_alone(framework: str) -> None:
+    assert post(application(framework, UNSENT, has_handler=True)).text == "own"
+    assert post(application(framework, ValueError("a bug"))).status_code == 500
+    assert post(application(framework, UNKNOWN), has_failed=False).status_code == 500
