@@ -11,7 +11,7 @@ from fastapi import FastAPI
 from fastapi.responses import PlainTextResponse
 
 import synod
-from synod.framework.service.owned_keys.hosting import SiteCalls, as_asgi, refuse_bad_queries
+from synod.framework.service.owned_keys.hosting import SiteCalls, as_asgi, respond_to_uncaught_errors
 
 UNSENT, UNKNOWN = synod.NotApplied("offline"), synod.OutcomeUnknown("offline")
 
@@ -34,7 +34,7 @@ def application(framework: str, error: Exception, *, has_handler: bool = False):
 
 
 def post(app, *, has_failed: bool = True, applied: int = 0) -> httpx.Response:
-    refuse_bad_queries(has_views=False)
+    respond_to_uncaught_errors(has_views=False)
     calls = SiteCalls()
     calls.has_failed, calls.maybe_applied = has_failed, set(range(applied))
     transport = httpx.ASGITransport(lambda *request: calls.serve(app, *request), raise_app_exceptions=False)

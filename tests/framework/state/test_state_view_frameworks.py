@@ -203,3 +203,16 @@ async def test_other_reads_of_state_get_503_without_a_view_and_the_server_logs_n
             await client.get("/report")
     logging.getLogger("uvicorn.error").error("Exception in ASGI application", exc_info=raised.value)
     assert "Exception in ASGI" not in caplog.text
+
+
+def test_a_framework_without_the_patched_method_gets_a_warning_and_still_serves(monkeypatch, caplog):
+    monkeypatch.delattr("django.core.handlers.base.BaseHandler.process_exception_by_middleware")
+    api = fastapi.FastAPI()
+
+    @api.get("/items/{sku}")
+    async def show(sku: str):
+        return {"sku": sku, **synod.state()}
+
+    with TestClient(synod.Service("shop", api, key="/items/{sku}", state=True)) as client:
+        assert client.get("/items/tea").json() == {"sku": "tea"}
+    assert "BaseHandler.process_exception_by_middleware, which django" in caplog.text

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from ._bad_queries import refuse_bad_queries
 from ._exits import contain_exits, exit_as_error, unkeyed_request
 from ._expected_errors import expected
 from ._finalizer import FINALIZER_IN_SCOPE, ResponseFinalizer, served_directly, with_true_end
@@ -14,6 +13,7 @@ from ._middleware_deadline import DEADLINE_IN_SCOPE, MiddlewareDeadline
 from ._probe import READY_PATH, probe, unreachable
 from ._site_calls import RETRY_AFTER_S, SiteCalls
 from ._supervisor import PIPE, supervisor
+from ._uncaught_errors import respond_to_uncaught_errors
 from ._workers import report_sibling_workers, server_of_worker
 from ._wsgi import as_asgi
 
@@ -40,8 +40,8 @@ __all__ = [
     "install_generator_hook",
     "on_loop",
     "probe",
-    "refuse_bad_queries",
     "report_sibling_workers",
+    "respond_to_uncaught_errors",
     "served_directly",
     "server_of_worker",
     "supervisor",

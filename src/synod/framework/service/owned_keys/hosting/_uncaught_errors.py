@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import functools
 import json
+import logging
 import sys
 from collections.abc import Callable
 from http import HTTPStatus
@@ -23,16 +24,18 @@ from synod.client import Unavailable
 from synod.framework.service.asgi import Message, Receive, Scope, Send, writes_by_method
 from synod.framework.service.routes import BadKeyArgument
 from synod.framework.state import BadQuery
-from synod.system.libraries import require
+from synod.system.libraries import unsupported
 
 from ._expected_errors import expected
 from ._site_calls import RETRY_AFTER_S, SiteCalls
+
+_log: Final = logging.getLogger("synod.service")
 
 _MEDIA_TYPE: Final = "application/problem+json"
 _LITESTAR_ERRORS: Final = "litestar.middleware._internal.exceptions.middleware"
 
 
-def refuse_bad_queries(*, has_views: bool) -> None:
+def respond_to_uncaught_errors(*, has_views: bool) -> None:
     """Patch the frameworks that the application has imported, once for the whole process."""
     # These two give a 400 the headers of middleware, such as CORS. Unlike the others, they cost every request a call.
     routes = ("fastapi.routing", "APIRoute", "handle", _starlette), ("starlette.routing", "Route", "handle", _starlette)
@@ -43,10 +46,13 @@ def refuse_bad_queries(*, has_views: bool) -> None:
         (_LITESTAR_ERRORS, "ExceptionHandlerMiddleware", "default_http_exception_handler", _litestar),
         *(routes if has_views else ()),
     ):
-        if (module := sys.modules.get(name)) is not None:
-            require(name.partition(".")[0], module, kind)
-            require(name.partition(".")[0], getattr(module, kind), method)
+        if (module := sys.modules.get(name)) is None:
+            continue
+        if hasattr(getattr(module, kind, None), method):
             _patch(getattr(module, kind), method, wrap)
+        else:  # no data is at risk, so the service still starts
+            lack = unsupported(name.partition(".")[0], f"{kind}.{method}")
+            _log.warning("bad queries and outages get status 500 instead of 400 or 503, because %s", lack)
 
 
 @functools.cache
