@@ -255,7 +255,8 @@ class Process:
         return sorted(address for address, at in self.callers.items() if self.world.now < at + 10 * SECOND)
 
     def member_list(self) -> dict:
-        host = SimpleNamespace(replica=self.replica, config=SimpleNamespace(election_timeout_ms=500))
+        config, no_sites = SimpleNamespace(election_timeout_ms=500), SimpleNamespace(statuses=list)
+        host = SimpleNamespace(replica=self.replica, config=config, site_ages=no_sites)
         return Operator(host)._members()
 
 
