@@ -46,11 +46,8 @@ def test_only_a_confirmed_leader_says_that_a_member_is_at_an_address(is_deposed:
             assert world.now < until, what
             world.run(world.now + MILLISECOND)
 
-    operator = Operator(
-        SimpleNamespace(
-            replica=replica, ask_quorum=ask_quorum, config=SimpleNamespace(insecure=True, election_timeout_ms=500)
-        )
-    )
+    config, no_sites = SimpleNamespace(insecure=True, election_timeout_ms=500), SimpleNamespace(statuses=list)
+    operator = Operator(SimpleNamespace(replica=replica, ask_quorum=ask_quorum, config=config, site_ages=no_sites))
     monkeypatch.setattr(operator, "wait", wait)
     monkeypatch.setattr("synod.server._operator.joining_config", lambda *_, **__: "")
     answer = asyncio.run(operator.member_move({"id": 2, "address": before.member(2).address}))
