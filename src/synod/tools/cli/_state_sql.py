@@ -18,8 +18,9 @@ import re
 import sys
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
+from concurrent import futures
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Final
+from typing import IO, TYPE_CHECKING, Any, Final, TypeVar
 
 from synod.base import UserError, printable
 from synod.formats.state import StoredCall
@@ -32,7 +33,11 @@ from ._state_snapshot import Snapshot
 from ._text import format_table
 
 if TYPE_CHECKING:
-    from duckdb import DuckDBPyRelation
+    from duckdb import DuckDBPyConnection, DuckDBPyRelation
+
+_T = TypeVar("_T")
+
+_INTERRUPT_AGAIN_S: Final = 0.05
 
 _STATE_COLUMNS: Final = "{key: 'VARCHAR', state: 'JSON', expires_at: 'TIMESTAMPTZ'}"
 _CALL_COLUMNS: Final = (
@@ -72,15 +77,27 @@ def query(fill: Callable[[Snapshot], None], sql: str, *, as_json: bool) -> None:
         for name, select in views.items():
             database.execute(f"CREATE VIEW {_identifier(name)} AS {select}")
         try:
-            result: DuckDBPyRelation | None = database.sql(sql)
+            result: DuckDBPyRelation | None = _interruptibly(database, lambda: database.sql(sql))
             if result is None:
                 raise UserError(f"--sql has no statement. The tables are {', '.join(sorted(views))}.")
-            sys.stdout.buffer.writelines(text.encode() for text in (_as_json if as_json else _as_text)(result))
+            texts = (_as_json if as_json else _as_text)(result)
+            while text := _interruptibly(database, lambda: next(texts, "")):
+                sys.stdout.buffer.write(text.encode())
         except duckdb.Error as error:
             reason = printable(" ".join(str(error).partition("\n\nLINE ")[0].split())).rstrip(".")
             raise UserError(f"{reason}\nThe tables are {', '.join(sorted(views))}.") from None
-        except RuntimeError as error:
-            raise error.__cause__ or error from None  # DuckDB wraps the exception of a signal
+
+
+def _interruptibly(database: DuckDBPyConnection, work: Callable[[], _T]) -> _T:
+    """Run a step of a query in a thread. In the main thread, DuckDB can replace or lose the exception of a signal."""
+    with futures.ThreadPoolExecutor(1) as pool:
+        step = pool.submit(work)
+        try:
+            return step.result()
+        finally:
+            while not step.done():  # an interrupt before the statement has begun is lost
+                database.interrupt()
+                futures.wait([step], _INTERRUPT_AGAIN_S)
 
 
 def _as_text(result: DuckDBPyRelation) -> Iterator[str]:
