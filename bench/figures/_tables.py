@@ -8,7 +8,7 @@ from statistics import median
 from bench._state_report import CELL
 from bench._timers_cost import ROUTES
 
-from . import _cell, _requests, _transfers
+from . import _cell, _lists, _requests, _transfers
 from ._results import Part
 from ._services import IDEMPOTENT, STORES
 
@@ -33,6 +33,7 @@ def tables(parts: Mapping[str, Part]) -> dict[str, Table]:
             parts["popular"], "One key, 64 callers", {"rate": "Writes per second", "p99_ms": "p99, ms"}
         ),
         "transfers": _transactions(parts["transfers"]),
+        **_views(parts["lists"]),
         **_timers(parts["timers"]),
         "requests": _process_request(parts["requests"]),
         "balancing": _relative(parts["balancing"], "Policy", {"mean_ms": "Mean latency, ms", "p95_ms": "p95, ms"}),
@@ -170,6 +171,45 @@ def _transactions(part: Part) -> Table:
     ]
     build = "With compiled replicas" if part.conditions["is_compiled"] else "With pure-Python replicas"
     return [[build, "Application", "Requests per second", "Relative to SQL", "p99, ms", "Relative CPU time"], *rows]
+
+
+def _views(part: Part) -> dict[str, Table]:
+    pages = [
+        [
+            title,
+            _count(part.median(size, "keys")),
+            part.median(f"1 reading, {size}: {title}", "cpu_us") / 1_000,
+            *(
+                part.ratio(
+                    f"{callers} reading, {size}: {title}", f"{callers} reading, {size}: {_lists.TABLE}", "cpu_us"
+                )
+                for callers in _lists.CALLERS
+            ),
+        ]
+        for title in (_lists.TABLE, *_lists.STORES)
+        for size in ("small", "large")
+    ]
+
+    def write(callers: int, title: str) -> float:
+        return part.ratio(f"{callers} writing, view: {title}", f"{callers} writing, no view: {title}", "cpu_us")
+
+    added_mib, added_keys = (
+        part.median("large", name) - part.median("small", name) for name in ("instance_mib", "keys")
+    )
+    build = "With compiled replicas" if part.conditions["is_compiled"] else "With pure-Python replicas"
+    return {
+        "pages": [[build, "Keys", "CPU time of a page, ms", "Relative to SQL", "With 16 callers"], *pages],
+        "views": [
+            ["Three instances", *_lists.STORES],
+            ["Bytes per key in each instance", added_mib * 2**20 / added_keys, "no copy"],
+            ["Relative CPU time of a write, 1 caller", *(write(1, title) for title in _lists.STORES)],
+            ["Relative CPU time of a write, 16 callers", *(write(16, title) for title in _lists.STORES)],
+            [
+                "Median delay of `app.changes`, ms",
+                *(part.median(f"feed: {title}", "median_ms") for title in _lists.STORES),
+            ],
+        ],
+    }
 
 
 def _timers(timers: Part) -> dict[str, Table]:
