@@ -11,13 +11,13 @@ from collections.abc import Iterable
 from synod.base import SessionExpired
 from synod.wire import EVENT_NONE, WATCH_PERSISTENT_RECURSIVE, AddWatch, WatcherEvent
 
-from ._cell import Cell, watches_of
+from ._cell import Cell, session_of
 from ._watches import Watcher, set_watches
 
 
 async def watch_tree(cell: Cell, path: str, watcher: Watcher) -> None:
     """Report every change at or below a path, until the connection ends. Call this again on each new connection."""
-    watches_of(cell).add_tree(path, watcher)  # first, because an event may directly follow the response
+    session_of(cell).watches.add_tree(path, watcher)  # first, because an event may directly follow the response
     await cell.submit(AddWatch(path, WATCH_PERSISTENT_RECURSIVE), path, None, repeatable=True)
 
 
@@ -32,7 +32,7 @@ async def missed_events(
         SessionExpired: events may have been lost.
     """
     events: list[WatcherEvent] = []
-    watches_of(cell).add_tree("/", events.append)
+    session_of(cell).watches.add_tree("/", events.append)
     await cell.sync()
     for request in set_watches(zxid, (data, (), children), len(cell.chroot)):
         await cell.submit(request, "/", None, repeatable=True)  # the events precede the response
