@@ -87,6 +87,16 @@ async def test_overwritten_settings_are_shown_with_a_way_back(tmp_path, written)
         assert (await running.operate("settings", path=PATH, back=1, seen=shop["now"]["version"]))["version"] == 2
 
 
+async def test_a_rollback_that_is_not_published_changes_nothing(tmp_path):
+    """The znode may hold the only copy of another application's data, so only a published version replaces that data."""
+    async with replica(tmp_path, edit=edit) as running, synod.connect(running.hosts) as cell:
+        await running.operate("settings", path=PATH, values={"discount": 10})
+        await cell.set(PATH, b"something else")
+        assert not (await running.operate("settings", path=PATH, back=1, only_try=True))["is_published"]
+        assert "Nothing was published" in (await running.operate("settings", path=PATH, back=1, seen=7))["error"]
+        assert (await cell.get(PATH))[0] == b"something else"
+
+
 async def test_requests_that_name_nothing_are_refused(tmp_path):
     """Nothing is published, and the answer says what is missing."""
     async with replica(tmp_path, edit=edit) as running:

@@ -179,10 +179,9 @@ class Editor:
         old = next((one for one in history if one.version == version), None)
         if old is None:
             raise _NotThere(f"{self._path} has no version {version} in its history. Nothing was published.")
-        await self._reclaim(history[0])
         by = by or claims.process_name()
         last = history[0].version
-        return await self._publish(lambda now: now.again(old, by=by, why=why, latest=last), seen)
+        return await self._publish(lambda now: now.again(old, by=by, why=why, latest=last), seen, lost=history[0])
 
     async def _latest(self) -> int:
         """Return the last version in the history."""
@@ -192,35 +191,31 @@ class Editor:
             return 0
         return max((int(name) for name in names if name.isdecimal()), default=0)
 
-    async def _reclaim(self, latest: Version) -> None:
-        """Give the znode its latest version again if another program has written something else there."""
-        data, stat = await self._cell.get(self._path)
-        try:
-            Version.decode(data)
-        except ValueError:
-            with contextlib.suppress(BadVersion):  # another client has repaired it
-                await self._cell.set(self._path, latest.encode(), version=stat.version)
-
-    async def _read(self) -> tuple[Version, int]:
-        """Return the present version, and that of its znode; -1 without one."""
+    async def _read(self, lost: Version | None = None) -> tuple[Version, int]:
+        """Return the present version, and that of its znode; -1 without one. If the znode was overwritten, return `lost`."""
         try:
             data, stat = await self._cell.get(self._path)
-            if data:
-                return Version.decode(data), stat.version
-            # New, or emptied by another program: then the versions count on, and nothing that was set is lost.
-            return next(iter(await self.history()), Version()), stat.version
         except NoNode:
             return Version(), -1
+        if not data:
+            # New, or emptied by another program: then the versions count on, and nothing that was set is lost.
+            return next(iter(await self.history()), Version()), stat.version
+        try:
+            return Version.decode(data), stat.version
         except ValueError as wrong:
+            if lost is not None:
+                return lost, stat.version
             raise _NotThere(
                 f"{self._path} does not contain settings ({wrong}). Restore a version from its history with `synod "
                 "settings back`, or use another path."
             ) from wrong
 
-    async def _publish(self, make: Callable[[Version], Version], seen: int | None) -> Version:
+    async def _publish(
+        self, make: Callable[[Version], Version], seen: int | None, *, lost: Version | None = None
+    ) -> Version:
         for attempt in range(TRIES_MAX):
             await asyncio.sleep(random.uniform(0, PAUSE_S) * attempt)  # others change it as well: let one of them pass
-            now, stored = await self._read()
+            now, stored = await self._read(lost)
             if seen is not None and now.version != seen:
                 raise SettingsChanged(
                     f"{self._path} has changed from version {seen} to version {now.version}, published by "
