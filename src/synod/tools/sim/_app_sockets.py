@@ -85,8 +85,9 @@ class Socket(asyncio.Transport):
         return near
 
     def _begin(self, protocol: asyncio.Protocol) -> None:
-        self._protocol = protocol
-        protocol.connection_made(self)
+        if not self._is_closing:  # after an earlier reset, the protocol would never get `connection_lost`
+            self._protocol = protocol
+            protocol.connection_made(self)
 
     def _send(self, arrival: Callable[[], None]) -> None:
         """Run a function in the peer's process when a packet would arrive. Each timer takes the oldest, which keeps the order."""
