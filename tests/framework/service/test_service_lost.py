@@ -95,3 +95,35 @@ async def test_the_keys_of_a_killed_instance_are_served_while_its_session_lasts(
             answers = await asyncio.gather(*(http.post(f"/items/{sku}") for sku in range(100)))
         assert {answer.status_code for answer in answers} == {200}
         assert name in await cell.children(f"/shards/{unique}/instances")
+
+
+@pytest.mark.slow
+async def test_a_write_that_outlives_the_instance_that_forwarded_it_has_an_unknown_outcome(local_hosts, unique):
+    """That instance can no longer retry the write, so the client must."""
+    is_running, may_end = asyncio.Event(), asyncio.Event()
+
+    async def slow(_request):
+        is_running.set()
+        await may_end.wait()
+        return JSONResponse({})
+
+    def service() -> synod.Service:
+        app = Starlette(routes=[Route("/items/{sku}", slow, methods=["POST"])])
+        return synod.Service(unique, app, key="/items/{sku}", cell=local_hosts, fenced=True)
+
+    async with service() as owner, contextlib.AsyncExitStack() as stack:
+        forwarder = await stack.enter_async_context(service())
+        ownership = forwarder._instance.ownership
+        await wait_until(lambda: any(shard.is_wanted for shard in ownership.shards), "the new plan")
+        paths = (f"/items/{number}" for number in range(1_000))
+        path = next(path for path in paths if ownership.directory.owner_of(path).name == owner._instance.name)
+        async with httpx2.AsyncClient(transport=httpx2.ASGITransport(forwarder), base_url="http://shop") as client:
+            write = asyncio.create_task(client.post(path, headers={"Idempotency-Key": "1"}))
+            await is_running.wait()
+            await stack.aclose()
+            try:
+                response = await write
+            finally:
+                may_end.set()
+    assert response.status_code == 502
+    assert "this instance has shut down" in response.json()["detail"]

@@ -190,6 +190,11 @@ class LocalInstance:
         return self._cell
 
     @property
+    def has_cell(self) -> bool:
+        """Whether `cell` is available. A request at the public port can outlive `stop`."""
+        return self._cell is not None
+
+    @property
     def is_ready(self) -> bool:
         """Whether this instance can serve all keys. With state in the cell, that needs the cell, even if it is fenced."""
         if self._health is not None and self._health.has_given_up_keys:

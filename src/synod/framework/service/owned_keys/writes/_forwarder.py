@@ -295,6 +295,9 @@ class Forwarder:
         self._until = asyncio.get_running_loop().time() + self._keyed.wait_s  # the lost attempt may have used it up
 
     def _check_time(self, owner: Instance, failure: Exception) -> None:
+        if not self._instance.has_cell:
+            what = "this instance has shut down, and cannot forward the request. The request was not applied."
+            raise Problem(503, what, retry_after_s=1) from None
         if asyncio.get_running_loop().time() > self._until:
             if (edge := self._instance.edge) is not None and isinstance(failure.__cause__, OSError):
                 edge.warn_of_closed_port(owner.address, failure.__cause__)
