@@ -3,6 +3,8 @@
 Three replicas and three instances of an example shop run under load for SECONDS (300 by default), with one leadership
 transfer. Then Debian's Chromium takes the pictures. With 0 seconds, everything runs until Ctrl-C, and no pictures
 are taken: use that to work on the dashboard.
+
+The button for the language needs a Chinese font (Debian: `apt-get install fonts-noto-cjk`).
 """
 
 from __future__ import annotations
