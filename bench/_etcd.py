@@ -25,7 +25,8 @@ END_STREAM, ACK, END_HEADERS = 1, 1, 4
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 INITIAL_WINDOW: Final = 4  # of SETTINGS
 WINDOW: Final = 2**31 - 1
-LEASE_S: Final = 60
+LEASE_S: Final = 3_600
+"""Nothing renews a lease, so it must outlast all turns of a load."""
 
 Script = Iterator[tuple[str, bytes, bool]]
 
@@ -289,7 +290,7 @@ def _multi(client: EtcdClient) -> Script:
 
 def _lock(client: EtcdClient) -> Script:
     """Use the lock service without contention; a whole cycle counts as one operation."""
-    name = client.key(0) + b"-lock"
+    name = client.key(0) + b"-lock-%x" % client.lease  # a client that has failed keeps its lock
     while True:
         yield "/v3lockpb.Lock/Lock", field(1, name) + field(2, client.lease), False
         key = fields(client.answer)[2]
