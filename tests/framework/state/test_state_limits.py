@@ -11,6 +11,7 @@ import synod
 from client.client_systems import wait_until
 from synod.formats.state import Layout
 from synod.framework.service.owned_keys.retries import _lifetime
+from synod.framework.shards._shard import Shard
 from synod.framework.state import Quotas, StateAdmin, _batches, _cell_store
 from synod.framework.state._batches import Batches
 
@@ -65,13 +66,39 @@ async def test_a_read_that_arrives_during_shutdown_gets_503(synod_cell):
         assert problem(await client.get("/items/a")) == (503, "no")
 
 
-async def test_a_write_whose_fence_is_gone_saves_neither_state_nor_response(synod_cell):
-    other = synod_cell.connect_blocking()
+async def test_a_write_whose_fence_is_gone_saves_neither_state_nor_response(synod_cell, monkeypatch):
+    """The instance does not act on the loss before the save, so only the cell can reject the write."""
+    other, has_responded, give_back = synod_cell.connect_blocking(), asyncio.Event(), Shard._give_back
+
+    async def give_back_late(shard, lock):
+        await has_responded.wait()
+        await give_back(shard, lock)
+
     service = interrupted_shop(lambda: other.delete(synod.current_run().fence()), fenced=True)
     async with serving(service) as client:
-        response = await client.post("/items/a/interrupted", headers=once())
+        monkeypatch.setattr(Shard, "_give_back", give_back_late)
+        try:
+            response = await client.post("/items/a/interrupted", headers=once())
+        finally:
+            has_responded.set()
         assert problem(response) == (503, "no")
         assert "another process has taken over /items/a" in response.json()["detail"]
+        assert (await service.state_of("/items/a"), await stored_below(service.cell, LAYOUT.answers)) == ({}, 0)
+
+
+async def test_a_write_that_is_canceled_for_its_lost_fence_saves_neither_state_nor_response(synod_cell):
+    """The handler was interrupted, so the instance cannot know what else it has done."""
+    other = synod_cell.connect_blocking()
+
+    def lose_fence():
+        run = synod.current_run()
+        other.delete(run.fence())
+        asyncio.run(wait_until(lambda: run.is_key_lost, "the cancellation"))
+
+    async with serving(service := interrupted_shop(lose_fence, fenced=True)) as client:
+        response = await client.post("/items/a/interrupted", headers=once())
+        assert problem(response) == (503, "perhaps")
+        assert "another instance may own its key" in response.json()["detail"]
         assert (await service.state_of("/items/a"), await stored_below(service.cell, LAYOUT.answers)) == ({}, 0)
 
 
