@@ -111,3 +111,35 @@ def test_delayed_packets_arrive_in_order_after_their_sender_has_given_up():
 
     assert run(scenario, seed=0, plan=CALM, seconds=1.0, patience=130.0).violation is None
     assert arrivals == [(b"retry", 3), (b"first", 121), (b"second", 121)]
+
+
+def test_a_connection_that_is_reset_before_it_is_accepted_does_not_stay_open():
+    """A server that waits for its connections to end would otherwise never close."""
+    events, addresses = [], []
+
+    def scenario(world: Simulation) -> None:
+        class Recording(asyncio.Protocol):
+            def connection_made(self, transport: asyncio.BaseTransport) -> None:
+                events.append("made")
+
+            def connection_lost(self, error: Exception | None) -> None:
+                events.append("lost")
+
+        async def server() -> None:
+            listener = await asyncio.get_running_loop().create_server(Recording)
+            addresses.append(listener.sockets[0].getsockname())
+            await asyncio.sleep(5.0)
+
+        async def client() -> None:
+            await asyncio.sleep(0.1)
+            early, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, *addresses[0])
+            early._peer.abort()
+            await asyncio.sleep(1.0)
+            late, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, *addresses[0])
+            late.close()
+
+        world.process(server)
+        world.process(client)
+
+    assert run(scenario, seed=1, plan=CALM, seconds=1).violation is None
+    assert events == ["made", "lost"]
