@@ -87,7 +87,7 @@ class SignalError(Exception):
 
 
 @contextlib.contextmanager
-def _without_collections() -> Iterator[None]:
+def without_collections() -> Iterator[None]:
     """Keep the finalizers of earlier garbage out of a call: an exception in one reaches no caller."""
     was_enabled = gc.isenabled()
     gc.disable()
@@ -120,7 +120,7 @@ def raised_at(step: int, call: Callable[[], object]) -> bool:
                 sys.setprofile(None)
                 raise SignalError
 
-    with _without_collections():
+    with without_collections():
         sys.setprofile(profile)
         try:
             call()
@@ -195,7 +195,7 @@ def interrupted(call: Callable[[], object], handler: Callable[[], object], *, at
             sys.settrace(None)
 
     thread = threading.Thread(target=work, daemon=True)
-    with _without_collections():
+    with without_collections():
         thread.start()
         seen = -1
         while thread.is_alive() and seen != lines:  # each line may wait for a cell

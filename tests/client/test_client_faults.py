@@ -31,6 +31,7 @@ from client.client_systems import (
     raised_at,
     raised_twice,
     wait_until,
+    without_collections,
 )
 from synod.base import (
     AuthFailed,
@@ -739,6 +740,24 @@ def test_an_interrupt_at_any_step_of_a_create_that_times_out_leaves_no_ephemeral
             cell.run(create_stat(f"{root}/next", ephemeral=True))
             assert not cell.cell._orphans._unconfirmed
         other.run(relay.__aexit__())
+
+
+def test_a_blocking_call_runs_no_callback_of_a_weak_reference_in_its_thread(local_hosts):
+    """Python would ignore a Ctrl-C that arrives in such a callback. Freeing an asyncio task runs one."""
+    callbacks = []
+
+    def profile(frame, event, _argument):
+        if event == "call" and "weakref" in frame.f_code.co_filename:
+            callbacks.append(frame.f_code.co_qualname)
+
+    with synod.BlockingCell(local_hosts) as cell, without_collections():
+        sys.setprofile(profile)
+        try:
+            for _ in range(50):
+                cell.exists("/")
+        finally:
+            sys.setprofile(None)
+    assert callbacks == []
 
 
 @pytest.mark.filterwarnings("ignore:coroutine", "ignore::pytest.PytestUnraisableExceptionWarning")

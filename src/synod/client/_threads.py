@@ -111,6 +111,10 @@ class Call(Generic[T]):
         except BaseException as error:
             self.error = error
             raise
+        finally:
+            # Freeing a task runs callbacks of weak references, where Python ignores an exception of a signal handler.
+            # So the waiting thread must not have the last reference.
+            self._task = None
         return self._results[0]
 
     async def undo(self) -> None:
