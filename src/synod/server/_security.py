@@ -219,6 +219,7 @@ class TlsDetector:
         if self._is_client:
             self._connection.connection_made(transport)
         else:
+            self._connection.transport = transport  # so that a replica that stops can close it
             self._timeout = asyncio.get_running_loop().call_later(HELLO_S, self._transport.abort)
 
     def data_received(self, data: bytes) -> None:
