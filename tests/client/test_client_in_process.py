@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import os
 import signal
 import subprocess
@@ -113,7 +112,7 @@ def test_a_stopped_process_keeps_its_lock() -> None:
         assert process.communicate(timeout=120)[0] == "1\n"
 
 
-@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
+@pytest.mark.abandons_sockets
 def test_a_client_whose_event_loop_has_ended_loses_its_lock() -> None:
     """Nothing could ever release the lock. The lease ends before another client gets the lock."""
 
@@ -125,9 +124,7 @@ def test_a_client_whose_event_loop_has_ended_loses_its_lock() -> None:
     forgotten = asyncio.run(forget_to_close())
     with synod.process_cell().lock("/report", timeout=60):
         assert forgotten.lease_deadline <= forgotten.now()
-    del forgotten
     forget_in_process_cell()
-    gc.collect()  # its socket
 
 
 async def test_a_resumed_session_is_not_expired() -> None:

@@ -7,7 +7,6 @@ import gc
 import subprocess
 import sys
 import threading
-import warnings
 
 import pytest
 import uvloop
@@ -443,6 +442,7 @@ async def test_a_client_that_is_not_open_sends_nothing(local_hosts, root):
     await cell.close()
 
 
+@pytest.mark.abandons_sockets
 def test_a_closed_client_stays_closed(local_hosts, root):
     """This holds on every event loop; and its locks are not held, even if the loop has ended without `close`."""
 
@@ -475,9 +475,6 @@ def test_a_closed_client_stays_closed(local_hosts, root):
 
     close_and_start_again(ends_first=False)
     close_and_start_again(ends_first=True)
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore", ResourceWarning)  # about the connection of the ended loop
-        gc.collect()
 
 
 def test_only_an_acquire_looks_at_the_callers_stack(local_hosts, root, monkeypatch):

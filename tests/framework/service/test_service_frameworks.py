@@ -5,11 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
-import gc
 import sqlite3
 import threading
 import time
-import warnings
 from collections.abc import AsyncIterator, Callable
 from types import ModuleType
 from typing import Annotated, Any
@@ -354,6 +352,7 @@ async def test_the_directory_of_a_program_is_no_root_path(local_hosts, unique):
         assert (await http.post("/shop/items/5")).json() == "/items/5"
 
 
+@pytest.mark.abandons_sockets
 def test_a_test_client_without_a_lifespan_works_for_longer_than_a_lease(local_hosts, unique, monkeypatch):
     """It has an event loop for each request. FastAPI's manual shows it in this form."""
     monkeypatch.setattr(_instance, "SESSION_MS", 1_000)
@@ -363,20 +362,13 @@ def test_a_test_client_without_a_lifespan_works_for_longer_than_a_lease(local_ho
     def item(sku: str) -> str:
         return sku
 
-    def post_twice() -> None:
-        service = synod.Service(unique, app, key="/items/{sku}", cell=local_hosts)
-        client = TestClient(service)
-        assert client.post("/items/5").json() == "5"
-        first = service._instance
-        wait_for(lambda: first.is_stranded, "the end of the lease")
-        assert client.post("/items/5").json() == "5"
-        assert service._instance is not first
-
-    post_twice()
-    with warnings.catch_warnings(
-        action="ignore", category=ResourceWarning
-    ):  # nothing closes the connections of such a loop
-        gc.collect()
+    service = synod.Service(unique, app, key="/items/{sku}", cell=local_hosts)
+    client = TestClient(service)
+    assert client.post("/items/5").json() == "5"
+    first = service._instance
+    wait_for(lambda: first.is_stranded, "the end of the lease")
+    assert client.post("/items/5").json() == "5"
+    assert service._instance is not first
 
 
 # -- Starlette ------------------------------------------------------------------------------------------

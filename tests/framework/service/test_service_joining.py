@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
-import warnings
 
 import httpx2
 import pytest
@@ -14,13 +12,7 @@ from fastapi.testclient import TestClient
 import synod
 from synod.testing import CellFixture
 
-
-@pytest.fixture(autouse=True)
-def sockets_of_closed_loops():
-    """Nothing closes the connections of an instance whose event loop was closed under it."""
-    with warnings.catch_warnings(action="ignore", category=ResourceWarning):
-        yield
-        gc.collect()
+pytestmark = pytest.mark.abandons_sockets  # a test client without a lifespan closes the event loop under its instance
 
 
 def shop(name: str, cell: str | None) -> synod.Service:

@@ -1,0 +1,26 @@
+"""A socket that outlives its event loop is reported for the test that left it, and never for a later test."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import socket
+
+import pytest
+
+from _abandoned_sockets import take_abandoned_sockets
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_a_connection_is_reported_once_if_it_was_left_open(is_closed):
+    async def connect(address):
+        transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, *address)
+        if is_closed:
+            transport.close()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        address = listener.getsockname()
+        asyncio.run(connect(address))
+        gc.collect()  # a ResourceWarning would fail this test
+        assert [f"raddr={address}" in report for report in take_abandoned_sockets()] == ([] if is_closed else [True])
+        assert take_abandoned_sockets() == []
