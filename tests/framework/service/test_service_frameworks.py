@@ -570,6 +570,32 @@ async def test_a_view_of_django_ends_when_its_run_is_cancelled(local_hosts, uniq
     assert running == ["begin", "end"] * (len(running) // 2)
 
 
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # the same file
+@pytest.mark.parametrize("is_lost", [False, True])
+async def test_a_view_of_django_does_not_begin_after_its_run_was_cancelled(local_hosts, unique, django_app, is_lost):
+    """Django has created the view's task, but does not listen for a disconnect yet."""
+    running = []
+
+    async def view(_request: HttpRequest, sku: str) -> JsonResponse:
+        running.append(sku)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            running.remove(sku)
+
+    def create_request(*arguments):
+        """Django's last step before it creates its tasks."""
+        turn = synod.current_run().turn
+        asyncio.get_running_loop().call_soon(lambda: turn.cancel("the test says so", is_lost=is_lost))
+        return ASGIHandler.create_request(app, *arguments)
+
+    app = django_app(view)
+    app.create_request = create_request
+    async with served(synod.Service(unique, app, key="/items/{sku}", cell=local_hosts)) as http:
+        assert "the test says so" in (await http.post("/items/1")).text
+        assert running == []
+
+
 # -- refusals of the store ------------------------------------------------------------------------------
 
 

@@ -1,15 +1,17 @@
-"""Calls `ViewGuard.check` between a framework's routing and its view. ASGI and WSGI have no hook there."""
+"""Keeps a view from running without its key, mostly by `ViewGuard.check` after routing. ASGI and WSGI have no hook there."""
 
 # ruff: noqa: ANN401 -- classes and objects of the frameworks
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 
 from synod.framework.service.asgi import Receive, Scope, Send
+from synod.framework.shards import CURRENT_RUN
 from synod.system.libraries import require
 
 from ._decorators import mark_of
@@ -24,6 +26,7 @@ def guard_views() -> None:
     for name, kind, method, wrap in (
         ("flask", "Flask", "dispatch_request", _flask),
         ("django.core.handlers.base", "BaseHandler", "resolve_request", _django),
+        ("django.core.handlers.base", "BaseHandler", "get_response_async", _django_task),
         ("fastapi.routing", "APIRoute", "handle", _starlette),
         ("starlette.routing", "Route", "handle", _starlette),
         ("litestar.routes", "HTTPRoute", "_get_response_for_request", _litestar),
@@ -62,6 +65,21 @@ def _django(resolve: Any) -> Any:
             views = functools.partial(django_methods, match.func, Route(""))
             admission[0].check(admission, request.method, request.META.get("SCRIPT_NAME", ""), request.path_info, views)
         return match
+
+    return guarded
+
+
+def _django_task(respond: Any) -> Any:
+    """End Django's task for a request if the run was cancelled just before that task began.
+
+    Django did not listen for a disconnect yet, so nothing else would end the task. Its view would run without the key.
+    """
+
+    async def guarded(self: object, request: Any) -> Any:
+        run = CURRENT_RUN.get()
+        if run is not None and run.turn is not None and run.turn.is_interrupted:
+            raise asyncio.CancelledError
+        return await respond(self, request)
 
     return guarded
 
