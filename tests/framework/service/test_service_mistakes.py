@@ -17,11 +17,6 @@ from client.client_systems import wait_until
 from synod.framework.shards import _cancellation
 
 
-@pytest.fixture(autouse=True)
-def long_sessions():
-    """Keep the usual sessions: these tests wait for their end."""
-
-
 def shop() -> FastAPI:
     app = FastAPI()
 
@@ -85,7 +80,7 @@ async def test_a_cell_that_goes_away_later_stops_writes_only(unique, caplog):
     """Reads go on; a write hears that it was not applied."""
     keys = {"/items/{sku}": synod.Keyed(wait_s=0.1)}
     with local_cell() as cell:
-        service = synod.Service(unique, shop(), keys=keys, cell=cell.hosts)
+        service = synod.Service(unique, shop(), keys=keys, cell=cell.hosts, session_timeout_ms=4_000)
         await service.start()
     try:
         async with outside(service) as http:

@@ -13,7 +13,7 @@ async def test_a_fenced_instance_needs_the_cell_only_for_state(synod_cell, uniqu
     """A load balancer must leave out a partitioned machine that would reject every request with a key."""
     api = FastAPI()
     api.post("/items/{sku}")(lambda sku: sku)
-    service = synod.Service(unique, api, key="/items/{sku}", state=state, fenced=True)
+    service = synod.Service(unique, api, key="/items/{sku}", state=state, fenced=True, session_timeout_ms=10_000)
     async with service, httpx2.AsyncClient(transport=httpx2.ASGITransport(service), base_url="http://shop") as http:
         instance = service._instance
         await wait_until(lambda: instance.is_ready, "the start")

@@ -1,0 +1,48 @@
+"""Keep tests independent of a stalled worker, and stall one on purpose: `pytest --stall 3.5`.
+
+A service's session lasts 4 s by default. Six workers share two cores, so a worker sometimes stands still for 3 s, and the
+services of whichever test is running would lose their keys. Other clients have sessions of 10 s, which last through 7 s.
+"""
+
+from __future__ import annotations
+
+import ctypes
+
+import pytest
+
+from synod.client._clock import is_simulated
+from synod.framework.service.owned_keys.instance import _instance
+from synod.framework.shards import KeyTurn
+
+LONG_SESSION_MS = 60_000
+"""The longest session that a cell grants by default."""
+
+
+class _Default(int):
+    """Tells the default timeout from an equal one that a test has chosen."""
+
+
+def lengthen_sessions(patch: pytest.MonkeyPatch) -> None:
+    """Give the services of this process a long session, unless they run in virtual time or have a `session_timeout_ms`."""
+    connect = _instance.connect_or_local
+
+    def connect_patiently(hosts, **options):
+        if isinstance(options.get("session_timeout_ms"), _Default) and not is_simulated():
+            options["session_timeout_ms"] = LONG_SESSION_MS
+        return connect(hosts, **options)
+
+    patch.setattr(_instance, "SESSION_MS", _Default(_instance.SESSION_MS))
+    patch.setattr(_instance, "connect_or_local", connect_patiently)
+
+
+def stall_first_handler(patch: pytest.MonkeyPatch, seconds: float) -> None:
+    """Stop all threads once, as a long garbage collection does, when the first handler gets its key."""
+    start = KeyTurn._start
+
+    def start_and_stall(turn: KeyTurn):
+        patch.setattr(KeyTurn, "_start", start)
+        run = start(turn)
+        ctypes.PyDLL(None).usleep(int(seconds * 1e6))  # keeps the interpreter's lock
+        return run
+
+    patch.setattr(KeyTurn, "_start", start_and_stall)
