@@ -55,7 +55,7 @@ def _private_attributes(nodes: list[ast.AST]) -> Iterator[str]:
                 PRIVATE.match(name)
             ):
                 yield name
-            case ast.Constant(str(name)) if re.fullmatch(r"(?!synod)\w[\w.]*\._[a-z][\w.]*", name):
+            case ast.Constant(str(name)) if re.fullmatch(r"(?!synod)\w[\w.:]*\._[a-z][\w.:]*", name):
                 yield name
 
 

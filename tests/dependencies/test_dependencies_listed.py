@@ -35,6 +35,7 @@ def test_every_use_has_tests_that_exist():
         ("sys.modules.get('flask.ctx')", "flask.ctx"),
         ("from flask import Flask\nclass App(Flask): ...", "flask.Flask"),
         ("import flask\nflask.Flask.run = None", "flask.Flask.run"),
+        ("Patch('flask.app:Flask._find')", "flask.app:Flask._find"),
         ("frame.f_locals['job']", "f_locals"),
     ],
 )
