@@ -1,4 +1,4 @@
-# Runs the README's first two commands on a fresh machine. `bash .ci/run` has the complete checks.
+# Runs the README's first two commands on a fresh machine. `bash .ci/run` has the whole test suite, and `--release` all checks.
 name: README
 
 on:

@@ -50,7 +50,8 @@ def test_sources_give_the_pure_wheel(kind: str, tmp_path: Path) -> None:
     """Pip builds the same package from the sources and from a git address, so one test can run it for all of them."""
     pip = (sys.executable, "-m", "pip", "--disable-pip-version-check", "wheel", "--quiet", "--no-deps")
     environment = {name: value for name, value in os.environ.items() if name != "SYNOD_COMPILE"}
-    how = ["--no-build-isolation"] if kind == "git" else []  # one test shows that the build names what it needs
+    # One test shows that the build names what it needs.
+    how = ["--no-build-isolation"] if kind == "git" else ["--build-constraint", ROOT / "constraints.txt"]
     command = [*pip, *how, "--wheel-dir", "made", source(kind, tmp_path)]
     subprocess.run(command, env=environment, cwd=tmp_path, check=True)
     (made,) = (tmp_path / "made").glob("*.whl")
