@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import socket
 import tempfile
@@ -52,7 +53,8 @@ async def addresses(cell: synod.Cell, service: str) -> set[str]:
 async def znodes(cell: synod.Cell, path: str = "") -> set[str]:
     found = set()
     for name in await cell.children(path or "/"):
-        found |= {f"{path}/{name}", *await znodes(cell, f"{path}/{name}")}
+        with contextlib.suppress(synod.NoNode):  # the cell deletes an empty lock at any time
+            found |= {f"{path}/{name}", *await znodes(cell, f"{path}/{name}")}
     return found
 
 
