@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import codecs
 import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -146,6 +147,16 @@ def test_a_foreign_file_changes_nothing(tmp_path: Path, file: SiteFile, said: st
     with pytest.raises(UserError, match=said):
         prepare(tmp_path, file)
     assert contents(tmp_path) == before
+
+
+@pytest.mark.usefixtures("log")
+def test_the_error_after_a_restore_names_a_cure_that_works(tmp_path: Path) -> None:
+    restored = site_file(cell_id="0" * 32)
+    with pytest.raises(UserError) as refusal:
+        prepare(tmp_path, restored)
+    assert f"delete {tmp_path / 'edge'}, and start again with the same file" in str(refusal.value)
+    shutil.rmtree(tmp_path / "edge")
+    assert "0" * 32 in prepare(tmp_path, restored).config.read_text()
 
 
 def test_the_directory_of_a_voter_is_refused(tmp_path: Path) -> None:

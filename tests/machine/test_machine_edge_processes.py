@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shutil
 import signal
+from unittest.mock import Mock
 
 import pytest
 
@@ -87,3 +88,32 @@ def test_a_site_needs_a_link_at_first_and_keeps_to_one_disk(headquarters: Headqu
     site.start("--instances=0")
     site.says("maintenance")
     site.stop()
+
+
+@pytest.mark.thorough
+def test_a_site_serves_a_restored_cell_after_the_cure_that_its_error_names(headquarters: Headquarters) -> None:  # noqa: F811 -- the fixture
+    headquarters.start()
+    site = headquarters.add()
+    site.start()
+    site.ready()
+    assert site.ask("/items/tea", "POST").json["stock"] == 1
+    assert headquarters.command("backup", "monday.synod").returncode == 0
+    assert site.ask("/items/tea", "POST").json["stock"] == 2
+    site.kill()
+    headquarters.kill()
+
+    shutil.rmtree(headquarters.data_dir)
+    secret = headquarters.command("secret", "--for-restore").stdout.strip()
+    headquarters.secret = Mock(reveal=lambda: secret)
+    headquarters.start(f"--restore={headquarters.path / 'monday.synod'}")
+    site.file.unlink()
+    assert headquarters.command("member", "add-edge", site.name).returncode == 0
+    site.start()
+    site.says(f"{site.data_dir.name}/edge, and start again with the same file")
+    site.process.wait(PATIENCE_S)
+
+    shutil.rmtree(site.data_dir / "edge")
+    site.start()
+    site.ready()
+    assert site.ask("/items/tea").json["stock"] == 1
+    assert site.ask("/items/tea", "POST").json["stock"] == 2

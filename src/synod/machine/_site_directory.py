@@ -150,7 +150,11 @@ class SiteDirectory:
                 raise SiteEnded(ended)
             return False
         if stored.cell_id != given.cell_id:
-            raise self._foreign(f"the edge site {stored.name} of another cell")
+            raise self._foreign(
+                f"the edge site {stored.name} of another cell",
+                f"If the cell was restored and this is the site's new file, delete {self._edge}, and start again with "
+                "the same file. Otherwise, check the file, or choose another --data-dir.",
+            )
         if stored.name != given.name:
             raise self._foreign(f"the edge site {stored.name}")
         if ended or self._has_lost_data() or (stored.id == given.id and stored.incarnation < given.incarnation):
@@ -160,10 +164,10 @@ class SiteDirectory:
             f"files. Nothing was changed. Only the latest file is valid. If this is that file, delete {self._edge}."
         )
 
-    def _foreign(self, what: str) -> DataDirError:
+    def _foreign(self, what: str, cure: str = "Check the file, or choose another --data-dir.") -> DataDirError:
         return DataDirError(
             f"{self._path} has the data of {what}, but the file is for the edge site {self._file.name}. Nothing was "
-            "changed. Check the file, or choose another --data-dir."
+            f"changed. {cure}"
         )
 
     def _format(self) -> None:
