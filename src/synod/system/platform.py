@@ -216,7 +216,8 @@ def detect_dead_peer(sock: socket.socket, *, idle_s: int, interval_s: int, timeo
         sock: a connected socket.
         idle_s: silence before the first keepalive probe.
         interval_s: time between two probes.
-        timeout_ms: longest time for which data or a probe may stay unacknowledged. Only Linux has this limit.
+        timeout_ms: longest time for which data or a probe may stay unacknowledged, or 0 for the system's default. Only
+            Linux has this limit.
     """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     idle = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # its name on macOS

@@ -16,6 +16,7 @@ Start with `PeerClient.request`.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import ssl
 from collections.abc import AsyncIterable, Callable, Iterable
@@ -25,6 +26,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from synod.base import BadArguments, is_loopback, split_address
 from synod.framework.shards import Instance
+from synod.system.platform import detect_dead_peer
 
 from ._connection import Broken, Connection, NotSent, PeerResponse
 
@@ -37,6 +39,11 @@ CONNECT_S: Final = 1.0
 """Default of the maximum time for a new connection, TLS included: instances are near each other."""
 KEPT_S: Final = 15.0
 """Time after which an unused connection is closed, less than the internal port waits (`owned_keys.instance._internal_port.KEPT_S`)."""
+
+PROBE_AFTER_S: Final = 5
+"""Silence after which TCP keepalive probes a connection, once per second. Systems give up after 8 to 10 probes."""
+UNHEARD_MS: Final = 15_000
+"""Maximum time for which data for a prompt reader may stay unacknowledged: about as long as the probes take."""
 
 SECRET_HEADER: Final = b"synod-secret"
 WRONG_SECRET: Final = (SECRET_HEADER, b"wrong")
@@ -201,11 +208,26 @@ async def connect(peer: Peer, make: Callable[[], P], seconds: float, target: _Ta
     host, port, context = target or _target_of(peer)
     try:
         async with asyncio.timeout(seconds):
-            _, protocol = await asyncio.get_running_loop().create_connection(make, host, port, ssl=context)
+            transport, protocol = await asyncio.get_running_loop().create_connection(make, host, port, ssl=context)
     except (OSError, UnicodeError) as failure:  # also TimeoutError, errors of TLS and names that are none
         why = f"no connection within {seconds:g} s" if isinstance(failure, TimeoutError) else str(failure)
         raise NotSent(f"{peer.address} cannot be reached ({why}): the request was not applied") from failure
+    keep_alive(transport)
     return protocol
+
+
+def keep_alive(transport: asyncio.BaseTransport, *, reads_promptly: bool = False) -> None:
+    """Have the kernel end a connection whose other end has become silent, or was closed during a network gap.
+
+    Both ends need this. A loan, a queued write and a caller that awaits a response send nothing, so they would never notice.
+
+    Probes pause while data is unacknowledged. Linux can limit that time, but the limit also ends a connection whose reader
+    pauses, so it needs `reads_promptly`. Without the limit, the next retransmission finds an end that has closed, and a
+    request whose sender stays silent lasts until its own time limit.
+    """
+    if not transport.is_closing() and (sock := transport.get_extra_info("socket")) is not None:
+        with contextlib.suppress(OSError):  # some systems refuse options once the peer has reset the connection
+            detect_dead_peer(sock, idle_s=PROBE_AFTER_S, interval_s=1, timeout_ms=UNHEARD_MS if reads_promptly else 0)
 
 
 class _Pool:

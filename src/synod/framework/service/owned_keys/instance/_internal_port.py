@@ -39,12 +39,14 @@ from synod.framework.service.owned_keys.hosting import with_true_end
 from synod.framework.service.peers import (
     CALLER_HEADER,
     FAREWELL,
+    FUNCTIONS_PREFIX,
     HELLO,
     ORIGINAL_PATH,
     SECRET_HEADER,
     WRONG_SECRET,
     LinkServer,
     Peer,
+    keep_alive,
     restore_caller,
 )
 from synod.system.http_protocol import HEAD_BYTES_MAX, LimitedProtocol
@@ -309,9 +311,12 @@ class _ServerConnection(LimitedProtocol):
         self._is_last = False
         """Whether no request may follow the present one."""
         self._is_in_head = False
+        self._is_call = False
+        """Whether the latest request is a call or a loan. The sender of any other request may pause its download."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn has it
         super().connection_made(transport)
+        keep_alive(transport)
         self._wait(REQUEST_S)
         if self._serving.is_closing:
             self.shutdown()
@@ -336,6 +341,7 @@ class _ServerConnection(LimitedProtocol):
             return
         self._unset_keepalive_if_required()
         self.connections.discard(self)
+        keep_alive(self.transport, reads_promptly=True)
         link = new_link()
         self.transport.set_protocol(link)
         link.connection_made(self.transport)
@@ -348,6 +354,9 @@ class _ServerConnection(LimitedProtocol):
     def on_headers_complete(self) -> None:
         self._is_in_head = False
         super().on_headers_complete()
+        if self.url.startswith(FUNCTIONS_PREFIX.encode()) != self._is_call:
+            self._is_call = not self._is_call
+            keep_alive(self.transport, reads_promptly=self._is_call)
 
     def on_response_complete(self) -> None:
         super().on_response_complete()
