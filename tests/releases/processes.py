@@ -15,6 +15,7 @@ import subprocess
 import sys
 
 import httpx2
+import pytest
 
 import synod
 from _cells import clean_environment, free_ports, wait_for
@@ -25,6 +26,11 @@ SYNOD = ("-m", "synod")
 PATIENCE_S = 200
 
 
+def thorough(*values, **options):
+    """Return a case that only the long run includes, such as an older release beside the case of the latest one."""
+    return pytest.param(*values, marks=pytest.mark.thorough, **options)
+
+
 class Site:
     """Runs Python with any version of synod, in one directory and with the same variables."""
 
@@ -33,9 +39,11 @@ class Site:
         # A busy machine must not cost an instance its keys.
         self.variables = {"SYNOD_SESSION_TIMEOUT_MS": "20000", **variables}
 
+    def variables_of(self, version):
+        return self.variables | ({} if version == NEW else {"PYTHONPATH": str(unpacked(version))})
+
     def options(self, version, **variables):
-        path = {} if version == NEW else {"PYTHONPATH": str(unpacked(version))}
-        return {"env": clean_environment(**self.variables | path | variables), "cwd": self.folder, "text": True}
+        return {"env": clean_environment(**self.variables_of(version) | variables), "cwd": self.folder, "text": True}
 
     def run(self, version, *words, **variables):
         command = [sys.executable, *words]

@@ -2,7 +2,7 @@
 
 The frozen release writes the data: typed state, pending calls and timers, stored results and responses, exports, direct
 writes with their receipts, and the file `halted`. The service itself checks the values and types that it gets back, and
-responds with the version that made each change of a key.
+responds with the version that made each change of a key. It has no transactions, and also runs on the latest release.
 """
 
 # ruff: noqa: F401 -- imported fixtures
@@ -20,11 +20,11 @@ import synod
 from _cells import wait_for
 from framework.state.state_databases import server, url
 from machine.test_machine_processes import machines
-from releases.processes import NEW, PATIENCE_S, SYNOD, Site
+from releases.processes import NEW, PATIENCE_S, SYNOD, Site, thorough
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(600)]
 
-OLD = "0.4.0"
+OLD, LATEST = "0.4.0", "0.5.0"
 SERVICE = Path(__file__).with_name("service_0_4_0.py")
 
 
@@ -52,7 +52,15 @@ def run_calls(http, *, days):
     return http.post(f"/calls?days={days}").raise_for_status().json()
 
 
-@pytest.mark.parametrize(("first", "second"), [(OLD, NEW), (NEW, OLD)], ids=["upgrade", "rollback"])
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        pytest.param(OLD, NEW, id="upgrade"),
+        thorough(NEW, OLD, id="rollback"),
+        thorough(LATEST, NEW, id="upgrade-latest"),
+        pytest.param(NEW, LATEST, id="rollback-latest"),
+    ],
+)
 def test_one_version_finishes_what_the_other_has_begun(site, first, second):
     """Retries get the stored responses and results, a failed call runs by itself, and a timer keeps its delay."""
     payment, transfers = "/accounts/ann/pay?to=zo%C3%AB", ["/transfers?to=bob", "/accounts/cy/transfers?to=di"]
@@ -73,11 +81,12 @@ def test_one_version_finishes_what_the_other_has_begun(site, first, second):
         assert http.post("/transfers?to=bob").json() == [[first, second]] * 2
 
 
-def test_an_export_with_typed_state_and_pending_calls_is_imported(site, tmp_path):
-    with site.instance(OLD, SERVICE, BANK_OUTAGE="1") as http:
+@pytest.mark.parametrize("release", [thorough(OLD), LATEST])
+def test_an_export_with_typed_state_and_pending_calls_is_imported(site, release, tmp_path):
+    with site.instance(release, SERVICE, BANK_OUTAGE="1") as http:
         post(http, "/accounts/ann/pay?to=bob")
         post(http, "/transfers?to=bob")
-    export = state_command(site, OLD, "--export")
+    export = state_command(site, release, "--export")
     assert ["call" in json.loads(line) for line in export.splitlines()] == [False] * 3 + [True] * 2
     assert state_command(site, NEW, "--export") == export
     (tmp_path / "bank.jsonl").write_text(export)
@@ -85,10 +94,15 @@ def test_an_export_with_typed_state_and_pending_calls_is_imported(site, tmp_path
     state_command(site, NEW, "--import", "bank.jsonl")
     with site.instance(NEW, SERVICE) as http:
         run_calls(http, days=2)
-        assert writers(http, "/accounts/ann", "/accounts/bob", "/loans/bob") == [[OLD], [OLD, NEW], [OLD, NEW]]
+        assert writers(http, "/accounts/ann", "/accounts/bob", "/loans/bob") == [
+            [release],
+            [release, NEW],
+            [release, NEW],
+        ]
 
 
-def test_both_versions_call_and_send_to_each_other_during_a_rolling_upgrade(site):
+@pytest.mark.parametrize("release", [thorough(OLD), LATEST])
+def test_both_versions_call_and_send_to_each_other_during_a_rolling_upgrade(site, release):
     """Each request is retried at the other version, and after the old instance has left. Each change is made once."""
     responses, payees, names = {}, [], map(str, itertools.count())
 
@@ -100,8 +114,8 @@ def test_both_versions_call_and_send_to_each_other_during_a_rolling_upgrade(site
         return wait_for(attempt, f"a key of {version}", PATIENCE_S)
 
     with site.instance(NEW, SERVICE) as new:
-        with site.instance(OLD, SERVICE) as old:
-            for here, there, source, target in [(old, new, OLD, NEW), (new, old, NEW, OLD)]:
+        with site.instance(release, SERVICE) as old:
+            for here, there, source, target in [(old, new, release, NEW), (new, old, NEW, release)]:
                 account, payee = f"/accounts/{account_at(source)}", account_at(target)
                 payees.append(payee)
                 for route in ("/transfers", f"{account}/transfers", f"{account}/pay"):

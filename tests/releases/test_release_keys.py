@@ -26,7 +26,10 @@ KEYS = {f"/orders/{order}/pay": f"/orders/{order}" for order in ORDERS + [order.
 
 
 @pytest.mark.slow
-async def test_old_and_new_instances_and_callers_agree_on_every_key(caplog, monkeypatch):
+@pytest.mark.parametrize("release", ["0.2.0", pytest.param("0.5.0", marks=pytest.mark.requires("pure"))])
+async def test_old_and_new_instances_and_callers_agree_on_every_key(release, caplog, monkeypatch):
+    is_0_2_0 = release == "0.2.0"  # it has no link, and takes a UUID in capitals for another key
+    keys = KEYS if is_0_2_0 else {path: key.lower() for path, key in KEYS.items()}
     monkeypatch.setenv("SYNOD_SESSION_TIMEOUT_MS", "20000")  # a busy machine must not cost an instance its keys
 
     async def through_old(how, path):
@@ -35,7 +38,7 @@ async def test_old_and_new_instances_and_callers_agree_on_every_key(caplog, monk
 
     with synod.local() as local:
         command = [sys.executable, service_0_2_0.__file__, local.hosts, "shop"]
-        environment = clean_environment(PYTHONPATH=str(unpacked("0.2.0")))
+        environment = clean_environment(PYTHONPATH=str(unpacked(release)))
         old = await asyncio.create_subprocess_exec(
             *command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE
         )
@@ -63,13 +66,13 @@ async def test_old_and_new_instances_and_callers_agree_on_every_key(caplog, monk
                     return True
 
                 async def both_serve():
-                    for path, how in itertools.product(KEYS, ("direct", "transport", "new")):
-                        await wait_until(partial(is_served, how, path, KEYS[path]), f"a write to {path} ({how})")
+                    for path, how in itertools.product(keys, ("direct", "transport", "new")):
+                        await wait_until(partial(is_served, how, path, keys[path]), f"a write to {path} ({how})")
                     return served_by >= {("direct", "new"), ("new", "old"), ("direct", "old"), ("new", "new")}
 
                 await wait_until(both_serve, "writes that each instance forwards to the other")
                 links = {name == ownership.name: one.link for name, one in ownership.directory.instances.items()}
-                assert links == {True: 1, False: 0}
+                assert links == {True: 1, False: 0 if is_0_2_0 else 1}
 
                 old.stdin.close()
                 await old.wait()

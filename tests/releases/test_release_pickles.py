@@ -1,4 +1,4 @@
-"""0.4.0 and this version load each other's pickles of requests, outcomes and errors, as in a task queue."""
+"""Releases since 0.4.0 and this version load each other's pickles of requests, outcomes and errors, as in a task queue."""
 
 import inspect
 import typing
@@ -39,7 +39,7 @@ for path in sorted(pathlib.Path().glob("*.pickle")):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("writer", "reader"), [("0.4.0", NEW), (NEW, "0.4.0")])
+@pytest.mark.parametrize(("writer", "reader"), [("0.4.0", NEW), (NEW, "0.4.0"), ("0.5.0", NEW), (NEW, "0.5.0")])
 def test_a_pickle_loads_in_the_other_release(writer, reader, tmp_path):
     site = Site(tmp_path)
     written = site.run(writer, "-c", DUMP)

@@ -1,4 +1,4 @@
-"""Calls with derived idempotency keys work while some owners still run 0.3.0."""
+"""Calls with derived idempotency keys work while some owners still run an earlier release."""
 
 import asyncio
 import itertools
@@ -47,10 +47,11 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 @pytest.mark.parametrize("state", [True, False])
-async def test_an_old_owner_changes_state_once_and_still_runs_two_final_blocks(synod_cell, tmp_path, state):
+@pytest.mark.parametrize("release", ["0.3.0", "0.5.0"])
+async def test_an_old_owner_changes_state_once_and_still_runs_two_final_blocks(synod_cell, tmp_path, release, state):
     program = tmp_path / "shop.py"
     program.write_text(f"CELL, STATE = {synod_cell.hosts!r}, {state}\n{PROGRAM}")
-    env, pipe = clean_environment(PYTHONPATH=str(unpacked("0.3.0"))), asyncio.subprocess.PIPE
+    env, pipe = clean_environment(PYTHONPATH=str(unpacked(release))), asyncio.subprocess.PIPE
     old = await asyncio.create_subprocess_exec(sys.executable, program, env=env, stdin=pipe, stdout=pipe)
     try:
         assert await old.stdout.readline() == b"ready\n"

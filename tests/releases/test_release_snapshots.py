@@ -5,14 +5,14 @@ from pathlib import Path
 import pytest
 
 from _cells import config_document, write_config
-from releases.processes import NEW, PATIENCE_S, SYNOD, Site
+from releases.processes import NEW, PATIENCE_S, SYNOD, Site, thorough
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(600)]
 
 SERVICE = Path(__file__).with_name("service_0_3_0.py")
 
 
-@pytest.mark.parametrize("old", [pytest.param("0.3.0", marks=pytest.mark.thorough), "0.4.0"])
+@pytest.mark.parametrize("old", [thorough("0.3.0"), thorough("0.4.0"), "0.5.0"])
 def test_the_cell_and_the_backup_of_a_release_are_read(old, tmp_path):
     document = config_document(tmp_path)
     config, state = write_config(tmp_path / "replica.toml", document), [*SYNOD, "state", "shop"]

@@ -1,4 +1,4 @@
-"""0.4.0 and this version read each other's typed states, arguments and results."""
+"""Releases since 0.4.0 and this version read each other's typed states, arguments and results."""
 
 import json
 
@@ -40,14 +40,30 @@ texts = {"state": key.state, "call": codec.encode_arguments({"plan": plan}), "re
 print(json.dumps({"seen": seen} | {name: json.loads(text) for name, text in texts.items()}))
 """
 
+FILL = """
+plan.times = [datetime(2027, 1, day, tzinfo=ZoneInfo("Europe/Berlin")) for day in (1, 2)]
+plan.last = deque([1], 3)
+"""
 
-@pytest.mark.slow
-def test_details_survive_a_rewrite_by_0_4_0_and_do_not_attach_to_other_times(tmp_path):
-    def step(version, given, change=""):
+
+@pytest.fixture
+def step(tmp_path):
+    def run(version, given, change=""):
         return Site(tmp_path).lines(version, "-c", PROGRAM, json.dumps(given), change)[0]
 
-    times = "[datetime(2027, 1, day, tzinfo=ZoneInfo('Europe/Berlin')) for day in (1, 2)]"
-    first = step(NEW, {}, f"plan.times, plan.last = {times}, deque([1], 3)")
+    return run
+
+
+@pytest.mark.slow
+def test_details_are_written_and_read_as_in_0_5_0(step):
+    written = step("0.5.0", {}, FILL)
+    assert step(NEW, {}, FILL) == written
+    assert step(NEW, written)["seen"] == [[[1, "Europe/Berlin"], [2, "Europe/Berlin"], 3]] * 3
+
+
+@pytest.mark.slow
+def test_details_survive_a_rewrite_by_0_4_0_and_do_not_attach_to_other_times(step):
+    first = step(NEW, {}, FILL)
     assert first["state"]["times"][0] == "2027-01-01T00:00:00+01:00"
     second = step("0.4.0", first, "plan.times = [plan.times[1], plan.times[0].replace(day=3)]; plan.last.append(2)")
     assert second["seen"] == [[[1, None], [2, None], None]] * 3

@@ -74,7 +74,7 @@ def test_a_reload_warns_of_pending_calls_that_the_release_cannot_run(tmp_path):
 
 
 @pytest.mark.requires("pure")
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+@pytest.mark.parametrize("release", [pytest.param("0.3.0", marks=pytest.mark.thorough), "0.4.0", "0.5.0"])
 @pytest.mark.parametrize("direction", ["upgrade", "rollback"])
 def test_a_running_supervisor_starts_instances_of_another_release(tmp_path, direction, release):
     """A deploy replaces only the instances, so `synod instance`, its options and its pipes must stay compatible."""
