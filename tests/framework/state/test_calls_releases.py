@@ -18,10 +18,10 @@ from test_state_cells import few_shards
 
 import synod
 from client.client_systems import PATIENCE_S
-from synod.formats.state import CallFields, FunctionRecord, Layout, shown_arguments
+from synod.formats.state import CallFields, FunctionRecord, Layout, describe_call, shown_call
 from synod.framework.service.owned_keys.stored_calls import _release_check
 from synod.framework.state import StateAdmin, drop_call, read_functions
-from synod.tools.cli._state_calls import show_calls
+from synod.tools.cli._state_calls import drop, retry, show_calls
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 
@@ -198,5 +198,45 @@ async def test_operators_see_arguments_without_secrets():
     assert "HIDE" not in text + json.dumps(document)
     assert document["calls"][0]["arguments"]["login"] == {"user": "ann", "word": "***", "hint": "***"}
     assert 'at="2030-01-02"' in text
-    unknown = shown_arguments(call.fields(), FunctionRecord())
+    unknown = shown_call(call.fields(), FunctionRecord()).arguments
     assert (unknown["login"]["word"], unknown["at"], unknown["more"]["n"]) == ("***", "2030-01-02", 2)
+
+
+@pytest.mark.parametrize(("attempts", "said"), [(1, "was set aside"), (None, "will be retried")])
+async def test_a_secret_argument_is_hidden_in_the_key_and_the_error_too(attempts, said, caplog):
+    """That holds for the commands, the log, and the list from which the dashboard and the findings are made."""
+    world = World()
+
+    @world.app.writes(key="/lots/{lot}/{token}/{word}", attempts=attempts)
+    def close(lot: str, token: str, word: SecretStr):
+        raise ValueError(f"{synod.current_run().key} rejects {token!r}")
+
+    world.close = close
+    async with world.running():
+        await send(world, "a/b", "HIDE/1", "HIDE 2")
+        with pytest.raises(synod.SynodError):
+            await world.app.run_calls(LATER_S)
+        admin, [call] = StateAdmin(world.app.cell, "calls"), await world.pending()
+        world.outbox.stop()
+        listed = describe_call(*call, (await read_functions(world.app.cell, "calls"))[0])
+        outputs = [await show_calls(admin), await retry(admin, call.id), await drop(admin, call.id)]
+        assert await world.pending() == []
+    lines = [line for line in caplog.messages if said in line]
+    for output in (listed, lines, *(part for pair in outputs for part in pair)):
+        assert "close/a%2Fb/***/***" in str(output)
+        assert "HIDE" not in str(output)
+    assert "/lots/a%2Fb/***/*** rejects '***'" in listed.error
+
+
+@pytest.mark.parametrize(
+    ("to", "arguments", "shown"),
+    [
+        ("f/7/1234", {"lot": 7, "pin": 1234}, "f/7/***"),
+        ("f/a/b/c", {"secret": "b//c/", "lot": "a"}, "f/a/***/***"),
+        ("f/a/b", {"path": "/a/b", "password": "other"}, "f/a/b"),
+        ("f/https:%2F%2Fu:HIDE@host", {"url": "https://u:HIDE@host"}, "f/***"),
+        ("f/1.5", {"price": "1.50"}, "f/1.5"),
+    ],
+)
+def test_only_the_secret_parts_of_a_key_are_hidden(to, arguments, shown):
+    assert shown_call(CallFields(to, arguments), FunctionRecord()).to == shown

@@ -28,9 +28,8 @@ ERROR = 'ValueError: <img src=x> "card" declined'
 
 
 def call(number, due_in_s, error=""):
-    fields = CallFields(
-        f"charge/<b>{number}", {"failures": 1, "error": "an argument", "token": "t0"}, 3 * bool(error), error
-    )
+    arguments = {"failures": 1, "error": "an argument", "token": "t0", "order": f"<b>{number}"}
+    fields = CallFields(f"charge/<b>{number}", arguments, 3 * bool(error), error)
     return StoredCall(StoredCall.name_of(int(1000 * (time.time() + due_in_s)), f"{number:032x}"), fields.encoded())
 
 
@@ -85,7 +84,7 @@ async def test_calls_are_listed_counted_and_diagnosed_without_an_instance(tmp_pa
         assert counts(page) == [(4, 1, 1)]
         listed = [(row["to"][-1], row["is_overdue"], row["error"]) for row in page["calls"][0]["calls"]]
         assert listed == [("1", False, ERROR), ("2", True, ""), ("3", False, ""), ("4", False, "")]
-        assert page["calls"][0]["calls"][0]["arguments"] == 'failures=1, error="an argument", token="***"'
+        assert page["calls"][0]["calls"][0]["arguments"] == 'failures=1, error="an argument", token="***", order="<b>1"'
         assert counts(await running.page("calls?chroot=/other")) == []
 
         metrics = (await http.get(f"http://{running.server.config.http}/metrics")).text

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ._call_arguments import arguments_text, shown_arguments
+from ._call_arguments import arguments_text, shown_call
 from ._call_report import (
     CALL_OVERDUE_MS,
     CALL_REPORT,
@@ -63,5 +63,5 @@ __all__ = [
     "encode_limits",
     "encode_shapes",
     "retried_call_name",
-    "shown_arguments",
+    "shown_call",
 ]

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from synod.formats import TEXT_CHARS_MAX, number_of, objects_of, read_object, text_of
 
-from ._call_arguments import arguments_text, shown_arguments
+from ._call_arguments import arguments_text, shown_call
 from ._functions import FunctionRecord
 from ._stored_calls import CallFields, StoredCall
 
@@ -104,6 +104,6 @@ def describe_call(name: str, value: bytes, functions: FunctionRecord) -> ListedC
     if not StoredCall.is_name(name):
         return None
     call = StoredCall(name, value)
-    fields = call.fields() or CallFields("?", {}, 0, "the value was not written by synod")
-    texts = fields.to, fields.error, arguments_text(shown_arguments(fields, functions))
+    fields = shown_call(call.fields() or CallFields("?", {}, 0, "the value was not written by synod"), functions)
+    texts = fields.to, fields.error, arguments_text(fields.arguments)
     return ListedCall(call.id, call.due_ms, fields.failures, *(text[:TEXT_CHARS_MAX] for text in texts))

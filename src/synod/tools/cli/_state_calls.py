@@ -1,4 +1,4 @@
-"""`synod state NAME --calls`, `--retry` and `--drop`. The list hides secret arguments."""
+"""`synod state NAME --calls`, `--retry` and `--drop`. They hide secret arguments, also in a call's key and error."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import time
 from typing import Any, Final
 
 from synod.base import printable, shortened
-from synod.formats.state import CALL_OVERDUE_MS, CallFields, StoredCall, arguments_text, shown_arguments
+from synod.formats.state import CALL_OVERDUE_MS, CallFields, FunctionRecord, StoredCall, arguments_text, shown_call
 from synod.framework.state import StateAdmin, all_calls, drop_call, read_functions, retry_call
 from synod.tools.common import format_duration
 
@@ -26,22 +26,19 @@ async def show_calls(admin: StateAdmin) -> tuple[object, str]:
     functions, _ = await read_functions(admin.locator.cell, admin.name)
     now_ms = int(time.time() * 1000)
     counts = dict.fromkeys(("pending", "overdue", "failing"), 0)
-    earliest: dict[str, list[dict[str, Any]]] = {"set aside": [], "failing": [], "overdue": [], "pending": []}
+    earliest: dict[str, list[StoredCall]] = {"set aside": [], "failing": [], "overdue": [], "pending": []}
     set_aside = 0
     async for stored in all_calls(rows.calls):
-        call, is_overdue = _described(stored), now_ms - stored.due_ms > CALL_OVERDUE_MS
+        is_failing, is_overdue = (stored.fields() or _DAMAGED).failures > 0, now_ms - stored.due_ms > CALL_OVERDUE_MS
         counts["pending"] += 1
         counts["overdue"] += is_overdue
-        counts["failing"] += call["failures"] > 0
+        counts["failing"] += is_failing
         set_aside += stored.is_set_aside
-        status = "failing" if call["failures"] else "overdue" if is_overdue else "pending"
-        call["status"] = status = "set aside" if stored.is_set_aside else status
-        call["arguments"] = stored
-        bisect.insort(earliest[status], call, key=lambda call: call["due_ms"])
+        status = "failing" if is_failing else "overdue" if is_overdue else "pending"
+        status = "set aside" if stored.is_set_aside else status
+        bisect.insort(earliest[status], stored, key=lambda call: call.due_ms)
         del earliest[status][SHOWN_MAX:]
-    shown = [call for calls in earliest.values() for call in calls]
-    for call in shown:
-        call["arguments"] = shown_arguments(call["arguments"].fields() or _DAMAGED, functions)
+    shown = [_described(call, functions) | {"status": status} for status, calls in earliest.items() for call in calls]
     lines = [f"{printable(admin.name)}: " + ", ".join(f"{count:,} {status}" for status, count in counts.items())]
     if shown:
         header = ("ID", "status", "due", "to", "arguments", "failures", "error")
@@ -58,7 +55,8 @@ async def show_calls(admin: StateAdmin) -> tuple[object, str]:
 async def retry(admin: StateAdmin, call_id: str) -> tuple[object, str]:
     """Make a call due now."""
     async with admin.changing_calls() as table:
-        call = _described(await retry_call(table, call_id))
+        functions, _ = await read_functions(admin.locator.cell, admin.name)
+        call = _described(await retry_call(table, call_id), functions)
     when = "at the next scan, within 10 s" if await admin.locator.instances() else "when an instance starts"
     return {"retried": call_id, "to": call["to"]}, f"the call to {_target(call)} is due now, and is found {when}"
 
@@ -66,13 +64,21 @@ async def retry(admin: StateAdmin, call_id: str) -> tuple[object, str]:
 async def drop(admin: StateAdmin, call_id: str) -> tuple[object, str]:
     """Delete a call."""
     async with admin.changing_calls() as table:
-        call = _described(await drop_call(table, call_id))
+        functions, _ = await read_functions(admin.locator.cell, admin.name)
+        call = _described(await drop_call(table, call_id), functions)
     return {"dropped": call_id, "to": call["to"]}, f"dropped the call to {_target(call)}"
 
 
-def _described(call: StoredCall) -> dict[str, Any]:
-    to, _, failures, error = call.fields() or _DAMAGED
-    return {"id": call.id, "due_ms": call.due_ms, "to": shortened(to), "failures": failures, "error": shortened(error)}
+def _described(call: StoredCall, functions: FunctionRecord) -> dict[str, Any]:
+    to, arguments, failures, error = shown_call(call.fields() or _DAMAGED, functions)
+    return {
+        "id": call.id,
+        "due_ms": call.due_ms,
+        "to": shortened(to),
+        "failures": failures,
+        "error": shortened(error),
+        "arguments": arguments,
+    }
 
 
 def _target(call: dict[str, Any]) -> str:

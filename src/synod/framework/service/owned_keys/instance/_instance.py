@@ -267,7 +267,14 @@ class LocalInstance:
             check_service(self.ownership.directory, self._rules)
             if self._reader is not None:
                 store = self._reader.located
-                outbox = Outbox(store, self.ownership, self._key_table, partial(self._deliver, self), self.call_limits)
+                outbox = Outbox(
+                    store,
+                    self.ownership,
+                    self._key_table,
+                    partial(self._deliver, self),
+                    self.call_limits,
+                    self.receivers,
+                )
                 self.stateful = StatefulApp(self.service, store, SESSION_MS / 1000, self._key_table, outbox)
                 self.stateful.reader = self._reader
             if self.preloads_views:
@@ -387,6 +394,7 @@ class LocalInstance:
             self._key_table,
             partial(self._deliver, self),
             self.call_limits,
+            self.receivers,
             is_pipelined=options.is_pipelined,
         )
         self.stateful = StatefulApp(

@@ -34,7 +34,9 @@ from synod.framework.service.owned_keys.transactions import OwnKey
 from synod.framework.shards import KeyTooLong, Run, RunCancelled, Stalls, call_after, current_run
 from synod.framework.state import CallTable
 
+from ._failure_log import for_log
 from ._limits import CONCURRENCY, CallLimits, Slots
+from ._release_check import Receiver
 
 _log = logging.getLogger("synod.state")
 
@@ -69,10 +71,18 @@ class _NoSlot(Problem):
 class Attempts:
     """What the attempts in one instance share."""
 
-    def __init__(self, service: str, cell: Cell, calls: CallTable, limits: Mapping[str, CallLimits]) -> None:
+    def __init__(
+        self,
+        service: str,
+        cell: Cell,
+        calls: CallTable,
+        limits: Mapping[str, CallLimits],
+        functions: Mapping[str, Receiver],
+    ) -> None:
         self.service = service
         self.cell = cell
         self.calls = calls
+        self.functions = functions
         self.isolation = Slots(1)
         self.survived: deque[str] = deque(maxlen=4 * CONCURRENCY)
         """The IDs of calls whose count of unfinished attempts could not be cleared, because of an outage."""
@@ -103,8 +113,7 @@ class Attempts:
                 "--retry or --drop.",
                 self.service,
                 call.id,
-                fields.to if (fields := call.fields()) else "?",
-                error,
+                *for_log(call, error, self.functions),
             )
 
 

@@ -1,11 +1,24 @@
-"""Keeps a backlog of failing stored calls from flooding the log. Each call's record has its own error."""
+"""Keeps failing stored calls from flooding the log, and their secrets out of it. Each record has its own error."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 from typing import Final
 
+from synod.formats.state import CallFields, FunctionRecord, StoredCall, shown_call
+
+from ._release_check import Receiver
+
 _INTERVAL_S: Final = 60.0
+
+
+def for_log(call: StoredCall, error: str, functions: Mapping[str, Receiver]) -> tuple[str, str]:
+    """Return the target of a call and the text of its error, without the call's secret arguments."""
+    fields = (call.fields() or CallFields("?", {}))._replace(error=error)
+    name = fields.function
+    shown = shown_call(fields, FunctionRecord({name: functions[name].signature()} if name in functions else {}))
+    return shown.to, shown.error
 
 
 class FailureLog:

@@ -31,8 +31,9 @@ from synod.framework.state import Store
 
 from ._attempts import Attempts
 from ._call_queue import PER_KEY, PER_PIPELINED_KEY, QUEUED_MAX, CallQueue, Queued
-from ._failure_log import FailureLog
+from ._failure_log import FailureLog, for_log
 from ._limits import CallLimits
+from ._release_check import Receiver
 
 _log = logging.getLogger("synod.state")
 
@@ -60,6 +61,7 @@ class Outbox:
         table: the keys of the service.
         deliver: runs a call at the owner of its key, unless the call is gone.
         limits: of each function.
+        functions: of this release, by name.
         is_pipelined: whether the calls to one key can share commits.
     """
 
@@ -70,6 +72,7 @@ class Outbox:
         table: KeyTable,
         deliver: Deliver,
         limits: Mapping[str, CallLimits],
+        functions: Mapping[str, Receiver],
         *,
         is_pipelined: bool = False,
     ) -> None:
@@ -83,7 +86,7 @@ class Outbox:
         self._table = table
         self._rng = rng_here()
         self._loop = asyncio.get_running_loop()
-        self.attempts = Attempts(self._service, ownership.directory.cell, self.calls, limits)
+        self.attempts = Attempts(self._service, ownership.directory.cell, self.calls, limits, functions)
         self._queue = CallQueue(self.attempts.limits_of, PER_PIPELINED_KEY if is_pipelined else PER_KEY)
         self._failure_log = FailureLog()
         self._deliveries: dict[str, asyncio.Task[None]] = {}
@@ -144,7 +147,7 @@ class Outbox:
         except (KeyTooLong, ValueError) as error:
             raise UserError(f"the call of {fields.function} was not sent, because of its arguments: {error}") from None
         if found is None or not found[1]:
-            raise UserError(f"the call {to!r:.200} was not sent, because its arguments do not fit the function's key")
+            raise UserError(f"the call of {fields.function} was not sent, because its arguments do not fit its key")
         call_id = f"{shard_of(key, len(STATE_BUCKETS)):02x}{self._rng.getrandbits(120):030x}"
         delay_ms = math.ceil(delay_s * 1000) + 1 if delay_s > 0 else 0  # the clock rounds down
         return StoredCall(StoredCall.name_of(self.clock.wall_ms() + delay_ms, call_id), value)
@@ -245,11 +248,11 @@ class Outbox:
 
     async def _postpone(self, call: StoredCall, error: Exception) -> None:
         fields = call.fields()
-        to = fields.to if fields else "?"
         later = call.postponed(UNFINISHED_ERROR if call.counts().unfinished else str(error), self.clock.wall_ms())
-        if self._failure_log.allows(to.partition("/")[0], error):  # afterward, because logging escapes the error's text
+        if self._failure_log.allows(fields.function if fields else "?", error):
+            to, text = for_log(call, repr(error), self.attempts.functions)
             _log.warning(
-                "%s: the stored call %s to %.200r failed, and will be retried: %r", self._service, call.id, to, error
+                "%s: the stored call %s to %.200r failed, and will be retried: %s", self._service, call.id, to, text
             )
         if await self.calls.replace(call.name, later):
             self.add([later])

@@ -30,7 +30,16 @@ from contextvars import Context
 from typing import Final, Protocol
 
 from synod.base import BadVersion, NodeExists, SynodError, printable, shortened
-from synod.formats.state import ANY_FUNCTION, CallFields, FunctionRecord, Layout, Misfit, Signature, StoredCall
+from synod.formats.state import (
+    ANY_FUNCTION,
+    CallFields,
+    FunctionRecord,
+    Layout,
+    Misfit,
+    Signature,
+    StoredCall,
+    shown_call,
+)
 from synod.framework.service.owned_keys.hosting import supervisor
 from synod.framework.shards import Ownership
 from synod.framework.state import CallTable, StateAdmin, all_calls, read_functions
@@ -192,7 +201,8 @@ class ReleaseCheck:
             if name not in self._functions:
                 found[name] = Misfit(name, call.id, "it has no function of that name")
             elif reason := self._functions[name].misfit(fields):
-                found[name] = Misfit(name, call.id, shortened(reason, 200))
+                shown = shown_call(fields._replace(error=reason), FunctionRecord(self._signatures))
+                found[name] = Misfit(name, call.id, shortened(shown.error, 200))
             elif _differs(key := self._signatures[name].key, old_key):
                 found[name] = Misfit(name, call.id, f"they were sent for {old_key}, and would run for {key}", old_key)
             if found.keys() >= record.suspects or len(found) == _MISFITS_MAX:
