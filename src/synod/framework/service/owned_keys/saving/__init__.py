@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ._decision import REPEAT_ELSEWHERE
+from ._response import current_response
 from ._stateful import StatefulApp
 
-__all__ = ["REPEAT_ELSEWHERE", "StatefulApp"]
+__all__ = ["REPEAT_ELSEWHERE", "StatefulApp", "current_response"]

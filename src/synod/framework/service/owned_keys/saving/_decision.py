@@ -2,21 +2,25 @@
 
     response                                            changes      stored for a retry with its Idempotency-Key
     --------------------------------------------------  -----------  -------------------------------------------
-    301, 307 or 308, without a change                   (none)       nothing
+    500, after an error of synod ***                    discarded    nothing; synod's own response replaces it
+    below 400, but the view has rejected it ** ***      discarded    the response *, except for 301, 307 and 308
+    301, 307 or 308 of a view, without a change         (none)       nothing
     result of a keyed function, without a change        (none)       nothing
-    status below 400                                    saved        the response *
-    500, after an error of synod                        discarded    nothing; synod's own response replaces it
-    400 or above, after `Run.save`                      discarded    the response *
+    below 400, and the view has not raised              saved        the response *
+    any other, after `Run.save`                         discarded    the response *
     4xx, after a keyed function's separate change **    discarded    the response *
     4xx of a transaction that has read state **         discarded    the response, if it is small enough
     any other                                           discarded    nothing
 
-    *  For a stream, only that it began. A successful stream is saved again before its last byte.
-    ** Except 401, 408, 423, 425 and 429, which ask for a retry.
+    *   For a stream, only that it began. A successful stream is saved again before its last byte.
+    **  Except 401, 408, 423, 425 and 429, which ask for a retry.
+    *** An exception handler or middleware may hide the view's exception behind a status below 400. The status that the
+        exception stands for then counts (`_view_failure`). A redirect that the view raises is a response, not a failure.
 
 A redirect is not stored so that the client can follow it with the same `Idempotency-Key`. A handler that rejects a request
 may have undone its calls, as with a refund. If it ran again, it would take the stored result of the debit for a payment.
 A transaction's rejection is final because a delayed attempt could otherwise succeed after the client was told no.
+So is a rejection behind a status below 400, which no client repeats on purpose.
 After a server error, the retry has to run to finish the request.
 """
 
@@ -49,6 +53,10 @@ class Facts(Protocol):
         """Whether it is the call of a keyed function."""
 
     @property
+    def raised_status(self) -> int:
+        """The error status that the exception of its view stands for, or 0 if the view has not failed."""
+
+    @property
     def has_failed(self) -> bool:
         """Whether an error of synod is the reason for its 500."""
 
@@ -75,12 +83,17 @@ class Facts(Protocol):
 
 def decide(status: int, facts: Facts, *, has_idempotency_key: bool) -> Decision:
     """Apply the table."""
+    looks_answered = False
+    if status < 400 and (raised := facts.raised_status):
+        looks_answered, status = status not in REPEAT_ELSEWHERE, raised
     if status < 400:
         return Decision.SAVE_AND_STORE if has_idempotency_key and not _may_run_again(status, facts) else Decision.SAVE
     if status == 500 and facts.has_failed:
         return Decision.REPLACE
     is_rejection = status < 500 and status not in _TRY_LATER
-    is_final = facts.has_saved or (is_rejection and (facts.has_changed_others or facts.is_transaction_result))
+    is_final = facts.has_saved or (
+        is_rejection and (looks_answered or facts.has_changed_others or facts.is_transaction_result)
+    )
     return Decision.DISCARD_AND_STORE if has_idempotency_key and is_final else Decision.DISCARD
 
 

@@ -3,7 +3,7 @@
 The headers of a streamed write wait for the first part of the body, except with `text/event-stream`. If the save before
 the last byte fails, the connection is closed, so the caller sees an incomplete response. `BaseHTTPMiddleware` hides
 failures from this module: it runs the handler in a separate task, passes the response on later, and ends a stream
-normally when its generator has raised.
+normally when its generator has raised. So `adapters` reports the exceptions of views to `SavingResponse.note_raised`.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
+from contextvars import ContextVar
 from functools import partial
 from typing import Final
 
@@ -33,11 +34,20 @@ from synod.framework.state import KeyState, StateMismatch
 
 from ._decision import Decision, decide
 from ._pipelined_write import PipelinedWrite
+from ._view_failure import ViewFailure, storable
 
 _log = logging.getLogger("synod.state")
 
 START: Final = "http.response.start"
 BODY: Final = "http.response.body"
+
+CURRENT_RESPONSE: Final[ContextVar[SavingResponse | None]] = ContextVar("synod_response", default=None)
+
+
+def current_response() -> SavingResponse | None:
+    """Return the response of the write that the calling code serves, or None if that is no write with state."""
+    response, run = CURRENT_RESPONSE.get(), run_if_any()
+    return response if response is not None and run is not None and response.run is run else None
 
 
 class SavingResponse:
@@ -61,6 +71,7 @@ class SavingResponse:
         "_is_sized",
         "_send",
         "app",
+        "hides_changes",
         "is_aborted",
         "is_begun",
         "is_call",
@@ -71,6 +82,7 @@ class SavingResponse:
         "state",
         "status",
         "transaction",
+        "view_failure",
     )
 
     def __init__(
@@ -90,6 +102,10 @@ class SavingResponse:
         self.pipelined = pipelined
         self.transaction = transaction
         self.status = 0
+        """Of the response. Once a response that hides an exception has begun, the status that the exception stands for."""
+        self.view_failure: ViewFailure | None = None
+        self.hides_changes = False
+        """Whether changes were discarded behind a status below 400."""
         self.is_call = calls is not None and run is not None and run.is_call
         self.is_transaction_result = False
         self.is_begun = False
@@ -103,6 +119,10 @@ class SavingResponse:
         self._calls = calls
         self._held: list[Message] = []
         self._is_sized = False
+
+    @property
+    def raised_status(self) -> int:
+        return 0 if self.view_failure is None else self.view_failure.status
 
     @property
     def has_failed(self) -> bool:
@@ -130,6 +150,18 @@ class SavingResponse:
         run = run_if_any()  # a request with `busy="share"` has one too
         has_effects = run is not None and (run.has_effects or (self.transaction is not None and run.has_sent_write))
         return self.state.is_saved or has_effects
+
+    def note_raised(self, error: BaseException, status: int | None, route: object, *, has_begun: bool) -> None:
+        """Save nothing more, unless the view has raised a response such as a redirect. See `ViewFailure.of`."""
+        is_response = status is not None and status < 400 and not has_begun
+        is_of_function = self.transaction is not None and self.transaction.has_function_raised(error)
+        if self.view_failure is None and (is_of_function or not is_response):
+            self.view_failure = ViewFailure.of(error, status, route, has_begun=has_begun)
+
+    def note_view_begins(self) -> None:
+        """Let middleware run a view again after a failure that has left no change behind."""
+        if self.view_failure is not None and not self.status and not self.has_changes:
+            self.view_failure = None
 
     async def send(self, message: Message) -> None:
         """Take a message from the application.
@@ -176,11 +208,16 @@ class SavingResponse:
 
     async def _save_and_begin(self, held: list[Message], *, is_whole: bool) -> None:
         transaction, status = self.transaction, self.status
+        if status < 400 and transaction is not None and self.view_failure is None:
+            await transaction.seal()
+        if status < 400 and (failure := self.view_failure) is not None:
+            self.status, self.state.can_send, self.hides_changes = failure.status, False, self.has_changes
+            if failure.has_begun and self.hides_changes:  # the view's own success would claim that they were saved
+                self._abort()
+                return
         if status == 500:
             self.note_unhandled(sys.exception())
-        elif status < 400 and transaction is not None:
-            await transaction.seal()
-        elif transaction is not None and is_whole and (transaction.is_joined or self.state.is_used):
+        elif self.status >= 400 and transaction and is_whole and (transaction.has_read or self.state.is_used):
             self.is_transaction_result = sum([len(part.get("body", b"")) for part in held]) <= BODY_BYTES_MAX
         if self.pipelined is not None and is_whole:
             self.pipelined.defer()
@@ -199,7 +236,10 @@ class SavingResponse:
                 await self._roll_back()
             case Decision.DISCARD_AND_STORE:
                 await self._roll_back()
-                await self._store_error(held if is_whole else None)
+                whole = held if is_whole else None
+                if status < 400 and (stored := storable(whole)) is not whole:
+                    whole = None if self.has_applied else stored
+                await self._store_error(whole)
             case Decision.REPLACE:
                 self._abort()
                 return
@@ -254,10 +294,10 @@ class SavingResponse:
         if self.pipelined is not None and not self.is_begun:
             await self.pipelined.confirm()
         if is_last and self.status < 400:
-            if self.run is None or not self.run.loss:
+            if self.run is None or not (self.run.loss or self.view_failure):
                 await self._save_end()
                 self.is_saved = self.run is not None
-            elif self.state.is_changed:  # canceled midway: a complete response would claim that this was saved
+            elif self.state.is_changed:  # stopped midway: a complete response would claim that this was saved
                 return
         await self._send(message)
 

@@ -33,6 +33,14 @@ def current_savepoint(service: str) -> Savepoint | None:
     return current if isinstance(current, Savepoint) else current.savepoint()
 
 
+def note_state_read() -> None:
+    """Tell the current transaction, if there is one, that its response may depend on the state of some service."""
+    if isinstance(current := CURRENT.get(), Savepoint):
+        current = current.transaction
+    if current is not None:
+        current.note_read()
+
+
 class Savepoint:
     """What the handler, or one running function, has changed through the functions that it has awaited.
 
@@ -105,6 +113,9 @@ class Savepoint:
                 result = await (function() if run_s is RUN_S else self._within(run_s, name, function))
             async with inner.lock:
                 await self._keep(state)
+        except Exception as error:
+            transaction.note_function_error(error)
+            raise
         finally:
             inner.is_over = True
             run.lose()

@@ -85,6 +85,8 @@ class Transaction:
     _keys: HeldKeys | None = None
     restarts: tuple[Reason, ...] = ()
     _copies: tuple[Copy, ...] = ()
+    _has_looked = False
+    _function_errors: tuple[Exception, ...] = ()
     _is_committed: bool | None = None
     _may_have_saved = False
     _is_settled = True
@@ -153,6 +155,23 @@ class Transaction:
     def note_copy(self, key: str, value: object) -> None:
         """Remember a result of `state_of`, to warn if the handler changes it."""
         self._copies += (Copy(key, value),)
+
+    def note_read(self) -> None:
+        """Remember that the handler has read state in another way than by `synod.state` or a function."""
+        self._has_looked = True
+
+    @property
+    def has_read(self) -> bool:
+        """Whether the handler has read state, or has awaited a function, which may have. See also `KeyState.is_used`."""
+        return self.is_joined or self._has_looked or bool(self.run.calls)
+
+    def note_function_error(self, error: Exception) -> None:
+        """Remember an exception for which a function's changes were discarded."""
+        self._function_errors += (error,)
+
+    def has_function_raised(self, error: BaseException) -> bool:
+        """Return whether an exception has come out of a function."""
+        return any(error is raised for raised in self._function_errors)
 
     def idempotency_key_for(self, function: str, key: str) -> str | None:
         """Return `Run.idempotency_key` for the next call of a function. It is the same in every attempt."""
@@ -332,6 +351,7 @@ class Transaction:
             self.is_sealed, self._is_committed = True, is_committed
             with _creating:
                 self._key_state = self._root = None  # they refer to this object
+            self._function_errors = ()  # and so do their tracebacks
             if self._keys is not None:
                 self._keys.release(is_settled=self._is_settled)
             if self._ended is not None:
