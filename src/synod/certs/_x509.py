@@ -1,4 +1,4 @@
-"""Builds and signs X.509 certificates. This is the only module that imports `cryptography`: import it lazily."""
+"""Builds and signs X.509 certificates. It imports `cryptography`, so import it lazily."""
 
 from __future__ import annotations
 

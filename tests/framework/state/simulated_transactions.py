@@ -1,6 +1,7 @@
 """A service with `atomic=True` in the simulator: three real instances, whose handlers record what they read and write.
 
-A request names up to three accounts, and the first is its own key. An account whose balance reaches 0 is deleted.
+A request names up to three accounts, and the first is its own key. A keyless write changes the first through a function instead.
+An account whose balance reaches 0 is deleted.
 
     kind of request  what its handler does
     ---------------  --------------------------------------------------------------------------------------------
@@ -114,6 +115,7 @@ class AtomicBank:
         self.network = Network(world, self.instances, self.seen)
         self._options = {"pipelined": pipelined, "session_timeout_ms": session_ms}
         self._requests: list[Request] = []
+        self._keyless: set[int] = set()  # the numbers of requests
         self._transactions: list[Transaction] = []
         self._changes: list[dict[str, str]] = []  # of each transaction; its writes once its handler has succeeded
         self._calls: dict[int, Request] = {}  # by the number of the transaction that has sent each
@@ -132,7 +134,7 @@ class AtomicBank:
 
         async def execute(request: Request, attempt: Attempt) -> int:
             transaction = self._begin(attempt)
-            if request.kind != "read":
+            if request.kind != "read" and request.number not in self._keyless:
                 self.owners[request.item[0]] = instance
             await handle(request, transaction.number, *request.item)
             await self._reach(request, END, instance)
@@ -142,9 +144,11 @@ class AtomicBank:
 
         async def handle(request: Request, number: int, first: str, second: str = "", third: str = "") -> None:
             amounts = {"add": 1, "claim": 1, "split": -2, "delete": None, "purge": None}
-            self._change(
-                number, first, 0 if request.kind in ("grant", "audit", "read") else amounts.get(request.kind, -1)
-            )
+            amount = 0 if request.kind in ("grant", "audit", "read") else amounts.get(request.kind, -1)
+            if request.number in self._keyless:
+                await change(first, number, amount)
+            else:
+                self._change(number, first, amount)
             match request.kind:
                 case "transfer" | "grant" | "call":
                     await change(second, number, 1)
@@ -233,7 +237,10 @@ class AtomicBank:
 
     # -- its callers ----------------------------------------------------------------------------------------
 
-    def request(self, kind: str, accounts: str, *, has_key: bool = False) -> Request:
+    def request(self, kind: str, accounts: str, *, has_key: bool = False, is_keyless: bool = False) -> Request:
+        """`has_key` stands for an Idempotency-Key, and `is_keyless` for a route without a key."""
+        if is_keyless:
+            self._keyless.add(len(self._requests))
         self._requests.append(Request(len(self._requests), accounts, kind, has_key))
         return self._requests[-1]
 
@@ -242,13 +249,20 @@ class AtomicBank:
         request.attempts.append(attempt := Attempt(self.world.now))
         self.seen["attempts"] += 1
         self.seen["attempts during the plan"] += not self.world._world.healed
-        path = KEY.format(account=request.item[0]).encode()
+        is_keyless = request.number in self._keyless
+        path = b"/keyless" if is_keyless else KEY.format(account=request.item[0]).encode()
+        self.seen["keyless writes at an instance without keys"] += is_keyless and not self.has_keys(at)
         with contextlib.suppress(Broken, TimeoutError):
             async with asyncio.timeout(timeout_s):
                 if await self.instances.exchange(client, at, request, path, self._acknowledge):
                     self.seen["replayed"] += 1
         self.seen[attempt.told] += 1
         return attempt.told == "response"
+
+    def has_keys(self, instance: int) -> bool:
+        """Return whether an instance has a shard, as far as it knows."""
+        local = self.instances.services[instance]._instance
+        return local is not None and local.name in local.ownership.directory.table.instances
 
     async def insist(self, client: PeerClient, kind: str, accounts: str, at: int) -> None:
         """Send new requests until one succeeds."""

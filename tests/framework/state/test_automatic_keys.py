@@ -1,16 +1,18 @@
 """The idempotency keys that an instance with `atomic=True` adds to forwarded writes: who sees them, and what they may store."""
 
+import asyncio
 import contextlib
 import sqlite3
 
+import httpx2
 import pytest
 from transactions_world import bump, running
 
 import synod
-from synod.framework.service.asgi import GENERATED_KEY_PREFIX
 from synod.framework.service.owned_keys.retries import OPTIONS_IN_SCOPE, AutomaticKeys, _automatic_keys
 from synod.framework.service.peers import RESENT
 from synod.framework.service.routes import Keyed
+from synod.framework.shards import GENERATED_KEY_PREFIX
 
 BYTES_MAX = 1 << 20
 
@@ -99,3 +101,52 @@ def test_space_returns_when_the_records_expire(monkeypatch, headers, kept_s):
     assert sender.fill(100) == 0
     sender.now = kept_s
     assert sender.fill(100) == count
+
+
+async def everything_in(cell, path="/"):
+    """Return the names and values of all znodes."""
+    try:
+        value, names = (await cell.get(path))[0], await cell.children(path)
+    except synod.NoNode:
+        return b""
+    below = await asyncio.gather(*(everything_in(cell, f"{path.rstrip('/')}/{name}") for name in names))
+    return b"".join([path.encode(), value or b"", *below])
+
+
+@pytest.mark.usefixtures("synod_cell")
+@pytest.mark.parametrize("atomic", [True, False])
+async def test_the_cell_has_only_the_responses_that_clients_have_asked_to_store(atomic):
+    async def token(_node):
+        bump()
+        return f"token-{synod.current_run().key[-2:]}-{bump()}"
+
+    async def login(node):
+        return await node.do("f1", world.plan(token))
+
+    async with running(atomic=atomic) as world:
+        cell, key = world.first.app.cell, world.key_at(1, "b")
+        async with httpx2.AsyncClient(transport=synod.Transport(cell)) as http:
+            through_transport = (await http.post(f"http://bank/k/{key}/async/{world.plan(login)}")).json()
+        forwarded = (await world.post(key, login)).json()
+        asked_for = (await world.post(key, login, once="mine")).json()
+        stored = await everything_in(cell)
+        assert [text.encode() in stored for text in (through_transport, forwarded, asked_for)] == [False, False, True]
+
+
+@pytest.mark.usefixtures("synod_cell")
+async def test_a_request_that_keeps_its_key_during_a_move_does_not_publish_its_generated_key():
+    seen, done = asyncio.Future(), asyncio.Event()
+
+    async def hold(_node):
+        seen.set_result(synod.current_run().idempotency_key)
+        await done.wait()
+
+    async with running() as world:
+        request = asyncio.create_task(world.post(world.key_at(1, "b"), hold))
+        generated = await seen
+        leaving = asyncio.create_task(world.nodes[1].app.close())
+        while b'"idempotency_key"' not in (stored := await everything_in(world.first.app.cell)):  # noqa: ASYNC110 -- no event
+            await asyncio.sleep(0.02)
+        done.set()
+        await asyncio.gather(request, leaving)
+        assert generated.encode() not in stored

@@ -286,15 +286,18 @@ async def test_headers_may_be_an_iterator_and_a_key_cannot_forge_log_lines(caplo
 async def test_this_version_and_0_3_0_read_the_records_of_each_other():
     old = runpy.run_path(str(unpacked("0.3.0") / "synod/framework/service/owned_keys/_stored_response.py"))
     scope, start, sent = {"headers": [(b"cookie", b"a")]}, {"status": 201, "headers": []}, asyncio.Queue()
-    before, now = old["fingerprint_of"]("hash", scope), stored.Fingerprint(stored.fingerprint_of("hash", scope), "hash")
+    before, now = (
+        old["fingerprint_of"]("hash", scope),
+        stored.Fingerprint(stored.fingerprint_of("hash", scope), "hash", "k"),
+    )
     await old["replay"](stored.record_of(now, start, b"body", 100), before, sent.put)
-    record = stored.Record.of(old["record_of"](before, start, b"body"))
+    record = stored.Record.of(old["record_of"](before, start, b"body"), "k")
     record.check(now)
     await record.replay(sent.put)
     assert [sent.get_nowait()[name] for name in 2 * ["status", "body"]] == 2 * [201, b"body"]
     with pytest.raises(Problem, match="already been applied"):
         await old["replay"](stored.without_response(now, is_complete=True), before, sent.put)
     with pytest.raises(Problem, match="may not have finished"):
-        await stored.Record.of(old["without_response"](before)).replay(sent.put)
+        await stored.Record.of(old["without_response"](before), "k").replay(sent.put)
     with pytest.raises(Problem, match="withheld"):
         record.check(now._replace(whole="other"))

@@ -16,6 +16,7 @@ from framework.state.transaction_scenarios import FAULTS, KINDS, run_random, run
 from synod.sim import Plan
 
 WANTED = {*KINDS, "call", "replayed", "restarts", "revocations", "late commits", "commits that rest on an absent key"}
+WANTED.add("keyless writes at an instance without keys")
 
 RACES = {
     "late-commit": (scenarios.late_commit, "late commits"),
@@ -27,6 +28,7 @@ RACES = {
     "torn-rejection": (partial(scenarios.torn_read, "reject"), "restarts"),
     "busy-lender": (scenarios.busy_lender, "claim"),
     "busy-coordinator": (scenarios.busy_coordinator, "transfer"),
+    "keyless": (scenarios.keyless_at_an_instance_without_keys, "keyless writes at an instance without keys"),
 }
 """Each script, and what must have happened in it."""
 

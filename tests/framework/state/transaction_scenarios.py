@@ -1,7 +1,8 @@
 """The callers and faults of `simulated_transactions`: random histories, and a script for each rule that makes a loan safe.
 
 A random history has bursts of requests for four accounts. Besides the faults of the seed's plan, one request of each burst
-meets one of `FAULTS` just before its commit. Odd seeds use `pipelined=True`.
+meets one of `FAULTS` just before its commit. Some writes are keyless. In the last burst all are, and they arrive at an instance
+that has just lost its keys. Odd seeds use `pipelined=True`.
 
 A script only arranges a race. Whether the result is correct is left to the checker.
 
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import string
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
@@ -27,9 +29,10 @@ from synod.sim import Outcome, Plan
 ACCOUNTS = "abcd"
 JOINING = ("transfer", "split", "purge", "claim", "grant", "audit", "reject", "savepoint", "order")
 KINDS = (*JOINING, "transfer", "claim", "add", "add", "delete")
-FAULTS = ("slow commit", "lost commit", "lost reply", "broken lock", "reset", "isolate", "pause", "kill", "shutdown")
+OF_THE_COMMIT = ("slow commit", "lost commit", "lost reply", "lost response")
+FAULTS = (*OF_THE_COMMIT, "broken lock", "reset", "isolate", "pause", "kill", "shutdown")
 
-BURSTS = 3
+BURSTS = 4
 BURST_REQUESTS = 8
 FAULTS_S = 8.0
 
@@ -52,22 +55,44 @@ async def _callers(bank: AtomicBank) -> None:
     while bank.seen["bursts"] < BURSTS:  # the plan may kill this process too
         bank.seen["bursts"] += 1
         kinds = [rng.choice(JOINING), *rng.choices(KINDS, k=BURST_REQUESTS - 1)]
-        requests = [bank.request(kind, "".join(rng.sample(ACCOUNTS, 3)), has_key=rng.random() < 0.5) for kind in kinds]
+        at = await _instance_without_keys(bank) if bank.seen["bursts"] == BURSTS else None
+        requests = [
+            bank.request(
+                kind,
+                "".join(rng.sample(ACCOUNTS, 3)),
+                has_key=rng.random() < (0.5 if at is None else 0.1),
+                is_keyless=at is not None or rng.random() < 0.25,
+            )
+            for kind in kinds
+        ]
         fault = rng.choice(FAULTS) if rng.random() < 0.75 else "slow commit"
+        if at is not None and rng.random() < 0.75:
+            fault = "lost response"
         bank.hooks[requests[0].number, END] = partial(_inject, bank, fault)
-        await asyncio.gather(*(_send(bank, client, request) for request in requests))
+        await asyncio.gather(*(_send(bank, client, request, at) for request in requests))
     await bank.drain_calls()
     for accounts in (ACCOUNTS[:3], ACCOUNTS[1:]):
         await bank.insist(client, "audit", accounts, 0)
 
 
-async def _send(bank: AtomicBank, client: PeerClient, request: Request) -> None:
+async def _instance_without_keys(bank: AtomicBank) -> int:
+    """Isolate an instance until the others take its keys over. The cell's faults may prevent that."""
+    victim = bank.world.rng.randrange(INSTANCES)
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(4.0):
+            while bank.has_keys(victim):
+                bank.instances.processes[victim].isolate(0.1)
+                await asyncio.sleep(0.1)
+    return victim
+
+
+async def _send(bank: AtomicBank, client: PeerClient, request: Request, at: int | None) -> None:
     """Retry as a caller may, and sometimes repeat a request that has succeeded. Then read any account."""
     rng = bank.world.rng
     await asyncio.sleep(rng.uniform(0, rng.choice((0.003, 0.2))))
     for _ in range(3):
         timeout_s = rng.choices((0.01, 6.0), (1, 20))[0]
-        has_response = await bank.attempt(client, request, rng.randrange(INSTANCES), timeout_s)
+        has_response = await bank.attempt(client, request, rng.randrange(INSTANCES) if at is None else at, timeout_s)
         may_retry = request.has_key or request.attempts[-1].told == "not applied"
         if not may_retry or (has_response and rng.random() < 0.8):
             break
@@ -89,6 +114,8 @@ async def _inject(bank: AtomicBank, fault: str, coordinator: int) -> None:
             processes[coordinator].cut(seconds)
         case "lost reply":
             loop.call_later(0.0002, processes[coordinator].cut, seconds)
+        case "lost response":
+            processes[coordinator].isolate(seconds)
         case "broken lock":
             with contextlib.suppress(synod.SynodError):
                 await bank.instances.services[coordinator].cell.delete(synod.current_run().fence())
@@ -102,7 +129,7 @@ async def _inject(bank: AtomicBank, fault: str, coordinator: int) -> None:
             loop.call_later(rng.uniform(0, 0.002), processes[victim].kill)
         case "shutdown":
             bank.instances.must_restart.add(victim)
-    if fault not in ("slow commit", "lost commit", "lost reply"):
+    if fault not in OF_THE_COMMIT:
         await asyncio.sleep(rng.choice((0.0, seconds)))
 
 
@@ -125,9 +152,10 @@ class Stage:
     async def do(self, kind: str, accounts: str) -> None:
         await self.bank.insist(self._client, kind, accounts, self.bystander)
 
-    def start(self, request: Request) -> asyncio.Task[bool]:
-        """Send a request to its owner, because an instance that forwards it would add an Idempotency-Key."""
-        return asyncio.create_task(self.bank.attempt(self._client, request, self._owners[request.item[0]]))
+    def start(self, request: Request, at: int | None = None) -> asyncio.Task[bool]:
+        """Send a request, by default to its owner, because an instance that forwards it would add an Idempotency-Key."""
+        at = self._owners[request.item[0]] if at is None else at
+        return asyncio.create_task(self.bank.attempt(self._client, request, at))
 
     @contextlib.asynccontextmanager
     async def suspended(self, kind: str, point: str = END, accounts: str = "") -> AsyncIterator[asyncio.Task[bool]]:
@@ -266,6 +294,24 @@ async def busy_coordinator(stage: Stage) -> None:
             await asyncio.wait(responses, timeout=0.01)
     if not all(await asyncio.gather(first, *responses)):
         stage.bank.world.violated("a write has failed without a fault")
+
+
+async def keyless_at_an_instance_without_keys(stage: Stage) -> None:
+    """An instance has lost its keys, so it forwards keyless writes. Their receivers commit, but their responses are lost."""
+    bank, processes = stage.bank, stage.bank.instances.processes
+    processes[stage.bystander].isolate(2.0)
+    await asyncio.sleep(2.0)
+
+    async def lose_response(instance: int) -> None:
+        if instance == stage.coordinator:
+            asyncio.get_running_loop().call_later(0.0001, processes[instance].isolate, 3.0)
+
+    requests = [bank.request("add", account, is_keyless=True) for account in string.ascii_uppercase]
+    for request in requests:
+        bank.hooks[request.number, END] = lose_response
+    await asyncio.gather(*(stage.start(request, stage.bystander) for request in requests))
+    for request in requests:
+        await stage.do("read", request.item)
 
 
 if __name__ == "__main__":

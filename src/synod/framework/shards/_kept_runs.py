@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from synod.base import NoNode, SynodError
 from synod.client import Contender, Lease, waiting
 
+from ._generated_keys import published
 from ._queue import REPLACED, Holder, QueueEntry
 from ._stalls import why_lease_ended
 
@@ -43,7 +44,8 @@ class KeptRun:
     def __init__(
         self, cell: Cell, directory: str, shard: int, turn: QueueEntry, *, instance: str, fenced: bool
     ) -> None:
-        entry = {"key": turn.key, "what": turn.what, "since": turn.since, "idempotency_key": turn.idempotency_key}
+        entry = {"key": turn.key, "what": turn.what, "since": turn.since}
+        entry["idempotency_key"] = published(turn.idempotency_key)
         self._cell = cell
         self._turn = turn
         self._fenced = fenced

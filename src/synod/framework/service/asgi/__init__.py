@@ -27,7 +27,6 @@ from ._lazy_timeout import DONE, awaited, finish_within, lazy_timeout
 from ._load import LOAD_HEADER, LoadMeter, LoadReports, format_report, parse_report
 from ._problems import APPLIED_HEADER, UNAPPLIED, Problem, without_applied_header
 from ._types import (
-    GENERATED_KEY_PREFIX,
     SAFE_METHODS,
     App,
     Message,
@@ -42,7 +41,6 @@ from ._upload import LEFT, STALLED, TOO_LARGE, UPLOAD_S, BodyRejected, Upload
 __all__ = [
     "APPLIED_HEADER",
     "DONE",
-    "GENERATED_KEY_PREFIX",
     "LEFT",
     "LOAD_HEADER",
     "OWN_KEYS",

@@ -24,6 +24,7 @@ response has the header `synod-applied: no`, and `Transport` may retry the reque
     507     no        the state is full
     502     perhaps   it is unknown whether the state was saved
     502     perhaps   the owner was lost while it processed the request
+    502     yes       the same, and the automatic retry found that the request was applied, but not its response
     503     perhaps   the instance lost the key while the request ran, or a token was rejected
     504     perhaps   the run took too long
 
@@ -88,13 +89,14 @@ class Problem(Exception):
 
     @classmethod
     def of(cls, messages: Iterable[Message]) -> Problem:
-        """Parse the response with which another instance rejected a request without applying it."""
+        """Parse the response with which another instance rejected a request."""
         start, *parts = messages
         try:
-            detail = str(json.loads(b"".join(part.get("body", b"") for part in parts))["detail"])
+            members = json.loads(b"".join(part.get("body", b"") for part in parts))
+            detail, more = str(members["detail"]), {"applied": members["applied"]}
         except (ValueError, LookupError, TypeError):
-            detail = f"status {start['status']}"
-        return cls(start["status"], detail)
+            detail, more = f"status {start['status']}", {}
+        return cls(start["status"], detail, applied=UNAPPLIED not in start["headers"], more=more)
 
     @property
     def title(self) -> str:

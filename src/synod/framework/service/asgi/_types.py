@@ -34,7 +34,3 @@ def internal_scope(path: str, headers: list[tuple[bytes, bytes]], chain: tuple[s
         "server": None,
         "synod.chain": chain,
     }
-
-
-GENERATED_KEY_PREFIX: Final = "synod-retry-"
-"""Starts an `Idempotency-Key` that `Transport` has generated. Only its own retries use it, so it can expire soon."""

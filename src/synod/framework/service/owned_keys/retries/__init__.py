@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ._automatic_keys import AutomaticKey, AutomaticKeys, hide_automatic_key
+from ._automatic_keys import AutomaticKey, AutomaticKeys, hide_automatic_key, is_repeatable
 from ._call_ids import CHANGED, CURRENT_CALLS, CallId, CallIds, current_calls
 from ._idempotency import idempotency_key_of, ids_of
 from ._lifetime import OPTIONS_IN_SCOPE, Lifetime, request_id
@@ -44,6 +44,7 @@ __all__ = [
     "hide_automatic_key",
     "idempotency_key_of",
     "ids_of",
+    "is_repeatable",
     "note_changed_keys",
     "record_of",
     "renew",

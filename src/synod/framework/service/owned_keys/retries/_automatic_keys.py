@@ -18,7 +18,8 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from synod.framework.service.asgi import Message, Scope, Send
-from synod.framework.shards import AUTOMATIC_KEY_PREFIX
+from synod.framework.service.routes import Keyed
+from synod.framework.shards import AUTOMATIC_KEY_PREFIX, is_creation_key
 
 from ._lifetime import request_id
 from ._stored_response import RECORD_BYTES_MAX
@@ -101,6 +102,15 @@ class AutomaticKey:
             size = self.record_bytes + len(message.get("body", b""))
         self.record_bytes = min(size, RECORD_BYTES_MAX)
         return self._send(message)
+
+
+def is_repeatable(key: str, keyed: Keyed) -> bool:
+    """Return whether a transaction may get an automatic key.
+
+    A creation may not, and neither may a write without a key: its sender has drawn its key at random, whereas its receiver would
+    derive one from the header, so the retry would not find the record. With `busy="replace"`, a retry would cancel a newer request.
+    """
+    return keyed.busy in ("wait", "refuse") and not is_creation_key(key)
 
 
 def hide_automatic_key(scope: Scope) -> None:

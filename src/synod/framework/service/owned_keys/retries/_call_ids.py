@@ -22,9 +22,9 @@ from contextvars import ContextVar
 from functools import cache
 from typing import Final, NamedTuple
 
-from synod.framework.service.asgi import GENERATED_KEY_PREFIX, App, Message, Problem, Receive, Scope, Send
+from synod.framework.service.asgi import App, Message, Problem, Receive, Scope, Send
 from synod.framework.service.peers import FUNCTIONS_PREFIX
-from synod.framework.shards import Run, run_if_any
+from synod.framework.shards import GENERATED_KEY_PREFIX, Run, run_if_any
 
 from ._lifetime import Lifetime
 from ._read_results import READ_BYTES_MAX, READS, ReadResult, UnstoredReads

@@ -21,11 +21,11 @@ import math
 from typing import Final, NamedTuple
 
 from synod.formats.state import BACKOFF_S_MAX
-from synod.framework.service.asgi import GENERATED_KEY_PREFIX, Scope
+from synod.framework.service.asgi import Scope
 from synod.framework.service.peers import FUNCTIONS_PREFIX, RESENT
 from synod.framework.service.routes import Keyed
 from synod.framework.service.transport import ATTEMPTS_MAX
-from synod.framework.shards import EXTENSION_S, DefaultWait
+from synod.framework.shards import EXTENSION_S, GENERATED_KEY_PREFIX, DefaultWait
 from synod.framework.state import RESPONSE_KEPT_S, RequestId
 
 OPTIONS_IN_SCOPE: Final = "synod.keyed"

@@ -101,8 +101,9 @@ class ReadsFirst:
             return
         body = result.body.encode()
         start = {"status": 200, "headers": [(b"content-length", b"%d" % len(body))]}
+        fingerprint = Fingerprint("", result.fingerprint, result.idempotency_key)
         try:
-            await entry.save(None, record_of(Fingerprint("", result.fingerprint), start, body, RESULT_BYTES_MAX))
+            await entry.save(None, record_of(fingerprint, start, body, RESULT_BYTES_MAX))
         except NotApplied:  # concurrent calls of one request carry the same results
             if (await self._store.load(result.key, self._run, request)).response is None:
                 raise

@@ -9,8 +9,8 @@ interrupted. A retry that does not get its key has `"perhaps"` if the owner find
 attempt is still in progress (409 and 423). `"no"` speaks only for the current attempt if the owner or the store is
 unreachable, or if the earlier attempt changed only other keys or a database.
 
-The responses for keys that `Transport` generates are kept only while it can retry (see `_lifetime`). So other clients
-must not use their prefix, `synod-retry-`.
+The records for keys that synod generates are encrypted (`_sealing`), and kept only while synod can retry (`_lifetime`). So other
+clients must not use their prefix, `synod-retry-`.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ import json
 from typing import Final, NamedTuple
 
 from synod.framework.service.asgi import Message, Problem, Scope, Send
+
+from ._sealing import sealed, unsealed
 
 BODY_BYTES_MAX: Final = 4096
 """Maximum size of a stored body. Responses stay in the memory of every replica."""
@@ -54,15 +56,18 @@ class Fingerprint(NamedTuple):
     Attributes:
         whole: the result of `fingerprint_of`.
         request: a hash of the request without its credentials, or `CallId.fingerprint`.
+        idempotency_key: of the request. It is not stored.
     """
 
     whole: str
     request: str
+    idempotency_key: str
 
 
 def without_response(fingerprint: Fingerprint, *, is_complete: bool) -> bytes:
     """Return the record of a request whose response is a stream, is too large, or is not known yet."""
-    return f'["{fingerprint.whole}"]\n{_to_json([fingerprint.request, is_complete])}'.encode()
+    record = f'["{fingerprint.whole}"]\n{_to_json([fingerprint.request, is_complete])}'.encode()
+    return sealed(record, fingerprint.idempotency_key)
 
 
 def record_of(fingerprint: Fingerprint, start: Message, body: bytes, body_bytes_max: int) -> bytes:
@@ -71,7 +76,7 @@ def record_of(fingerprint: Fingerprint, start: Message, body: bytes, body_bytes_
     head = _to_json([fingerprint.whole, start["status"], [*headers, (_REQUEST, fingerprint.request)]])
     record = head.encode() + b"\n" + body
     if len(body) <= body_bytes_max and len(record) <= body_bytes_max + _HEAD_BYTES_MAX:
-        return record
+        return sealed(record, fingerprint.idempotency_key)
     return without_response(fingerprint, is_complete=start["status"] < 400)
 
 
@@ -86,9 +91,9 @@ class Record(NamedTuple):
     body: bytes
 
     @classmethod
-    def of(cls, record: bytes) -> Record:
-        """Decode a record."""
-        head, _, body = record.partition(b"\n")
+    def of(cls, stored: bytes, idempotency_key: str) -> Record:
+        """Decode the record of an idempotency key."""
+        head, _, body = unsealed(stored, idempotency_key).partition(b"\n")
         whole, *response = json.loads(head)
         if not response:
             request, is_complete = json.loads(body) if body else (None, False)

@@ -53,9 +53,8 @@ async def earlier_result(
     if own is not None and _hashes(own)[0] == call.arguments:
         return own
     positions = range(max(call.position - REORDER_MAX, 0), call.position + (0 if own is None else REORDER_MAX + 1))
-    others = [request._replace(idempotency_key=call.key_at(position)) for position in positions]
-    for entry in await asyncio.gather(*(store.load(run.key, run, other) for other in others)):
-        if entry.response is not None and _hashes(moved := Record.of(entry.response))[0] == call.arguments:
+    for moved in (await _records(store, run, request, [*map(call.key_at, positions)])).values():
+        if _hashes(moved)[0] == call.arguments:
             if own is None:
                 raise Problem(
                     409,
@@ -100,10 +99,9 @@ async def with_later_changes(
             series = call.series_of(rule.route.path.removeprefix(FUNCTIONS_PREFIX).partition("/")[0])
             first = call.position + 1 if series == call.series else 0
             keys += map(call._replace(series=series).key_at, range(first, first + REORDER_MAX))
-    entries = await asyncio.gather(*(store.load(run.key, run, request._replace(idempotency_key=key)) for key in keys))
     later = []
-    for key, entry in zip(keys, entries, strict=True):
-        if entry.response is not None and (other := _order(Record.of(entry.response))).number > order.number:
+    for key, found in (await _records(store, run, request, keys)).items():
+        if (other := _order(found)).number > order.number:
             if other.is_cleanup and not order.is_cleanup:
                 raise Problem(409, UNDONE, applied=True)
             later.append(key)
@@ -121,6 +119,12 @@ async def renew(store: Store, run: Run, request: RequestId, record: Record) -> N
         entry = await store.load(run.key, run, request._replace(idempotency_key=key))
         if entry.response is not None:
             await entry.save(None, entry.response)
+
+
+async def _records(store: Store, run: Run, request: RequestId, keys: list[str]) -> dict[str, Record]:
+    """Return the stored records of other calls for the same key, by their idempotency keys."""
+    entries = await asyncio.gather(*(store.load(run.key, run, request._replace(idempotency_key=key)) for key in keys))
+    return {key: Record.of(entry.response, key) for key, entry in zip(keys, entries, strict=True) if entry.response}
 
 
 def _order(record: Record) -> CallOrder:

@@ -34,10 +34,10 @@ from synod.framework.service.asgi import (
 )
 from synod.framework.service.owned_keys.hosting import RETRY_AFTER_S, ResponseFinalizer, SiteCalls, expected
 from synod.framework.service.owned_keys.instance import EdgeLink, LocalInstance
-from synod.framework.service.owned_keys.retries import OPTIONS_IN_SCOPE, ids_of
+from synod.framework.service.owned_keys.retries import OPTIONS_IN_SCOPE, ids_of, is_repeatable
 from synod.framework.service.peers import Broken, chain_of
 from synod.framework.service.routes import Keyed
-from synod.framework.shards import EXTENSION_S, DefaultWait, Directory, Instance, RunIds, is_creation_key
+from synod.framework.shards import EXTENSION_S, DefaultWait, Directory, Instance, RunIds
 
 from ._forwarder import Forwarder
 
@@ -124,7 +124,7 @@ async def _write(
 def _is_repeatable(directory: Directory, key: str, keyed: Keyed) -> bool:
     """Return whether a write gets an automatic idempotency key, as it would from an instance in the cell."""
     is_atomic = {each.is_atomic for each in directory.instances.values()} == {True}
-    return is_atomic and keyed.busy in ("wait", "refuse") and not is_creation_key(key)
+    return is_atomic and is_repeatable(key, keyed)
 
 
 def _not_sent() -> Problem:

@@ -7,6 +7,9 @@
     may have been applied                              502
     the same, with `fenced=True` and Idempotency-Key   another attempt, because the database deduplicates the write
 
+The write itself may be what crashes its owners. So a write with an automatic key is sent again only once, and only by the instance
+that made the key. Neither that retry nor the third attempt of any other write goes to the last surviving instance.
+
 A write that can be repeated does not wait for the session of an owner that the others have replaced (`InstanceMonitor`).
 
 A small write travels on the link to the owner (`peers.Links`). A large one, and one for an instance of 0.2.0, travels by HTTP.
@@ -31,7 +34,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from synod.framework.service.asgi import UNAPPLIED, Message, Problem, Scope, Send, Upload
+from synod.framework.service.asgi import APPLIED_HEADER, Message, Problem, Scope, Send, Upload
 from synod.framework.service.owned_keys.hosting import FINALIZER_IN_SCOPE, ResponseFinalizer, expected, unreachable
 from synod.framework.service.owned_keys.instance import LocalInstance
 from synod.framework.service.peers import (
@@ -57,7 +60,7 @@ from synod.framework.service.peers import (
 )
 from synod.framework.service.routes import Keyed
 from synod.framework.service.transport import ATTEMPTS_MAX
-from synod.framework.shards import EXTENSION_S, Elsewhere, Instance, RunElsewhere, RunIds
+from synod.framework.shards import AUTOMATIC_KEY_PREFIX, EXTENSION_S, Elsewhere, Instance, RunElsewhere, RunIds
 
 _log = logging.getLogger("synod.service._write")
 
@@ -77,12 +80,13 @@ class Forwarder:
     __slots__ = (
         "_ids",
         "_instance",
+        "_is_automatic",
         "_is_begun",
         "_is_internal",
         "_key",
         "_keyed",
         "_latest",
-        "_losses",
+        "_lost",
         "_maybe_applied",
         "_refusal",
         "_scope",
@@ -120,7 +124,9 @@ class Forwarder:
         self._until = until
         self._latest = latest
         self._is_internal = is_internal
-        self._losses = 0
+        self._is_automatic = (ids.idempotency_key or "").startswith(AUTOMATIC_KEY_PREFIX)
+        self._lost: list[str] = []
+        """The owner of each attempt that may have been applied."""
         self._maybe_applied = ""
         """The error of an earlier attempt that may have been applied; empty if there was none."""
         self._is_begun = False
@@ -143,6 +149,8 @@ class Forwarder:
             raise Problem(421, str(Elsewhere(self._key, owner)))  # the sender retries, so requests cannot circle
         if elsewhere is not None:
             self._renew_wait()
+        if self._lost:
+            self.check_survivor(owner.name)
         scope, instance, body = self._scope, self._instance, self._upload.whole
         if body is None and self._upload.left <= BODY_BYTES_MAX:  # it has arrived in several parts
             body = b"".join(self._upload.parts())
@@ -185,12 +193,19 @@ class Forwarder:
             return False
         except Broken as broken:
             self.sent_on = None
-            self._note_loss(broken)
+            self._note_loss(owner, broken)
             self._check_time(owner, broken)
             return False
         if self._refusal:
             raise Problem.of(self._refusal)
         return True
+
+    def check_survivor(self, name: str) -> None:
+        """Raise `Problem` if the next attempt must not run at an instance, which may be this one."""
+        is_suspect = len({*self._lost}) >= (1 if self._is_automatic else 2)
+        if is_suspect and self._instance.ownership.directory.is_last_survivor(name, self._lost):
+            what = "The request was not retried, because it might crash the only instance that is left."
+            raise Problem(502, f"the owner of the key was lost: {self._maybe_applied}. {what}", applied=True)
 
     async def _open(self, owner: Instance) -> Link:
         """Wait for a link until the key moves. Its new owner may then need a session timeout to get the lock."""
@@ -257,15 +272,16 @@ class Forwarder:
     def _may_go_to_successor(self) -> bool:
         """Return whether a takeover ends this attempt. It does so only once, because the handler may be what stalls its owners."""
         is_loan = ADOPTER in self._scope  # its borrower asks again
-        return (is_loan or self._ids.idempotency_key is not None) and not self._is_begun and not self._losses
+        return (is_loan or self._ids.idempotency_key is not None) and not self._is_begun and not self._lost
 
     def _renew_wait(self) -> None:
         """Start a default wait again, because the key has moved while the write was in its queue."""
         self._until = max(self._until, min(asyncio.get_running_loop().time() + self._keyed.wait_s, self._latest))
 
     async def _send_noted(self, message: Message) -> None:
-        """Pass a response on, unless it says "not applied" after an attempt that may have been applied."""
-        if self._refusal or (self._maybe_applied and UNAPPLIED in message.get("headers", ())):
+        """Pass a response on, unless it is a rejection that `after_attempts` must correct."""
+        applied = dict(message.get("headers", ())).get(APPLIED_HEADER) if self._maybe_applied else None
+        if self._refusal or applied == b"no" or (applied and self._is_automatic):
             self._refusal.append(message)
             return
         self._is_begun = True
@@ -273,7 +289,7 @@ class Forwarder:
             ResponseFinalizer.of(self._scope).headers = list(message["headers"])
         await self._send(message)
 
-    def _note_loss(self, broken: Broken) -> None:
+    def _note_loss(self, owner: Instance, broken: Broken) -> None:
         """Return only if a write that may have been applied can be sent again."""
         instance = self._instance
         if self._is_begun:
@@ -287,9 +303,10 @@ class Forwarder:
             raise expected(broken) from None  # the owner logs the cause
         self._maybe_applied = str(broken)
         self._refusal.clear()
-        self._losses += 1
+        self._lost.append(owner.name)
+        attempts_max = (1 if self._is_internal else 2) if self._is_automatic else ATTEMPTS_MAX
         is_repeatable = instance.ownership.settings.fenced and self._ids.idempotency_key is not None
-        if not is_repeatable or self._losses >= ATTEMPTS_MAX:
+        if not is_repeatable or len(self._lost) >= attempts_max:
             raise Problem(502, f"the owner of the key was lost: {broken}", applied=True) from None
         self._scope["headers"] = [*self._scope["headers"], RESENT]  # in the scope, because the write may run here next
         self._until = asyncio.get_running_loop().time() + self._keyed.wait_s  # the lost attempt may have used it up
@@ -314,7 +331,13 @@ class Forwarder:
         return max(self._until - asyncio.get_running_loop().time(), 0.0)
 
     def after_attempts(self, problem: Problem) -> Problem:
-        """Return the response for a write that ends with a problem. After an uncertain attempt, it is never "not applied"."""
-        if self._maybe_applied and not problem.applied:
-            return Problem(502, f"{self._maybe_applied}. The retry failed too: {problem.detail}", applied=True)
-        return problem
+        """Return the response for a write that ends with a problem. After an uncertain attempt, it is never "not applied".
+
+        Nor is it a 4xx for a client that has not asked for a retry: such a client would take it for a rejection.
+        """
+        if not self._maybe_applied or (problem.applied and not (self._is_automatic and problem.status < 500)):
+            return problem
+        if problem.more.get("applied") == "yes":
+            what = "The request was applied, but its response was lost. Read the resource instead of retrying."
+            return Problem(502, f"{self._maybe_applied}. {what}", applied=True, more={"applied": "yes"})
+        return Problem(502, f"{self._maybe_applied}. The retry failed too: {problem.detail}", applied=True)

@@ -36,6 +36,7 @@ from synod.framework.service.owned_keys.retries import (
     CallIds,
     hide_automatic_key,
     ids_of,
+    is_repeatable,
 )
 from synod.framework.service.owned_keys.transactions import TRANSACTION_IN_SCOPE, Transaction
 from synod.framework.service.peers import FUNCTIONS_PREFIX, chain_of
@@ -120,6 +121,8 @@ async def keyed_write(
             elsewhere: Elsewhere | None = None
             owner = None if shard.is_wanted or keyed.busy == "share" else ownership.other_owner(shard)
             if owner is None:
+                if forwarder is not None:
+                    forwarder.check_survivor(ownership.name)
                 if automatic_key is not None:  # only the instance that runs a write needs its hash
                     ids = ids_of(scope, upload, chain)
                 what = f"{scope['method']} {scope['path']}"
@@ -137,8 +140,7 @@ async def keyed_write(
                 if transaction is not None:  # the new owner would wait for the keys that a restart has borrowed here
                     transaction.release_keys()
                     is_first = forwarder is None and ids.idempotency_key is None
-                    # The retry of a write with `busy="replace"` would cancel a newer request.
-                    if is_first and owner.is_atomic and keyed.busy != "replace" and instance.stateful:
+                    if is_first and owner.is_atomic and is_repeatable(key, keyed) and instance.stateful:
                         automatic_key = instance.stateful.automatic_keys.take(
                             scope, send, len(ownership.directory.instances)
                         )
