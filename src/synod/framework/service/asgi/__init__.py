@@ -4,6 +4,7 @@
 `_upload`, `_body_limit`   buffers a request's body before its key is acquired
 `_fencing_token`           calls an application with a fencing token
 `_problems`                the error responses of `synod.Service`
+`_effects`                 the writes of a request, which its error response must not deny
 `_load`                    measures an instance's load, and reports it in a header
 `_lazy_timeout`            a timeout that starts no timer unless the operation has to wait
 """
@@ -11,6 +12,7 @@
 from __future__ import annotations
 
 from ._body_limit import checked_limit
+from ._effects import Effects, counting_effects
 from ._fencing_token import PAUSE_S, TOKEN_HEADER, run_with_token
 from ._layers import (
     OWN_KEYS,
@@ -54,6 +56,7 @@ __all__ = [
     "UPLOAD_S",
     "App",
     "BodyRejected",
+    "Effects",
     "LoadMeter",
     "LoadReports",
     "Message",
@@ -65,6 +68,7 @@ __all__ = [
     "awaited",
     "check_application",
     "checked_limit",
+    "counting_effects",
     "finish_within",
     "format_report",
     "internal_scope",

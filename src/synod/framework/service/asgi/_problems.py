@@ -31,7 +31,8 @@ response has the header `synod-applied: no`, and `Transport` may retry the reque
     *  perhaps, while another attempt with the same `Idempotency-Key` is running or waiting
     ** perhaps, without `fenced=True` or after an earlier block of the request: the database rejects only one block
 
-A request with a key that fails after it has called a keyed function also gets "perhaps", unless that call was not applied.
+A request that fails after it has called a keyed function also gets "perhaps", unless that call was not applied. For a request
+without a key, see `_effects`.
 """
 
 from __future__ import annotations

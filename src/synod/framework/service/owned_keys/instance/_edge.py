@@ -22,7 +22,7 @@ from typing import Final
 from synod.base import SECOND, SynodError, UserError
 from synod.client import Cell
 from synod.client._internal import silence_of
-from synod.framework.service.asgi import Message, Problem, Send
+from synod.framework.service.asgi import Effects, Message, Problem, Send
 from synod.framework.service.peers import Links, NotSent, prove_write_access
 from synod.framework.shards import Directory, KeyRules
 from synod.framework.state import StateOptions
@@ -107,7 +107,8 @@ class EdgeLink:
             nonlocal is_replaced
             if message.get("status") == 500 and (why := self.why_unserved()):
                 is_replaced = True
-                await Problem(503, f"this edge site cannot read, because {why}.", retry_after_s=5).respond(send)
+                problem = Problem(503, f"this edge site cannot read, because {why}.", retry_after_s=5)
+                await Effects.current().corrected(problem).respond(send)
             elif not is_replaced:
                 await send(message)
 

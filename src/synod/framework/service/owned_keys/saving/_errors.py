@@ -32,6 +32,6 @@ def problem_of(service: str, error: SynodError, *, is_applied: bool) -> Problem:
     if isinstance(error, OwnKey):
         return Problem(409, detail, applied=is_applied)
     if isinstance(error, UserError | NoAuth):
-        _log.error("%s: %s", service, error)
+        _log.error("%s: %s", service, detail)
         return Problem(500, detail, applied=is_applied)
     return Problem(503, detail, applied=is_applied, retry_after_s=1)

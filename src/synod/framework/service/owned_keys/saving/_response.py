@@ -16,7 +16,7 @@ from functools import partial
 from typing import Final
 
 from synod.base import OutcomeUnknown, QuotaExceeded, SynodError
-from synod.framework.service.asgi import App, Message, Send, layer_with
+from synod.framework.service.asgi import App, Effects, Message, Send, layer_with
 from synod.framework.service.owned_keys.hosting import on_loop
 from synod.framework.service.owned_keys.retries import (
     BODY_BYTES_MAX,
@@ -149,7 +149,7 @@ class SavingResponse:
         """Whether the request has saved state, or may have written to a database or through a keyed function."""
         run = run_if_any()  # a request with `busy="share"` has one too
         has_effects = run is not None and (run.has_effects or (self.transaction is not None and run.has_sent_write))
-        return self.state.is_saved or has_effects
+        return self.state.is_saved or has_effects or (self.run is None and Effects.current().may_be_applied)
 
     def note_raised(self, error: BaseException, status: int | None, route: object, *, has_begun: bool) -> None:
         """Save nothing more, unless the view has raised a response such as a redirect. See `ViewFailure.of`."""

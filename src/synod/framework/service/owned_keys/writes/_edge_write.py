@@ -25,6 +25,7 @@ from synod.framework.service.asgi import (
     UPLOAD_S,
     App,
     BodyRejected,
+    Effects,
     Message,
     Problem,
     Receive,
@@ -64,17 +65,17 @@ async def edge_write(
         Broken: the response was cut short.
     """
     assert instance.edge is not None
-    calls, entry, response = SiteCalls.current(), object(), _HeldResponse(instance.edge, send)
-    calls.maybe_applied.add(entry)  # beforehand, because the request may fail while this write is in flight
+    effects, response = Effects.current(), _HeldResponse(instance.edge, send)
+    effects.note()
     try:
         await _write(instance, app, scope, receive, response, key, keyed, max_body_bytes)
     except (Problem, Broken) as failure:
-        calls.has_failed = True
+        SiteCalls.current().has_failed = True
         if isinstance(failure, Problem) and not failure.applied:
-            calls.maybe_applied.remove(entry)
+            effects.retract()
         raise
     if response.is_unapplied:
-        calls.maybe_applied.remove(entry)
+        effects.retract()
 
 
 async def _write(

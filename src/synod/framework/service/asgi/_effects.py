@@ -1,0 +1,63 @@
+"""Counts the writes of a request that holds no key exclusively, so that no error response denies them.
+
+A write is a call of a keyed function, a write through `Transport`, or any write that an edge site passes to its cell. Only
+writes that inherit the request's context count. The handler's other effects are unknown here.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Final
+
+from ._problems import Problem
+from ._types import App, Receive, Scope, Send
+
+_IN_SCOPE: Final = "synod.effects"  # services that wrap each other share the count
+
+_CURRENT: Final[ContextVar[Effects | None]] = ContextVar("synod_effects", default=None)
+
+
+class Effects:
+    """The writes of one request that have begun, and are not known to be unapplied."""
+
+    _count = 0
+
+    @classmethod
+    def current(cls) -> Effects:
+        """Return those of the current request, or a detached object."""
+        return _CURRENT.get() or cls()
+
+    @classmethod
+    def of(cls, scope: Scope) -> Effects:
+        """Return those of a request."""
+        effects: Effects = scope.setdefault(_IN_SCOPE, cls())
+        return effects
+
+    @property
+    def may_be_applied(self) -> bool:
+        """Whether there are any."""
+        return self._count > 0
+
+    def note(self) -> None:
+        """Count a write before it begins, because the request may fail while the write is in flight."""
+        self._count += 1
+
+    def retract(self) -> None:
+        """Forget a write that was certainly not applied."""
+        self._count -= 1
+
+    def corrected(self, problem: Problem) -> Problem:
+        """Return the response for a problem that knows only about its own part of the request."""
+        if problem.applied or not self.may_be_applied:
+            return problem
+        detail = f"{problem.detail.rstrip('.')}. However, an earlier part of the request may have been applied."
+        return Problem(problem.status, detail, applied=True, retry_after_s=problem.retry_after_s, more=problem.more)
+
+
+async def counting_effects(app: App, scope: Scope, receive: Receive, send: Send) -> None:
+    """Run an application, and count its writes in the `Effects` of its request."""
+    before = _CURRENT.set(Effects.of(scope))
+    try:
+        await app(scope, receive, send)
+    finally:
+        _CURRENT.reset(before)
