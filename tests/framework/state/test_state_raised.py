@@ -282,8 +282,15 @@ async def test_an_error_of_another_application_that_the_view_calls_is_only_a_res
             declined = await provider.post("http://provider/charge")
         return bump(), declined.status_code, wsgi.test_client().post("/charge").status_code
 
-    async with (bank := Bank(api)).serving() as client:
-        assert ((await client.post("/items/a")).json(), await bank.values("a")) == ([1, 403, 403], [1])
+    bank = Bank(api)
+
+    @bank.service.writes(key="/items/{sku}")
+    async def charge(sku: str):
+        return [bump(), wsgi.test_client().post("/charge").status_code]
+
+    async with bank.serving() as client:
+        assert ((await client.post("/items/a")).json(), await charge("b")) == ([1, 403, 403], [1, 403])
+        assert await bank.values("ab") == [1, 1]
 
 
 @pytest.mark.parametrize("way", ["route", "asgi", "dispatch"])
