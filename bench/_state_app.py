@@ -21,7 +21,7 @@ from fastapi import FastAPI
 from fastapi.responses import JSONResponse
 
 import synod
-from synod.framework.state import _cell_store
+from synod.framework.state.cell import _cell_store
 
 RESPONSE_KEPT_S: Final = "SYNOD_BENCH_RESPONSE_KEPT_S"
 """An environment variable that shortens the lifetime of stored responses, so that a short run includes their deletion."""

@@ -20,7 +20,8 @@ from typing import Any, Final, NamedTuple
 
 import synod
 from synod.formats.state import ID_DIGITS, Layout, StateValue
-from synod.framework.state import RESPONSE_KEPT_S, CellStore, Quotas, Usage, encode
+from synod.framework.state import RESPONSE_KEPT_S, Usage, encode
+from synod.framework.state.cell import CellStore, Quotas
 
 from . import _state_app
 from ._load import pace

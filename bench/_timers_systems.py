@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import synod
-from synod.framework.state import CellStore
+from synod.framework.state.cell import CellStore
 
 from ._state_systems import Instance, Restate
 from .peers import ANSWER_S, SynodCell, fetched

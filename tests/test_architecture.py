@@ -118,6 +118,13 @@ def test_a_module_says_what_it_is(package: str) -> None:
         assert re.match(r'(#.*\n)*"""[^"\s]', path.read_text()), f"{path.relative_to(ROOT)} has no docstring"
 
 
+def test_no_folder_of_the_framework_has_more_than_25_files() -> None:
+    """A reader sees a package's subjects in its listing. Divide a larger package along those subjects."""
+    sizes = {package: len(modules_of(package)) for package in PACKAGES if package.startswith("framework.")}
+    assert "framework.state" in sizes
+    assert {package: size for package, size in sizes.items() if size > 25} == {}
+
+
 def test_importing_the_client_loads_no_other_layer() -> None:
     """`import synod` is cheap: a client process never loads a replica or the framework."""
     script = (

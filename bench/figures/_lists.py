@@ -27,9 +27,10 @@ from bench._timers_scale import delays
 from bench._timers_systems import STALLED_S, patient_cell, request
 from bench.peers import Peer
 from synod.formats.state import ID_DIGITS, StateValue
-from synod.framework.state import CellStore, Database
-from synod.framework.state._postgres_tables import PostgresRows, id_of
-from synod.framework.state._view_postgres_indexes import INDEX_PREFIX
+from synod.framework.state.cell import CellStore
+from synod.framework.state.postgres import Database
+from synod.framework.state.postgres._postgres_tables import PostgresRows, id_of
+from synod.framework.state.postgres._view_postgres_indexes import INDEX_PREFIX
 from synod.wire import Create
 
 from ._rounds import Effort, Result, require, take_turns

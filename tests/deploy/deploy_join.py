@@ -29,7 +29,7 @@ QUICKLY = ("--linger", "0.3")
 SCENARIO_S = 540.0
 """Shorter than the timeout of a test, so that a failure shows the logs."""
 
-PRELOADED = ("synod.machine", "synod.framework.state", "starlette.applications", "cryptography.x509")
+PRELOADED = ("synod.machine", "synod.framework.state.admin", "starlette.applications", "cryptography.x509")
 
 BEGAN = time.monotonic()
 

@@ -17,7 +17,7 @@ import synod
 from _cells import PATIENCE_S, wait_for
 from synod import DistributedSystem, Request
 from synod.base import DataDirError, NotApplied, UserError
-from synod.framework.state import CellStore
+from synod.framework.state.cell import CellStore
 from synod.service import AsyncDistributedSystem, Node
 
 NAMES = ["node1", "node2", "node3"]

@@ -19,7 +19,7 @@ from framework.state.simulated_bank import ACCOUNTS, Bank, run_bank, until
 from framework.state.simulated_world import FAULTS_S, INSTANCES, START_S
 from synod.base import SECOND
 from synod.framework.service.peers import PeerClient
-from synod.framework.state._cell_store import CellStore
+from synod.framework.state.cell._cell_store import CellStore
 
 KINDS = ("plain", "plain", "flaky", "early", "refused", "split", "order", "order")
 DELAYS_S = (0.0, 0.0, 0.0, 0.2, 3.0, 8.0)

@@ -34,8 +34,8 @@ from framework.state.simulated_service import (
 from framework.state.simulated_world import CALM_CELL, SESSION_MS, _text
 from framework.state.state_history import Attempt, Execution, Request, violation_in
 from synod.framework.service.peers import Broken, PeerClient
-from synod.framework.state._cell_store import CellStore
 from synod.framework.state._pipeline import Pipeline
+from synod.framework.state.cell._cell_store import CellStore
 from synod.sim import Outcome, Simulation, run
 
 KEY = "/items/{item}"

@@ -21,7 +21,7 @@ from synod.framework.service.asgi import UNAPPLIED
 from synod.framework.service.owned_keys.instance._internal_port import InternalPort
 from synod.framework.service.peers import NotSent, PeerClient
 from synod.framework.service.peers._client import Peer
-from synod.framework.state._cell_store import CellStore
+from synod.framework.state.cell._cell_store import CellStore
 from synod.sim import Outcome, Simulation
 
 

@@ -39,7 +39,7 @@ from synod.base import SECOND
 from synod.client import Unavailable
 from synod.framework.service.owned_keys.transactions import _transaction
 from synod.framework.service.peers import Broken, PeerClient
-from synod.framework.state._cell_store import CellStore
+from synod.framework.state.cell._cell_store import CellStore
 from synod.sim import Outcome, Plan, Simulation, run
 from synod.tools.sim._app_sockets import Socket
 from synod.tools.sim._world import World

@@ -55,7 +55,7 @@ from synod.framework.service.owned_keys.instance._internal_port import InternalP
 from synod.framework.service.peers import Broken, NotSent, PeerClient
 from synod.framework.service.peers._client import Peer
 from synod.framework.shards import Instance, ProbeResult
-from synod.framework.state import _cell_store
+from synod.framework.state.cell import _cell_store
 from synod.sim import Outcome, Plan, Simulation, run
 
 INSTANCES = 3

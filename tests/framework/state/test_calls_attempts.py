@@ -15,7 +15,7 @@ import synod
 from synod.formats.state import UNFINISHED_ERROR, AttemptCounts
 from synod.framework.service.owned_keys.stored_calls import _attempts
 from synod.framework.shards import KeyBusy, Stalls
-from synod.framework.state import retry_call
+from synod.framework.state.admin import retry_call
 from synod.service import CallFailed
 
 pytestmark = pytest.mark.usefixtures("synod_cell")

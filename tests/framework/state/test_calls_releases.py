@@ -20,7 +20,8 @@ import synod
 from client.client_systems import PATIENCE_S
 from synod.formats.state import CallFields, FunctionRecord, Layout, describe_call, shown_call
 from synod.framework.service.owned_keys.stored_calls import _release_check
-from synod.framework.state import StateAdmin, drop_call, read_functions
+from synod.framework.state import read_functions
+from synod.framework.state.admin import StateAdmin, drop_call
 from synod.tools.cli._state_calls import drop, retry, show_calls
 
 pytestmark = pytest.mark.usefixtures("synod_cell")

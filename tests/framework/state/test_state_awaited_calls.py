@@ -22,7 +22,7 @@ from framework.state.state_world import once, problem, serving, shop
 from framework.state.test_state_frameworks import urls
 from synod.formats.state import BACKOFF_S_MAX, Layout
 from synod.framework.service.peers import BODY_BYTES_MAX
-from synod.framework.state import Quotas, _reaper
+from synod.framework.state.cell import Quotas, _reaper
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 

@@ -18,7 +18,7 @@ import synod
 from _peers import JVM, ZooKeeper
 from synod.client import BlockingCell
 from synod.formats.state import Layout, StoredCall
-from synod.framework.state import StateAdmin, _admin, all_calls, drop_call, parse_lines, retry_call
+from synod.framework.state.admin import StateAdmin, _admin, all_calls, drop_call, parse_lines, retry_call
 
 pytestmark = pytest.mark.slow
 

@@ -21,8 +21,8 @@ from synod.base import Unimplemented
 from synod.formats.state import Layout
 from synod.framework.service.owned_keys.instance import _instance
 from synod.framework.shards import Ownership
-from synod.framework.state import Quotas
-from synod.framework.state._cell_store import CellStore
+from synod.framework.state.cell import Quotas
+from synod.framework.state.cell._cell_store import CellStore
 
 SERVICE = shop()
 """Defined once, as an application's module does."""

@@ -19,7 +19,9 @@ from client.client_systems import unique_root, wait_until
 from synod.client._watches import WatchTable
 from synod.formats.state import CELL, POSTGRESQL, Layout
 from synod.framework.service.owned_keys.instance import LocalInstance
-from synod.framework.state import Database, StateAdmin, _feed, _feed_marks
+from synod.framework.state.admin import StateAdmin
+from synod.framework.state.changes import _feed, _feed_marks
+from synod.framework.state.postgres import Database
 from synod.service import StateChange
 
 pytestmark = pytest.mark.usefixtures("synod_cell")

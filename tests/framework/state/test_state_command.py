@@ -19,19 +19,11 @@ import synod
 from _docs import example, page
 from _peers import JVM, ZooKeeper
 from synod.base import NoNode
-from synod.framework.state import (
-    Database,
-    Row,
-    StateAdmin,
-    _admin,
-    _cell_rows,
-    _location,
-    _postgres_tables,
-    _progress,
-    open_store,
-    options_of,
-    parse_lines,
-)
+from synod.framework.state import Row, _progress
+from synod.framework.state.admin import StateAdmin, _admin, parse_lines
+from synod.framework.state.cell import _cell_rows
+from synod.framework.state.location import _location, open_store, options_of
+from synod.framework.state.postgres import Database, _postgres_tables
 from synod.tools.cli import _state, _state_export
 from synod.tools.cli._app import app
 

@@ -6,7 +6,7 @@ import pytest
 from state_databases import server, url
 
 import synod
-from synod.framework.state._location import Locator
+from synod.framework.state.location._location import Locator
 from synod.wire import ACL, OPEN_ACL
 
 READ_AND_ADMIN = 17

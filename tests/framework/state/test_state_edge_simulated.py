@@ -14,8 +14,8 @@ from synod.base import SECOND
 from synod.formats.state import POSTGRESQL, Layout, Location
 from synod.framework.distributed_system import _system_connection
 from synod.framework.service.owned_keys.instance import _instance
-from synod.framework.state import _feed_marks
-from synod.framework.state._location import Locator
+from synod.framework.state.changes import _feed_marks
+from synod.framework.state.location._location import Locator
 from synod.service import AsyncDistributedSystem, Request
 from synod.sim import Simulation
 from tools.sim.test_sim_edge import PLAN, SITE, SNAPSHOTS, cut, mend, site, with_site

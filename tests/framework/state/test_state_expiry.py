@@ -13,7 +13,10 @@ from _peers import JVM, ZooKeeper
 from client.client_systems import PATIENCE_S, wait_until
 from synod.core.tree import _reaper
 from synod.formats.state import Layout
-from synod.framework.state import KEYS, StateAdmin, _cell_expiry, _watchers
+from synod.framework.state import KEYS
+from synod.framework.state.admin import StateAdmin
+from synod.framework.state.cell import _cell_expiry
+from synod.framework.state.changes import _watchers
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure")]
 

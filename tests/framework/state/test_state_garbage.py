@@ -3,7 +3,8 @@
 import gc
 
 import synod
-from synod.framework.state import CellStore, RequestId
+from synod.framework.state import RequestId
+from synod.framework.state.cell import CellStore
 
 
 def errors():

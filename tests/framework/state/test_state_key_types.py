@@ -17,7 +17,8 @@ from state_databases import server, url  # noqa: F401 -- fixtures
 from test_state_keys import add_one, command, imported, posted
 
 import synod
-from synod.framework.state import _location, _postgres_tables
+from synod.framework.state.location import _location
+from synod.framework.state.postgres import _postgres_tables
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("synod_cell")]
 

@@ -16,7 +16,7 @@ from state_databases import server, url
 
 import synod
 from _docs import example, page
-from synod.framework.state import _location, pattern_of
+from synod.framework.state.location import _location, pattern_of
 from synod.tools.cli._app import app
 
 pytestmark = pytest.mark.slow

@@ -21,7 +21,7 @@ from synod.framework.service.owned_keys.retries._lifetime import RETRY_S
 from synod.framework.service.owned_keys.transactions import _transaction
 from synod.framework.service.peers import BODY_BYTES_MAX, PeerClient
 from synod.framework.shards import GENERATED_KEY_PREFIX
-from synod.framework.state._reaper import GRACE_S
+from synod.framework.state.cell._reaper import GRACE_S
 from synod.sim import Simulation, run
 
 ITEMS = range(24)

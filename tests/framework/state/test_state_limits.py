@@ -12,8 +12,9 @@ from client.client_systems import wait_until
 from synod.formats.state import Layout
 from synod.framework.service.owned_keys.retries import _lifetime
 from synod.framework.shards._shard import Shard
-from synod.framework.state import Quotas, StateAdmin, _batches, _cell_store
-from synod.framework.state._batches import Batches
+from synod.framework.state.admin import StateAdmin
+from synod.framework.state.cell import Quotas, _batches, _cell_store
+from synod.framework.state.cell._batches import Batches
 
 LAYOUT = Layout("shop")
 

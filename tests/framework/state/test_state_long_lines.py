@@ -3,7 +3,8 @@
 import pytest
 
 from synod.base import UserError
-from synod.framework.state import STATE_BYTES_MAX, parse_lines
+from synod.framework.state import STATE_BYTES_MAX
+from synod.framework.state.admin import parse_lines
 
 
 @pytest.mark.parametrize(("start", "cure"), [(b'{"key":"/a","state":{"a":[', "one object"), (b"[", "jq -c")])

@@ -6,7 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 import synod
-from synod.framework.state import KEYS, Row, StateAdmin, _admin, _cell_rows
+from synod.framework.state import KEYS, Row
+from synod.framework.state.admin import StateAdmin, _admin
+from synod.framework.state.cell import _cell_rows
 
 
 async def test_an_export_after_an_outage_keeps_live_keys(synod_cell, monkeypatch):

@@ -12,7 +12,9 @@ import pytest
 from state_databases import server, sql, url
 
 import synod
-from synod.framework.state import EMPTY, RequestId, _postgres_pool, _postgres_store, open_store, options_of
+from synod.framework.state import EMPTY, RequestId
+from synod.framework.state.location import open_store, options_of
+from synod.framework.state.postgres import _postgres_pool, _postgres_store
 from synod.stores import include_name
 
 pytestmark = [pytest.mark.requires("postgres"), pytest.mark.slow]

@@ -19,7 +19,7 @@ from test_state_postgres import (
 )
 
 import synod
-from synod.framework.state import Database
+from synod.framework.state.postgres import Database
 
 pytestmark = [pytest.mark.requires("postgres", "pgbouncer"), pytest.mark.slow]
 

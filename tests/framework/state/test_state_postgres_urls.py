@@ -14,8 +14,9 @@ from state_databases import server
 from state_pgbouncer import pgbouncer
 
 import synod
-from synod.framework.state import Database, options_of
-from synod.framework.state._postgres_url import DatabaseUrl
+from synod.framework.state.location import options_of
+from synod.framework.state.postgres import Database
+from synod.framework.state.postgres._postgres_url import DatabaseUrl
 
 pytestmark = [pytest.mark.requires("postgres", "pgbouncer"), pytest.mark.slow]
 

@@ -17,7 +17,8 @@ from _cells import Replica
 from _peers import JVM, ZooKeeper
 from synod.client import BlockingCell, Unavailable
 from synod.formats.state import Layout
-from synod.framework.state import StateRestore, open_store, options_of
+from synod.framework.state.admin import StateRestore
+from synod.framework.state.location import open_store, options_of
 from synod.tools.backup import _restore_online
 from synod.tools.cli._app import app
 

@@ -32,7 +32,8 @@ from synod.client import BlockingCell, Unavailable
 from synod.core.tree import TTL, _snapshot, live_znodes
 from synod.core.tree._znode import TtlZnode
 from synod.formats.state import Layout, Location, StateValue, encode_shapes
-from synod.framework.state import Database, Progress
+from synod.framework.state import Progress
+from synod.framework.state.postgres import Database
 from synod.tools.cli import _backup, _state_sql
 
 pytestmark = pytest.mark.slow

@@ -22,8 +22,8 @@ from _peers import JVM, ZooKeeper
 from client.client_systems import PATIENCE_S, shared, unique_root, wait_until
 from synod.framework.service.owned_keys import READY_PATH, _view
 from synod.framework.service.owned_keys.instance import _instance_views
-from synod.framework.state import Query, ViewSpec, _view_sqlite, _view_tables, cursor_of
-from synod.framework.state._feed import Feed
+from synod.framework.state.changes._feed import Feed
+from synod.framework.state.views import Query, ViewSpec, _view_sqlite, _view_tables, cursor_of
 from synod.service import BadQuery
 
 pytestmark = pytest.mark.usefixtures("synod_cell")

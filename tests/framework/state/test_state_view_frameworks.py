@@ -25,7 +25,7 @@ from test_state_frameworks import urls
 
 import synod
 from _docs import example, page
-from synod.framework.state import SqliteViews
+from synod.framework.state.views import SqliteViews
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 

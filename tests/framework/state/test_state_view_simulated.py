@@ -12,7 +12,7 @@ import synod
 from framework.service.shop_world import FAULTY_CELL
 from framework.state.simulated_service import repeatable_writes, until
 from framework.state.simulated_world import _use_one_bucket
-from synod.framework.state import _feed_marks
+from synod.framework.state.changes import _feed_marks
 from synod.sim import Plan, run
 
 

@@ -16,7 +16,9 @@ from client.client_systems import PATIENCE_S, shared, unique_root, wait_until
 from synod.base import QuotaExceeded
 from synod.client import Unavailable
 from synod.framework.service.owned_keys import _state_watch
-from synod.framework.state import CellStore, Database, _change_signals, _watchers
+from synod.framework.state.cell import CellStore
+from synod.framework.state.changes import _change_signals, _watchers
+from synod.framework.state.postgres import Database
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 

@@ -29,7 +29,7 @@ from _docs import example, page
 from _forks import started
 from client.client_systems import PATIENCE_S, wait_until
 from synod.base import QuotaExceeded
-from synod.framework.state import _watchers
+from synod.framework.state.changes import _watchers
 
 CODE = "\n".join(example(page("guide/timers-and-messages"), name) for name in ("sse", "websocket"))
 

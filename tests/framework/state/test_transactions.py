@@ -20,8 +20,8 @@ import synod
 from synod.base import hook
 from synod.framework.service.owned_keys.transactions import _savepoint
 from synod.framework.service.routes import Keyed
-from synod.framework.state._cell_store import _CellEntry
-from synod.framework.state._postgres_store import _PostgresEntry
+from synod.framework.state.cell._cell_store import _CellEntry
+from synod.framework.state.postgres._postgres_store import _PostgresEntry
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 

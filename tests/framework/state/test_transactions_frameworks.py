@@ -33,7 +33,7 @@ from client.client_systems import PATIENCE_S, shared, unique_root, wait_until
 from releases.processes import Site
 from synod.base import hook
 from synod.framework.state import Conflict
-from synod.framework.state._cell_store import _CellEntry
+from synod.framework.state.cell._cell_store import _CellEntry
 from synod.service import CallFailed
 
 pytestmark = pytest.mark.usefixtures("synod_cell")

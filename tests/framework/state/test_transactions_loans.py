@@ -6,7 +6,7 @@ from transactions_world import running
 from synod.base import OutcomeUnknown
 from synod.framework.service.owned_keys.transactions._borrowing import Borrowing
 from synod.framework.service.peers import _link_sender
-from synod.framework.state._cell_store import CellStore, _CellEntry
+from synod.framework.state.cell._cell_store import CellStore, _CellEntry
 
 
 @pytest.mark.usefixtures("synod_cell")

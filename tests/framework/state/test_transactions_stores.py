@@ -23,17 +23,16 @@ from synod.framework.state import (
     CALLS_MAX,
     EMPTY,
     KEYS,
-    CellStore,
     Conflict,
     Delivery,
     RequestId,
-    StateOptions,
     cause_of,
-    open_store,
     unsaved,
 )
-from synod.framework.state._change_signals import _WRITE_IDS
-from synod.framework.state._postgres_tables import id_of
+from synod.framework.state.cell import CellStore
+from synod.framework.state.changes._change_signals import _WRITE_IDS
+from synod.framework.state.location import StateOptions, open_store
+from synod.framework.state.postgres._postgres_tables import id_of
 from synod.wire import OP_MULTI
 
 ONE, TWO = b'{"n":1}', b'{"n":2}'

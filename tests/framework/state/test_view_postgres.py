@@ -18,12 +18,13 @@ from test_state_postgres import opened, put
 from test_view_properties import UNPARSABLE, VALID
 
 import synod
-from synod.framework.state import Database, _postgres_store, _view_postgres
 from synod.framework.state._encoding import to_text
-from synod.framework.state._view_postgres import PostgresViews
-from synod.framework.state._view_postgres_indexes import drop_unused
-from synod.framework.state._view_postgres_sql import CREATE_FUNCTIONS, expression_of, indexes_of
-from synod.framework.state._view_query import NONE, Column, Query, ViewSpec
+from synod.framework.state.postgres import Database, _postgres_store
+from synod.framework.state.postgres._view_postgres_indexes import drop_unused
+from synod.framework.state.views import _view_postgres
+from synod.framework.state.views._view_postgres import PostgresViews
+from synod.framework.state.views._view_postgres_sql import CREATE_FUNCTIONS, expression_of, indexes_of
+from synod.framework.state.views._view_query import NONE, Column, Query, ViewSpec
 from synod.stores import include_name
 
 pytestmark = [pytest.mark.requires("postgres"), pytest.mark.slow]

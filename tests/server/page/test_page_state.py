@@ -18,7 +18,8 @@ from _cells import STEADY, RealCell
 from _cells import synod as typed
 from synod.admin.findings import _applications
 from synod.client import ACL, PERM_ALL, PERM_READ
-from synod.framework.state import CellStore, RequestId, _quotas
+from synod.framework.state import RequestId
+from synod.framework.state.cell import CellStore, _quotas
 from synod.server._status import host_status
 from synod.server.page import AuthorizedView, DashboardState, LogEvents
 from synod.server.page._routes import _answer

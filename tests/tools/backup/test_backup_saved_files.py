@@ -22,7 +22,7 @@ from synod.base import SynodError, UserError
 from synod.certs import Secret
 from synod.core.tree import Tree
 from synod.framework.settings._files import parse_file
-from synod.framework.state._lines import parse_lines
+from synod.framework.state.admin._lines import parse_lines
 from synod.server import free_ports
 from synod.tools.backup._file import Damaged, as_regular_file, open_backup
 from synod.tools.backup._output import open_output, save

@@ -17,7 +17,7 @@ from _docs import example, page
 from _forks import started
 
 GUIDE = page("guide/timers-and-messages")
-FREQUENT_READS = "from synod.framework.state import _watchers\n_watchers.CHECK_S = 0.3\n"
+FREQUENT_READS = "from synod.framework.state.changes import _watchers\n_watchers.CHECK_S = 0.3\n"
 
 
 @pytest.mark.slow

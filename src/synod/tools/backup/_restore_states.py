@@ -1,6 +1,6 @@
 """Find the states of services that a restore into a running cell touches, and keep their instances away meanwhile.
 
-`synod.framework.state._restore` decides what happens to each state.
+`synod.framework.state.admin._restore` decides what happens to each state.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from synod.admin import RefusedByCell
 from synod.base import STATE_PATH
-from synod.framework.state import StateRestore, is_state_root
+from synod.framework.state.admin import StateRestore, is_state_root
 from synod.tools.common import Report
 from synod.wire import ACL, Check
 

@@ -11,7 +11,8 @@ from typing import Final
 
 from synod.base import SynodError, counted
 from synod.formats.state import StoredCall
-from synod.framework.state import KEYS, Row, Rows, StateAdmin, all_calls, line_of, line_of_call
+from synod.framework.state import KEYS, Row, Rows
+from synod.framework.state.admin import StateAdmin, all_calls, line_of, line_of_call
 
 from ._output import print_error
 from ._state_snapshot import NoSnapshot, Snapshot, WithAdmin, check_unchanged, locate_complete

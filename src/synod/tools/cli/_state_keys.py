@@ -7,7 +7,8 @@ from urllib.parse import unquote
 from synod.base import UserError, counted
 from synod.framework.service.owned_keys import recorded_spellings
 from synod.framework.service.routes import Spelling, spell_key
-from synod.framework.state import Row, StateAdmin
+from synod.framework.state import Row
+from synod.framework.state.admin import StateAdmin
 
 from ._output import print_error
 

@@ -25,7 +25,9 @@ from typing import IO, TYPE_CHECKING, Any, Final, TypeVar
 from synod.base import UserError, printable
 from synod.formats.state import StoredCall
 from synod.framework.conversion import DETAILS_SUFFIX
-from synod.framework.state import decode, line_of, line_of_call, pattern_of
+from synod.framework.state import decode
+from synod.framework.state.admin import line_of, line_of_call
+from synod.framework.state.location import pattern_of
 from synod.tools.common import raise_on_signals
 
 from ._state_columns import Column

@@ -18,7 +18,7 @@ from typing import Any, Final
 from synod.admin import ReplicaStatus
 from synod.base import NodeExists, SynodError
 from synod.client import connect
-from synod.framework.state import CellStore
+from synod.framework.state.cell import CellStore
 
 from ._app import SERVICE
 from ._audit import (

@@ -23,7 +23,8 @@ from functools import lru_cache
 from typing import Final
 
 from synod.base import OutcomeUnknown, SynodError
-from synod.framework.state import CellStore, LocatedStore
+from synod.framework.state.cell import CellStore
+from synod.framework.state.location import LocatedStore
 
 from ._direct_commits import UNCONFIRMED, DirectCommits, Rejected, Value
 from ._recent import Recent

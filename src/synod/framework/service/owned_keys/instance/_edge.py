@@ -25,7 +25,7 @@ from synod.client._internal import silence_of
 from synod.framework.service.asgi import Effects, Message, Problem, Send
 from synod.framework.service.peers import Links, NotSent, prove_write_access
 from synod.framework.shards import Directory, KeyRules
-from synod.framework.state import StateOptions
+from synod.framework.state.location import StateOptions
 
 _log = logging.getLogger("synod.service._member")
 

@@ -31,19 +31,11 @@ from synod.framework.service.owned_keys.transactions import Borrower
 from synod.framework.service.peers import LINK_VERSION, Links, PeerClient, caller_hash
 from synod.framework.service.routes import KeyTable
 from synod.framework.shards import Instance, KeyRules, Ownership, Stalls
-from synod.framework.state import (
-    PostgresViews,
-    SqliteViews,
-    StateAdmin,
-    StateOptions,
-    StateReader,
-    Store,
-    Views,
-    ViewSpec,
-    Watchers,
-    open_store,
-    reader_of,
-)
+from synod.framework.state import Store
+from synod.framework.state.admin import StateAdmin
+from synod.framework.state.changes import Watchers
+from synod.framework.state.location import StateOptions, StateReader, open_store, reader_of
+from synod.framework.state.views import PostgresViews, SqliteViews, Views, ViewSpec
 from synod.system.own_address import LOOPBACK, host_variable, means_loopback, published_address
 from synod.system.version import __version__
 

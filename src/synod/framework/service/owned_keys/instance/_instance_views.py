@@ -16,7 +16,7 @@ from typing import Final
 from synod.base import UserError
 from synod.framework.service.owned_keys.hosting import supervisor
 from synod.framework.service.routes import KeyTable
-from synod.framework.state import Views, ViewSpec
+from synod.framework.state.views import Views, ViewSpec
 
 _log = logging.getLogger("synod.state")
 

@@ -1,4 +1,4 @@
-"""Keeps a release from starting if its parameter types would hide stored state. `state._shapes` does so for templates.
+"""Keeps a release from starting if its parameter types would hide stored state. `state.location._shapes` does so for templates.
 
     stored key      change                           why the release is refused
     --------------  -------------------------------  -------------------------------------------
@@ -31,7 +31,9 @@ from synod.client import Cell
 from synod.formats.state import KeyTypes, Layout
 from synod.framework.service.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import ESCAPED_SLASH, KeyTable, Spelling, spell_key, stored_shape
-from synod.framework.state import EMPTY, StateAdmin, StateReader, Store, keys_of_shapes, pattern_of, record_shapes
+from synod.framework.state import EMPTY, Store
+from synod.framework.state.admin import StateAdmin
+from synod.framework.state.location import StateReader, keys_of_shapes, pattern_of, record_shapes
 
 _log = logging.getLogger("synod.state")
 

@@ -42,7 +42,8 @@ from synod.formats.state import (
 )
 from synod.framework.service.owned_keys.hosting import supervisor
 from synod.framework.shards import Ownership
-from synod.framework.state import CallTable, StateAdmin, all_calls, read_functions
+from synod.framework.state import CallTable, read_functions
+from synod.framework.state.admin import StateAdmin, all_calls
 
 _log = logging.getLogger("synod.state")
 

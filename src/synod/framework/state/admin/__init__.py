@@ -1,0 +1,29 @@
+"""What an operator does to a state.
+
+subject                                     module
+------------------------------------------  -------------
+import, move and deletion of a whole state  `_admin`
+the format of an export                     `_lines`
+a state's restore from a backup             `_restore`
+the list, retry and drop of stored calls    `_call_admin`
+"""
+
+from __future__ import annotations
+
+from ._admin import StateAdmin, state_names
+from ._call_admin import all_calls, drop_call, retry_call
+from ._lines import line_of, line_of_call, parse_lines
+from ._restore import StateRestore, is_state_root
+
+__all__ = [
+    "StateAdmin",
+    "StateRestore",
+    "all_calls",
+    "drop_call",
+    "is_state_root",
+    "line_of",
+    "line_of_call",
+    "parse_lines",
+    "retry_call",
+    "state_names",
+]

@@ -1,0 +1,60 @@
+"""Reads, retries and drops stored calls while instances are delivering them.
+
+An operator changes a call as a failed delivery does: with one transaction that deletes the record, and fails if the record is
+gone. So an ID never has two records, and never gets another once an attempt has saved or the call was dropped. An attempt that
+is running meanwhile cannot save, because its record is gone.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncIterator, Callable
+
+from synod.base import NoNode, NotApplied
+from synod.formats.state import StoredCall, retried_call_name
+from synod.framework.state import PAGE_ROWS, CallTable
+
+
+async def all_calls(table: CallTable, *, latest_first: bool = False) -> AsyncIterator[StoredCall]:
+    """Yield each call once, even if it is postponed meanwhile. A call that is sent or applied meanwhile may be missing."""
+    names = sorted(await table.names(), reverse=latest_first)
+    while names:
+        unread = {StoredCall(name).id for name in names}
+        for start in range(0, len(names), PAGE_ROWS):
+            for call in await table.read(names[start : start + PAGE_ROWS]):
+                unread.discard(call.id)
+                yield call
+        names = await _names_of(table, unread)
+
+
+async def retry_call(table: CallTable, call_id: str) -> StoredCall:
+    """Make a call due now, unless it is due already. Return it as it was, or raise `NoNode`."""
+
+    def due_now(call: StoredCall) -> StoredCall:
+        return call._replace(name=retried_call_name(call.name, int(time.time() * 1000)) or call.name)
+
+    return await _replace(table, call_id, due_now)
+
+
+async def drop_call(table: CallTable, call_id: str) -> StoredCall:
+    """Delete a call, so that no attempt saves. Return it as it was, or raise `NoNode`."""
+    return await _replace(table, call_id, lambda _: None)
+
+
+async def _replace(table: CallTable, call_id: str, change: Callable[[StoredCall], StoredCall | None]) -> StoredCall:
+    while names := await _names_of(table, {call_id}):  # again if an instance has postponed the call
+        for call in await table.read(names):
+            if (new := change(call)) == call or await table.replace(call.name, new):
+                return call
+        if names == await _names_of(table, {call_id}):
+            raise NotApplied("the state is being moved or deleted. Nothing was changed. Try again afterward.")
+    raise NoNode(
+        f"no call with the ID {call_id} is pending: it may have been applied or dropped. Nothing was changed. To list "
+        "the calls, use --calls."
+    )
+
+
+async def _names_of(table: CallTable, ids: set[str]) -> list[str]:
+    """Return the current names of calls. A call stays in its bucket, and a bucket is listed atomically."""
+    buckets = sorted({call_id[:2] for call_id in ids})
+    return [name for name in await table.names(buckets) if StoredCall(name).id in ids] if ids else []

@@ -1,0 +1,23 @@
+"""State in znodes.
+
+subject                                          module
+-----------------------------------------------  --------------
+the store, and why it is safe                    `_cell_store`
+commits of several keys, and why they are safe   `_cell_loans`
+stored calls                                     `_cell_calls`
+keys that have expired but still exist           `_cell_expiry`
+the quotas of the znodes                         `_quotas`
+how concurrent requests share their round trips  `_batches`
+the deletion of stored responses                 `_reaper`
+all znodes of a state                            `_cell_rows`
+"""
+
+from __future__ import annotations
+
+from ._batches import REQUEST_S
+from ._cell_expiry import expires_at, has_expired, is_offline
+from ._cell_rows import CellRows, expiry_of
+from ._cell_store import CellStore
+from ._quotas import Quotas
+
+__all__ = ["REQUEST_S", "CellRows", "CellStore", "Quotas", "expires_at", "expiry_of", "has_expired", "is_offline"]

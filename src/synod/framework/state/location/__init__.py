@@ -1,0 +1,31 @@
+"""Finds and opens the store that holds a state.
+
+subject                                       module
+--------------------------------------------  -----------
+the arguments that choose a store             `_options`
+the cell's record of the store                `_location`
+reading without being an instance             `_reader`
+which keys a service had at its latest start  `_shapes`
+"""
+
+from __future__ import annotations
+
+from ._location import LocatedStore, Locator
+from ._options import TTL_S_MAX, StateOptions, open_store, options_of, reader_of
+from ._reader import StateReader
+from ._shapes import keys_of_shapes, pattern_of, record_shapes, recorded_shapes
+
+__all__ = [
+    "TTL_S_MAX",
+    "LocatedStore",
+    "Locator",
+    "StateOptions",
+    "StateReader",
+    "keys_of_shapes",
+    "open_store",
+    "options_of",
+    "pattern_of",
+    "reader_of",
+    "record_shapes",
+    "recorded_shapes",
+]

@@ -1,0 +1,126 @@
+"""Records which keys a service has, so that a release that renames them does not silently start with empty state.
+
+A shape is a key template without names and types. `{}` stands for text within one segment, and `{path}` for any text.
+
+An instance compares its shapes with those of the previous start, and lists the stored keys of a shape that is gone. If
+some keys have lost their shape, it logs a warning. It refuses to start if there is also a new shape for which no keys have been
+imported. A stored call names its function, so it follows that function's new key template.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os.path
+import re
+from collections.abc import AsyncGenerator, Collection
+
+from synod.base import NodeExists, NoNode, UserError
+from synod.client import Cell
+from synod.formats.state import Layout, decode_shapes, encode_shapes
+from synod.framework.state import EMPTY, Store
+
+from ._reader import StateReader
+
+_log = logging.getLogger("synod.state")
+
+
+def pattern_of(shapes: Collection[str]) -> re.Pattern[str]:
+    """Return a pattern whose `fullmatch` accepts the keys that have one of these shapes."""
+    regexes = (
+        re.escape(re.sub(r"/\{path\}$", "{rest}", shape))  # a key has no trailing slash if that path is empty
+        .replace(r"\{rest\}", "(?:/.*)?")
+        .replace(r"\{path\}", ".*")
+        .replace(r"\{\}", "[^/]+")
+        for shape in shapes
+    )
+    return re.compile("|".join(regexes) or "(?!)", re.DOTALL)
+
+
+async def keys_of_shapes(name: str, store: Store | StateReader, shapes: Collection[str]) -> AsyncGenerator[str, None]:
+    """Yield the stored keys that have one of these shapes. No state is read, so some may be empty or expired."""
+    if not shapes:
+        return
+    _log.info("%s checks the names of its stored keys %s before it starts", name, " and ".join(sorted(shapes)))
+    matches = pattern_of(shapes).fullmatch
+    prefix = os.path.commonprefix([shape.partition("{")[0].removesuffix("/") for shape in shapes])  # noqa: RUF071 -- not paths
+    async for page in store.keys(prefix):
+        for key in filter(matches, page):
+            yield key
+
+
+async def recorded_shapes(cell: Cell, name: str) -> set[str]:
+    """Return the shapes of a service's latest start; none if it has never started."""
+    path = Layout(name).shapes
+    try:
+        data, _ = await cell.get(path)
+        return decode_shapes(data)
+    except NoNode:
+        return set()
+    except ValueError:
+        raise UserError(f"the znode {path} was not written by synod. Delete it.") from None
+
+
+async def record_shapes(
+    cell: Cell, name: str, store: Store | StateReader, shapes: Collection[str], *, dry_run: bool = False
+) -> None:
+    """Record the shapes of a starting instance, and warn if they leave stored keys unreachable.
+
+    Raises:
+        UserError: stored keys seem to have been renamed. Nothing was recorded.
+    """
+    recorded, current = await recorded_shapes(cell, name), set(shapes)
+    if recorded == current:
+        return
+    if recorded - current:
+        await _check_stored_keys(name, store, recorded, current)
+    if dry_run:
+        return
+    path, data = Layout(name).shapes, encode_shapes(current)
+    if recorded:
+        await cell.set(path, data)
+    else:
+        with contextlib.suppress(NodeExists):  # another instance was faster
+            await cell.create(path, data)
+
+
+async def _examples(
+    name: str, store: Store | StateReader, shapes: set[str], *, unless: re.Pattern[str]
+) -> dict[str, str]:
+    """Return a key with state for each shape that has one, apart from the keys that match `unless`."""
+    patterns = {shape: pattern_of([shape]) for shape in shapes}
+    found: dict[str, str] = {}
+    async with contextlib.aclosing(keys_of_shapes(name, store, shapes)) as keys:
+        async for key in keys:
+            matching = [shape for shape, pattern in patterns.items() if shape not in found and pattern.fullmatch(key)]
+            if matching and not unless.fullmatch(key) and await store.read(key) != EMPTY:
+                found |= dict.fromkeys(matching, key)
+                if len(found) == len(shapes):
+                    break
+    return dict(sorted(found.items()))
+
+
+async def _check_stored_keys(name: str, store: Store | StateReader, recorded: set[str], current: set[str]) -> None:
+    before, now = pattern_of(recorded), pattern_of(current)
+    orphans = await _examples(name, store, recorded - current, unless=now)
+    if not orphans:
+        return
+    imported = await _examples(name, store, current - recorded, unless=before)  # so the rename is intended
+    unused = sorted(current - recorded - set(imported))
+    old, example = " and ".join(orphans), next(iter(orphans.values()))
+    if unused:
+        raise UserError(
+            f"the keys of {name} have changed from {old} to {' and '.join(unused)}, so requests would no longer find "
+            f"stored keys such as {example!r:.100}. Nothing was changed. Keep the old keys with key= on the routes and "
+            f"functions. Or run `synod state {name} --export`, rewrite the keys in the file, delete the state with "
+            "--delete, and --import the file, while no instance runs (with --join, use --instances 0). "
+            "If you have removed one route and added an unrelated one, deploy the "
+            "removal first."
+        )
+    _log.warning(
+        "%s no longer has the key %s, so no request can reach stored keys such as %.100r. They still count toward the "
+        "limits. To remove them, export the state with `synod state`, delete it, and import the other keys.",
+        name,
+        old,
+        example,
+    )

@@ -1,0 +1,40 @@
+"""State in the tables of a PostgreSQL database.
+
+subject                                         module
+----------------------------------------------  -----------------------------------------------------
+the store, and why it is safe                   `_postgres_store`
+commits of several keys, and why they are safe  `_postgres_loans`
+stored calls, and their summary in the cell     `_postgres_calls`, `_call_report`
+the tables, and the indexes of views            `_postgres_tables`, `_view_postgres_indexes`
+connections, URLs and connection poolers        `_postgres_pool`, `_postgres_url`, `_postgres_pooler`
+"""
+
+from __future__ import annotations
+
+from ._call_report import CallReport
+from ._postgres_pool import CONNECTIONS_MAX, Database, RejectedStatement
+from ._postgres_pooler import literal
+from ._postgres_store import PostgresStore
+from ._postgres_tables import IS_LIVE, PostgresRows, as_text, id_of
+from ._postgres_url import SCHEME, split_url
+from ._view_postgres_indexes import CREATE_TABLE, INDEX_PREFIX, RENEWAL_S, build, renew
+
+__all__ = [
+    "CONNECTIONS_MAX",
+    "CREATE_TABLE",
+    "INDEX_PREFIX",
+    "IS_LIVE",
+    "RENEWAL_S",
+    "SCHEME",
+    "CallReport",
+    "Database",
+    "PostgresRows",
+    "PostgresStore",
+    "RejectedStatement",
+    "as_text",
+    "build",
+    "id_of",
+    "literal",
+    "renew",
+    "split_url",
+]

@@ -1,0 +1,135 @@
+"""The SQL functions that turn a stored state into the columns of a view, and the indexes that use them.
+
+PostgreSQL evaluates an index's expressions during each write, and rejects the write if one raises an error or yields too
+long an entry. So these functions accept every state, and return short values. They agree with `column_value`.
+
+Stored indexes depend on their results. To change a function, give all of them a new prefix. The functions call only
+built-in functions and read no setting, so they also work under the empty `search_path` of a restore.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Final
+
+from synod.framework.state import to_text
+from synod.framework.state.postgres import INDEX_PREFIX, IS_LIVE, as_text, literal
+
+from ._view_query import ITEM, Column, Dialect, ViewSpec
+
+_ITEMS_INDEXED_MAX: Final = 1000
+"""A longer list has the single index entry `*`, so that its entries cannot take a write past its time limit."""
+
+_UNREADABLE: Final = "EXCEPTION WHEN data_exception OR program_limit_exceeded THEN"
+
+_TEXT: Final = """coalesce('.' || CASE WHEN length(t) <= 100 THEN t
+    ELSE left(t, 100) || encode(sha256(convert_to(t, 'UTF8')), 'hex') END, '')"""
+
+_INT_NONE: Final = "RETURN '-9223372036854775808'"
+
+_FUNCTIONS: Final = {
+    # `->` fails if the document has a NUL anywhere. Escaped backslashes go first, as `\\u0000` is no NUL.
+    "field(j json, name text)": (
+        "json",
+        rf"""IF strpos(j::text, E'\\u0000') = 0 THEN RETURN j -> name; END IF;
+        RETURN replace(replace(j::text, E'\\\\', E'\\u005c'), E'\\u0000', E'\\u0001')::json -> name;
+        {_UNREADABLE} RETURN 'null'""",
+    ),
+    "text(t text)": ("text", f"RETURN {_TEXT}"),
+    "int(t text)": (
+        "int8",
+        f"""IF t ~ '^-?[0-9]{{1,19}}(?:[.]0)?$' THEN RETURN t::numeric::int8; END IF;
+        {_INT_NONE}; {_UNREADABLE} {_INT_NONE}""",
+    ),
+    "float(t text)": (
+        "float8",
+        f"""IF t ~ '^-?[0-9]+(?:[.][0-9]+)?(?:[eE][+-]?[0-9]+)?$' THEN RETURN t::float8; END IF;
+        RETURN '-Infinity'; {_UNREADABLE} RETURN '-Infinity'""",
+    ),
+    # A `timestamp` ignores the offset, but rejects a large one. So the offset is cut off, and subtracted.
+    "time(t text)": (
+        "int8",
+        f"""IF t ~ ('^[0-9]{{4}}-[0-9]{{2}}-[0-9]{{2}}(?:[T ](?:[01][0-9]|2[0-3]):[0-5][0-9]'
+            '(?::[0-5][0-9](?:[.][0-9]{{1,6}})?)?(?:Z|[+-](?:[01][0-9]|2[0-3])(?::[0-5][0-9]){{1,2}})?)?$') THEN
+        DECLARE zone text := ltrim(substr(t, 12), '0123456789:.'); BEGIN
+        RETURN 1000000 * extract(epoch FROM left(t, length(t) - length(zone))::timestamp
+            - CASE WHEN length(zone) > 1 THEN zone ELSE '0' END::interval); END; END IF;
+        {_INT_NONE}; {_UNREADABLE} {_INT_NONE}""",
+    ),
+    "list(j json, items_max int)": (
+        "text[]",
+        f"""IF json_typeof(j) <> 'array' THEN RETURN '{{}}'; END IF;
+        IF json_array_length(j) > items_max THEN RETURN '{{*}}'; END IF;
+        RETURN ARRAY(SELECT {_TEXT} FROM json_array_elements(j) AS item,
+            LATERAL (SELECT CASE WHEN json_typeof(item) NOT IN ('array', 'object') THEN item #>> '{{}}' END) AS scalar (t));
+        {_UNREADABLE} RETURN '{{}}'""",  # noqa: S608 -- only constants
+    ),
+    "scalar(j json)": (
+        "text",
+        "IF json_typeof(j) IN ('array', 'object') THEN RETURN NULL; END IF; RETURN j #>> '{}'",
+    ),
+}
+
+LAST_FUNCTION: Final = "synod_v1_scalar"
+"""All functions are created in one transaction, so this one stands for all."""
+
+# Without the grant, default privileges could make the writes of another role fail.
+CREATE_FUNCTIONS: Final = "".join(
+    f"CREATE FUNCTION synod_v1_{head} RETURNS {result} IMMUTABLE LANGUAGE plpgsql AS $f$ BEGIN {body}; END $f$;\n"
+    f"GRANT EXECUTE ON FUNCTION synod_v1_{head} TO PUBLIC;\n"
+    for head, (result, body) in _FUNCTIONS.items()
+)
+
+_KEY: Final = 'synod_v1_text(key) COLLATE "C"'
+
+
+def _stored(column: Column) -> str:
+    """Return the expression for the JSON of a field. The planner replaces the call for the default with its result."""
+    places = [f"synod_v1_field(value, {literal(name)})" for name in column.names]
+    default = f"synod_v1_field({literal(to_text({'': column.default}))}, '')"
+    return f"coalesce({', '.join(places)}, {default})"
+
+
+def expression_of(column: Column, items_max: int | None = None) -> str:
+    """Return the expression that computes a column from `value`."""
+    if column.kind == "list":
+        return f"synod_v1_list({_stored(column)}, {items_max or 'NULL'})"
+    return f"synod_v1_{column.kind}(synod_v1_scalar({_stored(column)}))" + ' COLLATE "C"' * (column.kind == "text")
+
+
+def _where(spec: ViewSpec, name: str) -> str:
+    """Return the condition for a view's rows. Only constants let the planner match it with a partial index.
+
+    With a plain AND, the planner would expect one row until ANALYZE has seen the view's keys, and would then take any
+    of its indexes. For CASE, it expects half of the table, and so looks for the index that fits.
+    """
+    pattern = f"^(?:{as_text(spec.pattern.pattern)})$"
+    return f"WHERE CASE WHEN name = {literal(name)} THEN key ~ {literal(pattern)} END"
+
+
+def indexes_of(spec: ViewSpec, name: str) -> dict[str, str]:
+    """Return the name of each index of a view, with the statement that creates it. `name` is that of `PostgresRows`."""
+    statements = {}
+    for fields in [(), *spec.indexes]:
+        columns = [spec.columns[field] for field in fields]
+        if columns and columns[0].kind == "list":  # with fastupdate, one write in many would pay for all
+            keys = f"USING gin ({expression_of(columns[0], _ITEMS_INDEXED_MAX)}) WITH (fastupdate = off)"
+        else:
+            keys = f"({', '.join([*map(expression_of, columns), _KEY])})"
+        definition = f"ON synod_state {keys} {_where(spec, name)}"
+        index = INDEX_PREFIX + hashlib.sha256(definition.encode()).hexdigest()[:16]
+        statements[index] = f"CREATE INDEX CONCURRENTLY {index} {definition}"
+    return statements
+
+
+def _contains(column: Column) -> str:
+    indexed, item = expression_of(column, _ITEMS_INDEXED_MAX), f"ARRAY[{ITEM}::text]"
+    return f"({indexed} @> {item} OR {indexed} @> '{{*}}' AND {expression_of(column)} @> {item})"
+
+
+def dialect_of(spec: ViewSpec, name: str, condition: str) -> Dialect:
+    """Return the SQL of a view's queries, each of which also has `condition`."""
+    columns = {field: (_contains if one.kind == "list" else expression_of)(one) for field, one in spec.columns.items()}
+    source = f"synod_state {_where(spec, name)} AND {IS_LIVE} AND {condition}"
+    around_lists = (f"(SELECT key, value FROM {source}", " OFFSET 0) AS found WHERE true")  # noqa: S608 -- from the declaration
+    return Dialect("$", "key, value::text", source, around_lists, columns | {"": _KEY})
