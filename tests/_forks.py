@@ -34,7 +34,7 @@ from pathlib import Path
 from typing import IO, NoReturn, Self
 
 _PRELOADED = (
-    "synod.server._admin",
+    "synod.server.http._admin",
     "synod.tools.cli._app",
     "synod.tools.cli._instance",
     "synod.tools.cli._lock",

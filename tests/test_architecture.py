@@ -19,9 +19,12 @@ ROOT = Path(__file__).parent.parent
 SOURCE = ROOT / "src" / "synod"
 GROUPS = {"core", "framework", "integrations", "system", "tools"}
 """Packages that export nothing: their packages and modules are imported separately."""
+FOLDERS = {"server.http"}
+"""Folders that only group modules of their package. They export nothing, and use the package's private modules."""
 PACKAGES = sorted(
     {".".join(path.parent.relative_to(SOURCE).parts) for path in SOURCE.glob("*/**/__init__.py")}
     - GROUPS
+    - FOLDERS
     - {"django.management", "django.management.commands"}
 )
 PROGRAMS = {
@@ -110,7 +113,7 @@ def test_public_names_are_listed_sorted_and_defined(package: str) -> None:
         assert hasattr(module, name), name
 
 
-@in_one_test("package", PACKAGES)
+@in_one_test("package", [*PACKAGES, *sorted(FOLDERS)])
 def test_a_module_says_what_it_is(package: str) -> None:
     """Every module has a docstring, and is private unless it is found by name."""
     for path in modules_of(package):

@@ -67,5 +67,5 @@ def test_a_corrupted_ca_issues_nothing(signer: Pair) -> None:
 
 
 def test_a_replica_does_not_import_cryptography() -> None:
-    program = "import sys, synod.server, synod.server._admin; sys.exit('cryptography' in sys.modules)"
+    program = "import sys, synod.server, synod.server.http._admin; sys.exit('cryptography' in sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)

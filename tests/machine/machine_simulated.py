@@ -42,9 +42,9 @@ from synod.machine._one_cell import Lookout, rivals
 from synod.machine._steps import choose_step
 from synod.machine._survey import Absences
 from synod.machine._view import CellKey, Disk, Members, Report, Step, View
-from synod.server._operator import Operator, _require_generation
-from synod.server._page_actions import Refused
 from synod.server._status import replica_status
+from synod.server.http._operator import Operator, _require_generation
+from synod.server.http._page_actions import Refused
 from synod.wire import ConnectRequest, Create, FrameSplitter, encode_connect_request, encode_request, framed
 
 CELL_ID = "5e" * 16

@@ -12,8 +12,8 @@ from synod.machine import Entry, parse_list
 from synod.machine._steps import AWAY_S, choose_step
 from synod.machine._survey import Absences
 from synod.machine._view import CellKey, Disk, Members, Report, Seat, Step, View
-from synod.server._operator import _require_generation
-from synod.server._page_actions import Refused
+from synod.server.http._operator import _require_generation
+from synod.server.http._page_actions import Refused
 
 A, B, C, D, F = map(Entry, "abcdf")
 CELL = CellKey("5e" * 16, ("a:7101", "b:7101", "c:7101"), "01")

@@ -15,9 +15,10 @@ from starlette.requests import Request
 
 from _cells import PATIENCE_S, SYNOD, config_document, synod, wait_for, write_config
 from synod.base import ConfigError, UserError
-from synod.server import Address, _operator, free_ports, listening_socket, load_config
+from synod.server import Address, free_ports, listening_socket, load_config
 from synod.server._config import joining_config
 from synod.server._resolver import Resolver
+from synod.server.http import _operator
 
 SCRIPT = Path(__file__).with_name("three_hosts.py")
 TLS = 'tls = { ca = "ca.pem", cert = "replica.pem", key = "replica.key" }'

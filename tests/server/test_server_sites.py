@@ -20,11 +20,11 @@ from synod.certs import OPERATOR_SUBJECT, Keyring, Pair, Pem, Secret, SiteId, cl
 from synod.client import connect
 from synod.core.replica import USERS, decode_message, encode_message
 from synod.server import free_ports, load_config
-from synod.server._operator import Operator, operator_routes
-from synod.server._page_actions import Refused
 from synod.server._peers import BULK, LEFT, REFUSED
 from synod.server._run import Server
 from synod.server._site_trust import rotation_warnings
+from synod.server.http._operator import Operator, operator_routes
+from synod.server.http._page_actions import Refused
 
 pytestmark = pytest.mark.slow
 

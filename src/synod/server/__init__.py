@@ -4,7 +4,7 @@ The core (`synod.core.replica`) does no I/O. This package feeds it events and pe
 with `_host`. From the outside in:
 
     _run                      `Server`: opens the listeners and starts everything below
-    _admin, _operator, page   the HTTP port: health checks, metrics, operator actions, the dashboard
+    http, page                the HTTP port: health checks, metrics, operator actions, the dashboard
     _status, _dialer          read the host's state; connect to peers
     _host                     `Host`: the event loop around the core
     _clients, _peers, _disk   connections and the disk, which report to the host through small protocols

@@ -27,8 +27,9 @@ from synod.base import BALLOT_ZERO, Address, Member
 from synod.certs import Keyring, find_keyring
 from synod.client import Unavailable
 from synod.core.replica import decode_message, encode_message
-from synod.server import Server, _peer_survey, _peer_troubles, _peers, load_config
+from synod.server import Server, _peer_troubles, _peers, load_config
 from synod.server._status import host_status
+from synod.server.http import _peer_survey
 from synod.tools.cli import _doctor, _operator
 from synod.tools.cli._dashboard import fetch_page
 from synod.tools.cli._operator import Deadline, find_leader, find_replicas

@@ -11,7 +11,7 @@ import synod
 from synod.balance import Outcome, make_policy
 from synod.framework.service import Discovery, Registration
 from synod.framework.service.transport import _caller_reports, _reports
-from synod.server._callers import ask_callers
+from synod.server.http._callers import ask_callers
 from synod.server.page import _callers
 from synod.server.page._callers import Callers
 

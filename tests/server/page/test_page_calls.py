@@ -20,7 +20,7 @@ from synod.client import ACL, PERM_ALL, PERM_READ
 from synod.formats.state import CallFields, StoredCall
 from synod.framework.state.location import open_store, options_of
 from synod.framework.state.postgres import _call_report
-from synod.server import _call_actions
+from synod.server.http import _call_actions
 from synod.server.page import AuthorizedView, _calls
 from synod.wire import Create
 

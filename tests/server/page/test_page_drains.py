@@ -9,7 +9,7 @@ from page_world import replica
 import synod
 from _cells import synod as typed
 from synod.framework.shards import Drain
-from synod.server import _page_actions
+from synod.server.http import _page_actions
 from synod.service import Registration
 
 

@@ -12,7 +12,7 @@ from client.client_systems import wait_until
 from synod.admin.findings import Finding, english
 from synod.formats.services import Instance
 from synod.framework.state.cell import CellStore, Quotas
-from synod.server import _admin
+from synod.server.http import _admin
 from synod.server.page import _routes
 from synod.tools.runner import _refusal_report
 

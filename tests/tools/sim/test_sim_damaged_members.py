@@ -10,7 +10,7 @@ import pytest
 from test_sim_members import CALM, ask, end, join, leader_of, make
 
 from synod.base import MILLISECOND, SECOND, ConfigError
-from synod.server._admin import _stoppable
+from synod.server.http._admin import _stoppable
 from synod.sim import World
 from synod.tools.sim._machine import (
     DIRECTORY,  # a test of the simulator may open its machines

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Final
 from synod.base import JOBS_PATH, NoNode, UserError, printable
 from synod.core.tree import SUPER
 from synod.formats.jobs import ACTIONS, MEMBERS, JobRecord, JobStatus, control
+from synod.server._in_process_client import send_as_operator
 from synod.server.page import AuthorizedView, DashboardState, job_document, job_named
 from synod.wire import SetData
 
-from ._in_process_client import send_as_operator
 from ._page_actions import Document, Refused, because
 
 if TYPE_CHECKING:
-    from ._host import Host
+    from synod.server._host import Host
 
 logger = logging.getLogger("synod.server")
 

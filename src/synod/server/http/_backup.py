@@ -19,7 +19,7 @@ from synod.core.replica import Backup
 from synod.core.storage import BackupHeader, File
 
 if TYPE_CHECKING:
-    from ._host import Host
+    from synod.server._host import Host
 
 LOOK_S: Final = 0.02
 SLOT_WITHIN_S: Final = 30.0

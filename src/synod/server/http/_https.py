@@ -20,18 +20,17 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response
 from synod.certs import explain, names_of
 from synod.core.replica import BACKUP, METRICS, Proof, Rights, proved
 from synod.core.tree import SUPER, X509
+from synod.server._clients import GREETING_S
+from synod.server._status import host_status
+from synod.server._tls import HANDSHAKE, TlsConnection
 from synod.server.page import PAGE_PATHS, AuthorizedView
 from synod.system.http_protocol import LimitedProtocol, StopParsing
-
-from ._clients import GREETING_S
-from ._status import host_status
-from ._tls import HANDSHAKE, TlsConnection
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send
 
-    from ._host import Host
-    from ._security import Security
+    from synod.server._host import Host
+    from synod.server._security import Security
 
 OPEN: Final = frozenset({"/healthz", "/readyz", "/stoppable"})
 """Answered without a login, because health probes have none. `StopReservation` checks the caller of `POST /stoppable`."""

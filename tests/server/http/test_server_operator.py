@@ -10,7 +10,7 @@ import pytest
 
 from _cells import STEADY, RealCell, http, paused, synod, wait_for
 from synod.core.paxos import PaxosOptions
-from synod.server._admin import _stoppable
+from synod.server.http._admin import _stoppable
 
 pytestmark = pytest.mark.slow
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from synod.server.page import Counters, Durations
 
 if TYPE_CHECKING:
-    from ._host import Host
+    from synod.server._host import Host
 
 
 def read_counters(host: Host) -> Counters:

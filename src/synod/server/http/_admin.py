@@ -24,6 +24,8 @@ from uvicorn import Config as UvicornConfig
 from uvicorn import Server
 
 from synod.admin.findings import Finding
+from synod.server._metrics import FAMILIES, Histogram
+from synod.server._status import host_status, peer_status, status_document, why_not_ready
 from synod.server.page import (
     AuthorizedView,
     DashboardState,
@@ -38,14 +40,13 @@ from synod.system.version import __version__
 from ._callers import ask_callers
 from ._counters import read_counters
 from ._https import AuthMiddleware, Https, metrics_view_of, view_of
-from ._metrics import FAMILIES, Histogram
 from ._operator import is_from_here, names_this_replica, operator_routes
 from ._peer_survey import PeerSurvey
 from ._reservation import StopReservation
-from ._status import host_status, peer_status, status_document, why_not_ready
 
 if TYPE_CHECKING:
-    from ._host import Host
+    from synod.server._host import Host
+
     from ._page_actions import Edit
 
 _FAMILIES = {"gauge": GaugeMetricFamily, "counter": CounterMetricFamily}

@@ -15,13 +15,12 @@ from synod.core.tree import SUPER
 from synod.formats.services import (
     DrainRequest,
 )
+from synod.server._in_process_client import Request, acl_of, connect_in_process, send_as_operator
 from synod.server.page import DRAINS, AuthorizedView, DashboardState, drain_requests, entries_of, guard_of, holder_named
 from synod.wire import READ_ACL, Create, Delete
 
-from ._in_process_client import Request, acl_of, connect_in_process, send_as_operator
-
 if TYPE_CHECKING:
-    from ._host import Host
+    from synod.server._host import Host
 
 logger = logging.getLogger("synod.server")
 

@@ -29,16 +29,15 @@ from starlette.responses import PlainTextResponse, Response
 
 from synod.admin import REQUEST_ERRORS, AsyncAdminClient
 from synod.certs import replica_uri
+from synod.server._status import peer_status
 
 from ._operator import is_from_here, names_this_replica
-from ._status import peer_status
 
 if TYPE_CHECKING:
     from starlette.requests import Request
 
     from synod.admin import PeerStatus
-
-    from ._host import Host
+    from synod.server._host import Host
 
 logger = logging.getLogger("synod.server")
 

@@ -20,7 +20,7 @@ from synod.base import host_of, is_loopback, parse_address
 from synod.base._internal import is_edge_address
 
 if TYPE_CHECKING:
-    from ._host import Host
+    from synod.server._host import Host
 
 INTERVAL_S: Final = 3.0
 """Minimum time between two surveys. A replica closes an HTTP connection that was idle for 5 s."""

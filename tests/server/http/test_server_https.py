@@ -10,11 +10,11 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from test_server_tls import answer_to, call, close, comes, serial, shown
 
 from _cells import PATIENCE_S
 from _certificates import replica_files
 from _tls import client_context, serving, user_files
+from server.test_server_tls import answer_to, call, close, comes, serial, shown
 from synod.client import connect
 from synod.core.replica import USERS, digest_identity, token_hash, user_record
 from synod.server._run import Server
@@ -163,8 +163,8 @@ async def test_a_renewed_certificate_is_shown_to_the_next_caller(tmp_path, caplo
 
 async def test_idle_connections_are_closed_and_limited(tmp_path, monkeypatch, caplog) -> None:
     """Idle connections and incomplete requests are closed and connections are limited, so that probes get through."""
-    monkeypatch.setattr("synod.server._https.GREETING_S", 0.05)
-    monkeypatch.setattr("synod.server._https.CONNECTIONS_MAX", 2)
+    monkeypatch.setattr("synod.server.http._https.GREETING_S", 0.05)
+    monkeypatch.setattr("synod.server.http._https.CONNECTIONS_MAX", 2)
     async with serving(tmp_path) as server:
         web = Web(server, tmp_path / "user")
         for context in (None, web.context("nobody")):
@@ -173,7 +173,7 @@ async def test_idle_connections_are_closed_and_limited(tmp_path, monkeypatch, ca
                 writer.write(b"GET /healthz HTTP/1.1\r\n")
             assert await asyncio.wait_for(reader.read(), PATIENCE_S) == b""
             await close(writer)
-        monkeypatch.setattr("synod.server._https.GREETING_S", 60)
+        monkeypatch.setattr("synod.server.http._https.GREETING_S", 60)
         kept = [await call(web.port, None) for _ in range(2)]
         assert await answer_to(web.port, web.context("nobody"), b"GET /healthz HTTP/1.0\r\n\r\n") == b""
         assert "rejected a new connection" in caplog.text

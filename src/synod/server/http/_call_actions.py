@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, Final
 from synod.base import STATE_PATH, QuotaExceeded, UserError, printable
 from synod.core.tree import SUPER
 from synod.formats.state import CELL, StoredCall, retried_call_name
+from synod.server._in_process_client import acl_of, send_as_operator
 from synod.server.page import AuthorizedView, DashboardState, location_of
 from synod.wire import Create, Delete, Multi
 
-from ._in_process_client import acl_of, send_as_operator
 from ._page_actions import Document, Refused, because
 
 if TYPE_CHECKING:
-    from ._host import Host
+    from synod.server._host import Host
 
 logger = logging.getLogger("synod.server")
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from synod.base import MILLISECOND, SECOND, Change
-from synod.server._operator import Operator
+from synod.server.http._operator import Operator
 from synod.sim import Plan, World
 
 
@@ -49,7 +49,7 @@ def test_only_a_confirmed_leader_says_that_a_member_is_at_an_address(is_deposed:
     config, no_sites = SimpleNamespace(insecure=True, election_timeout_ms=500), SimpleNamespace(statuses=list)
     operator = Operator(SimpleNamespace(replica=replica, ask_quorum=ask_quorum, config=config, site_ages=no_sites))
     monkeypatch.setattr(operator, "wait", wait)
-    monkeypatch.setattr("synod.server._operator.joining_config", lambda *_, **__: "")
+    monkeypatch.setattr("synod.server.http._operator.joining_config", lambda *_, **__: "")
     answer = asyncio.run(operator.member_move({"id": 2, "address": before.member(2).address}))
     if is_deposed:
         assert answer == {"from": asked.id, "leader": leader.id}

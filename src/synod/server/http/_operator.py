@@ -38,19 +38,18 @@ from synod.base import (
 )
 from synod.base._internal import is_edge_address
 from synod.core.replica import Lagging
+from synod.server._config import checked_address, joining_config
+from synod.server._last_backup import record_backup
+from synod.server._status import peer_status
 
 from ._backup import backup
 from ._call_actions import control_call
-from ._config import checked_address, joining_config
 from ._job_actions import control_job
-from ._last_backup import record_backup
 from ._page_actions import Edit, PageActions, Refused, because
-from ._status import peer_status
 
 if TYPE_CHECKING:
+    from synod.server._host import Host
     from synod.server.page import DashboardState
-
-    from ._host import Host
 
 logger = logging.getLogger("synod.server")
 

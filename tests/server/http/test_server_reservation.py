@@ -11,8 +11,8 @@ import pytest
 from _cells import PATIENCE_S, Replica, synod
 from _tls import client_context, serving, user_files
 from synod.admin import AdminClient, AdminResponse, AsyncAdminClient
-from synod.server import _reservation
-from synod.server._reservation import StopReservation
+from synod.server.http import _reservation
+from synod.server.http._reservation import StopReservation
 
 
 class Voters:

@@ -14,15 +14,13 @@ from synod.base._internal import is_edge_address
 from synod.formats.services import (
     ReportRequest,
 )
+from synod.server._in_process_client import Request, acl_of, send_as_operator
 from synod.server.page import CALLERS, guard_of
 from synod.wire import PERM_CREATE, PERM_DELETE, PERM_READ, Create, SetData
 
-from ._in_process_client import Request, acl_of, send_as_operator
-
 if TYPE_CHECKING:
     from synod.core.tree import Tree
-
-    from ._host import Host
+    from synod.server._host import Host
 
 REPORTS: Final = 50
 """About how many callers of a service report. Each report is a write, every 5 s."""

@@ -9,10 +9,10 @@ from collections.abc import AsyncIterator
 
 import pytest
 from bench.peers import format_replica
-from test_server_tls import answer_to, call, close
 
 from _cells import config_document, write_config
 from _tls import client_context, serving, user_files
+from server.test_server_tls import answer_to, call, close
 from synod.server import load_config
 from synod.server._run import Server
 from synod.system.http_protocol import HEAD_BYTES_MAX
@@ -27,7 +27,7 @@ Port = tuple[int, ssl.SSLContext | None]
 @pytest.fixture(params=["plaintext", "tls"])
 async def port(request, tmp_path, monkeypatch) -> AsyncIterator[Port]:
     monkeypatch.setattr("synod.system.http_protocol.LINGER_S", 600)
-    monkeypatch.setattr("synod.server._https.GREETING_S", 600)
+    monkeypatch.setattr("synod.server.http._https.GREETING_S", 600)
     if request.param == "tls":
         async with serving(tmp_path, alone=True, auth={"operators": ["CN=admin,O=prod"]}) as server:
             yield server.config.http.port, client_context(user_files(tmp_path / "user", "admin"))
