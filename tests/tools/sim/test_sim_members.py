@@ -170,6 +170,29 @@ def test_a_promoted_replica_that_is_wiped_votes_no_more_whichever_peer_remembers
     end(world)
 
 
+@pytest.mark.parametrize("voters", [1, 3, 4])
+def test_the_simulator_counts_a_learner_as_a_voter_while_it_is_promoted(voters: int, monkeypatch) -> None:
+    """The promotion may be chosen after the learner's disk is wiped. The simulator must still leave a quorum of disks."""
+    world = World(5, dataclasses.replace(CALM, replicas=voters, members=True))
+    world.begin()
+    world.drop_events("operator", "fault")
+    world.run(world.now + 3 * SECOND)
+    learner = join(world, voters + 1)
+    world.idle_until = world.now + 2 * SECOND  # with no slot open, the leader proposes the promotion at once
+    world.run(world.now + SECOND)
+    assert world.operator.promote(leader_of(world), learner.id)
+    monkeypatch.setattr(world.chance, "random", lambda: 0.9)  # a wipe hits the given machine, instead of the leader
+    world.faults.losses.wipe(learner)
+    world.run(world.now + 3 * SECOND)
+    assert learner.id in world.members.voters
+    for machine in world.machines.values():
+        world.faults.losses.wipe(machine)
+    monkeypatch.undo()
+    lost = [machine.id for machine in world.machines.values() if machine.forgetful]
+    assert len(lost) == (1 if voters >= 3 else 0)
+    end(world)
+
+
 @pytest.mark.parametrize("role", ["voter", "observer"])
 def test_a_member_that_ran_on_an_empty_disk_by_mistake_comes_back_with_its_own(role: str) -> None:
     """A new member has met only the empty disk, and must not take it for the true one."""

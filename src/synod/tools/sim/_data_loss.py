@@ -94,8 +94,11 @@ class DataLoss:
         world.after(self._rng.randrange(20_000, 2 * SECOND), "restart", machine.id)
 
     def _votes(self, machine: Machine) -> bool:
-        member = self._world.members.member(machine.id)
-        return member is None or member.role == "voter" or machine is self._world.faults.replacements.machine
+        """Whether the cell may need this disk for a quorum. A promotion can be chosen after the learner's disk is lost."""
+        world = self._world
+        member = world.members.member(machine.id)
+        is_joining = machine is world.faults.replacements.machine or world.operator.may_promote(machine.id)
+        return member is None or member.role == "voter" or is_joining
 
     def put_old_disk_back(self, machine: Machine) -> None:
         """Keep a copy of a disk, or put the kept copy back."""

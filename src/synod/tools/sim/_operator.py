@@ -27,6 +27,11 @@ class Operator:
     def __init__(self, world: World) -> None:
         self._world = world
         self._rng = world.chance
+        self._voters_asked: dict[int, int] = {}  # by member: the last generation in which it was asked to be a voter
+
+    def may_promote(self, id_: int) -> bool:
+        """Whether a requested change that makes this member a voter may still be chosen, even by a later leader."""
+        return self._voters_asked.get(id_, 0) > self._world.members.generation
 
     def on_operator(self) -> None:
         """One operator, or two concurrently, ask a leader for other members."""
@@ -83,7 +88,7 @@ class Operator:
             world.mark("refused", leader.id, str(refusal))
             world.count("change of members refused")
             return
-        world.count("change of members asked")
+        self._asked(after)
         if wanted == "add" and rng.random() < 0.5:
             self._install(id_, after)  # it calls before it is a member
         leader.drain()
@@ -118,9 +123,15 @@ class Operator:
         except ConfigError as refusal:
             self._world.mark("refused", leader.id, str(refusal))
             return False
-        self._world.count("change of members asked")
+        self._asked(change.configuration)
         leader.drain()
         return True
+
+    def _asked(self, after: Configuration) -> None:
+        """Record a change that a leader has agreed to propose."""
+        self._world.count("change of members asked")
+        for id_ in after.voters:
+            self._voters_asked[id_] = max(self._voters_asked.get(id_, 0), after.generation)
 
     def _install(self, id_: int, configuration: Configuration) -> None:
         """Install a machine for a new member, unless there is one, and start it a little later."""
