@@ -19,7 +19,7 @@ ROOT = Path(__file__).parent.parent
 SOURCE = ROOT / "src" / "synod"
 GROUPS = {"core", "framework", "integrations", "system", "tools"}
 """Packages that export nothing: their packages and modules are imported separately."""
-FOLDERS = {"server.http"}
+FOLDERS = {"server.http", "tools.cli.dashboard", "tools.cli.jobs", "tools.cli.state"}
 """Folders that only group modules of their package. They export nothing, and use the package's private modules."""
 PACKAGES = sorted(
     {".".join(path.parent.relative_to(SOURCE).parts) for path in SOURCE.glob("*/**/__init__.py")}

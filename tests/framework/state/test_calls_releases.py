@@ -22,7 +22,7 @@ from synod.formats.state import CallFields, FunctionRecord, Layout, describe_cal
 from synod.framework.service.owned_keys.stored_calls import _release_check
 from synod.framework.state import read_functions
 from synod.framework.state.admin import StateAdmin, drop_call
-from synod.tools.cli._state_calls import drop, retry, show_calls
+from synod.tools.cli.state._calls import drop, retry, show_calls
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 

@@ -24,8 +24,8 @@ from synod.framework.state.admin import StateAdmin, _admin, parse_lines
 from synod.framework.state.cell import _cell_rows
 from synod.framework.state.location import _location, open_store, options_of
 from synod.framework.state.postgres import Database, _postgres_tables
-from synod.tools.cli import _state, _state_export
 from synod.tools.cli._app import app
+from synod.tools.cli.state import _command, _export
 
 LINES = '{"key":"/items/a","state":{"z":1,"a":"苹果\u2028\\"\\\\"}}\n{"key":"/items/b","state":{"stock":2}}\n'
 
@@ -342,7 +342,7 @@ async def test_an_import_lets_its_session_send_heartbeats(synod_cell):
     async with synod.connect() as cell:
         for value in (b'{"a":10}', b'{"a":2}'):
             rows = [Watched(f"/items/{number}", value) for number in range(3 * _admin.PAGE_ROWS)]
-            await _state._import(rows, StateAdmin(cell, "shop"), [], None, overwrite=True)
+            await _command._import(rows, StateAdmin(cell, "shop"), [], None, overwrite=True)
     assert 0 < longest <= 2 * _admin.PAGE_ROWS
 
 
@@ -354,11 +354,11 @@ async def test_an_export_keeps_its_session_while_its_reader_is_slow(synod_cell, 
         loop.call_soon_threadsafe(turn.set)
         served.append(turn.wait(10))
 
-    monkeypatch.setattr(_state_export, "_write", write)
-    monkeypatch.setattr(_state_export, "_WRITE_BYTES", 1)
+    monkeypatch.setattr(_export, "_write", write)
+    monkeypatch.setattr(_export, "_WRITE_BYTES", 1)
     async with synod.connect() as cell:
         await (admin := StateAdmin(cell, "shop")).import_rows([Row("/items/a", b'{"a":1}')], overwrite=False)
-        await _state_export._export_pages(admin, "")
+        await _export._export_pages(admin, "")
     assert served == [True, True]
 
 

@@ -34,7 +34,8 @@ from synod.core.tree._znode import TtlZnode
 from synod.formats.state import Layout, Location, StateValue, encode_shapes
 from synod.framework.state import Progress
 from synod.framework.state.postgres import Database
-from synod.tools.cli import _backup, _state_sql
+from synod.tools.cli import _backup
+from synod.tools.cli.state import _sql
 
 pytestmark = pytest.mark.slow
 
@@ -292,7 +293,7 @@ def test_stored_text_cannot_control_the_terminal_or_break_json(cell, monkeypatch
     text = '\x1b[2J\x9b\n"NaN"\\ 苹😀\x7f'
     load({"/items/a": {text: text}, "/items/b": {text: "b"}})
     shaped(cell, "/items/{}")
-    monkeypatch.setattr(_state_sql, "_PRINTED_ROWS", 1)
+    monkeypatch.setattr(_sql, "_PRINTED_ROWS", 1)
     for words, code in (
         (("FROM items",), 0),
         (("FROM items", "--json"), 0),

@@ -15,9 +15,9 @@ from client.client_systems import wait_until
 from releases import unpacked
 from synod.base import NotApplied
 from synod.framework.jobs import _planner
-from synod.tools.cli._job_reader import find_job, find_jobs
-from synod.tools.cli._job_tables import show_history, show_jobs
-from synod.tools.cli._jobs import operate
+from synod.tools.cli.jobs._command import operate
+from synod.tools.cli.jobs._reader import find_job, find_jobs
+from synod.tools.cli.jobs._tables import show_history, show_jobs
 
 RARELY = 1e9
 

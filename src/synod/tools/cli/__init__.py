@@ -1,10 +1,10 @@
 """The `synod` command.
 
 `_app` has the table of subcommands, and imports only the one that is selected. A subcommand's options and its output are in the
-module with its name (`_status`, `_up`, `_member`); `get`, `set`, `create`, `ls` and `rm` share `_znodes`. The other modules
-serve several commands:
+module with its name (`_status`, `_up`, `_member`); `get`, `set`, `create`, `ls` and `rm` share `_znodes`. `state`, `jobs` and
+`dashboard` have a folder each. The other modules serve several commands:
 
-    declaring and printing      _options, _output, _text, _reference
+    declaring and printing      _options, _output, _text, _json_keys
     reaching a cell             _connect (a client session), _survey (status), _operator (admin requests), _dashboard
     `--join`                    _join
     a replica's files           _data_dir, _logins

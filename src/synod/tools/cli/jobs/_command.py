@@ -1,6 +1,6 @@
 """`synod jobs`: list, pause, start, forget and adopt the jobs of `synod.Jobs`, `synod once` and `synod cron`.
 
-All information comes from the jobs' znodes (`_job_reader`); no application process is contacted.
+All information comes from the jobs' znodes (`_reader`); no application process is contacted.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from synod.base import JOBS_PATH, BadVersion, NoNode, NotEmpty, UserError, print
 from synod.client import Cell, Delete, JobRecord
 from synod.client._internal import current_environment
 from synod.formats.jobs import LEADER, MEMBERS, START_S, Action, JobStatus, control
+from synod.tools.cli._connect import with_cell
+from synod.tools.cli._options import Group, argument, cell_of_group, cell_options, flag, option
+from synod.tools.cli._output import print_json
 
-from ._connect import with_cell
-from ._job_reader import children, find_job, find_jobs, read_job
-from ._job_tables import job_document, show_history, show_jobs
-from ._options import Group, argument, cell_of_group, cell_options, flag, option
-from ._output import print_json
+from ._reader import children, find_job, find_jobs, read_job
+from ._tables import job_document, show_history, show_jobs
 
 _job = argument("name", "NAME", "the job's name, as `synod jobs` shows it")
 _why = option("--why", metavar="TEXT", default="", about="the reason, which other operators see")

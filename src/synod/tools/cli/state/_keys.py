@@ -9,8 +9,7 @@ from synod.framework.service.owned_keys import recorded_spellings
 from synod.framework.service.routes import Spelling, spell_key
 from synod.framework.state import Row
 from synod.framework.state.admin import StateAdmin
-
-from ._output import print_error
+from synod.tools.cli._output import print_error
 
 
 async def find_state(admin: StateAdmin, key: str) -> bytes | None:

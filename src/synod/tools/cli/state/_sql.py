@@ -4,7 +4,7 @@
     --------  ---------------------------------  ---------------------------------------------------
     state     all keys                           key, state as JSON, expires_at
     calls     the pending stored calls           those of an export
-    items     the keys of the shape /items/{}    key, and each field with its type from `_state_columns`
+    items     the keys of the shape /items/{}    key, and each field with its type from `_columns`
 
 A table is a view of JSON Lines in a private temporary directory, so a query needs memory only for what it computes.
 """
@@ -28,11 +28,11 @@ from synod.framework.conversion import DETAILS_SUFFIX
 from synod.framework.state import decode
 from synod.framework.state.admin import line_of, line_of_call
 from synod.framework.state.location import pattern_of
+from synod.tools.cli._text import format_table
 from synod.tools.common import raise_on_signals
 
-from ._state_columns import Column
-from ._state_snapshot import Snapshot
-from ._text import format_table
+from ._columns import Column
+from ._snapshot import Snapshot
 
 if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection, DuckDBPyRelation

@@ -19,11 +19,11 @@ import uvicorn
 from synod.base import UserError
 from synod.client._internal import split_chroot
 from synod.system.http_protocol import LimitedProtocol
+from synod.tools.cli._options import Command, cell_options, flag, option
+from synod.tools.cli._output import print_json
 
-from ._dashboard_gate import Gate
-from ._dashboard_proxy import Proxy
-from ._options import Command, cell_options, flag, option
-from ._output import print_json
+from ._gate import Gate
+from ._proxy import Proxy
 
 
 @click.command(cls=Command)

@@ -10,9 +10,8 @@ from synod.base import printable, shortened
 from synod.formats.state import CALL_OVERDUE_MS, CallFields, FunctionRecord, StoredCall, arguments_text, shown_call
 from synod.framework.state import read_functions
 from synod.framework.state.admin import StateAdmin, all_calls, drop_call, retry_call
+from synod.tools.cli._text import format_table
 from synod.tools.common import format_duration
-
-from ._text import format_table
 
 SHOWN_MAX: Final = 20
 """For each status, so that many failing calls do not hide the overdue calls."""

@@ -16,10 +16,9 @@ import click
 from synod.base import NoNode, SynodError, UserError, counted, printable
 from synod.formats.state import StoredCall
 from synod.system.files import MIB, FileTooLarge, read_file, read_stream
-
-from ._options import Command, Seconds, argument, cell_options, flag, option
-from ._output import print_error, print_json
-from ._text import format_table
+from synod.tools.cli._options import Command, Seconds, argument, cell_options, flag, option
+from synod.tools.cli._output import print_error, print_json
+from synod.tools.cli._text import format_table
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -156,14 +155,14 @@ def state(
 
     Example: synod state shop --export > shop.jsonl
     """
-    from . import _state_calls
+    from . import _calls
 
     call_id = drop if retry is None else retry
     actions: dict[str, tuple[bool, Callable[[StateAdmin], Awaitable[Result]]]] = {
         "KEY": (key is not None, partial(_get, key or "")),
-        "--calls": (calls and call_id is None, _state_calls.show_calls),
-        "--retry": (retry is not None, partial(_state_calls.retry, call_id=retry or "")),
-        "--drop": (drop is not None, partial(_state_calls.drop, call_id=drop or "")),
+        "--calls": (calls and call_id is None, _calls.show_calls),
+        "--retry": (retry is not None, partial(_calls.retry, call_id=retry or "")),
+        "--drop": (drop is not None, partial(_calls.drop, call_id=drop or "")),
         "--import": (
             file is not None,
             lambda admin: _import(rows, admin, spellings, missing_calls, overwrite=overwrite),
@@ -195,23 +194,22 @@ def state(
             raise UserError(f"{mistake}. Nothing was changed.")
 
     from synod.framework.state import Progress
-
-    from ._connect import with_cell
+    from synod.tools.cli._connect import with_cell
 
     progress = Progress(print_error)
     with_admin = partial(_with_admin, cell, timeout, name or "", database, progress)
     if reads_all:
-        from . import _state_export, _state_snapshot, _state_sql
+        from . import _export, _snapshot, _sql
 
         fill = (
-            partial(_state_snapshot.read_running, with_admin=with_admin, hosts=cell, timeout=timeout)
+            partial(_snapshot.read_running, with_admin=with_admin, hosts=cell, timeout=timeout)
             if backup is None
-            else partial(_state_snapshot.read_backup, file=backup, name=name or "", hosts=cell, progress=progress)
+            else partial(_snapshot.read_backup, file=backup, name=name or "", hosts=cell, progress=progress)
         )
         if sql is None:
-            _state_export.export(fill, None if snapshot or backup is not None else with_admin)
+            _export.export(fill, None if snapshot or backup is not None else with_admin)
         else:
-            _state_sql.query(fill, sql, as_json=as_json)
+            _sql.query(fill, sql, as_json=as_json)
         return
     rows = [] if file is None else _read(file, name or "", ttl, progress)
     spellings = None if app is None else _load_spellings(app, name or "")
@@ -232,8 +230,7 @@ def _with_admin(
     action: Callable[[StateAdmin], Awaitable[T]],
 ) -> T:
     from synod.framework.state.admin import StateAdmin
-
-    from ._connect import with_cell
+    from synod.tools.cli._connect import with_cell
 
     connections = None if database is None else _database(database)
 
@@ -373,7 +370,7 @@ def _size(size: int) -> str:
 
 
 async def _get(key: str, admin: StateAdmin) -> Result:
-    from ._state_keys import find_state
+    from ._keys import find_state
 
     value = await find_state(admin, key)
     if value is None:
@@ -395,7 +392,7 @@ async def _import(
 ) -> Result:
     from synod.framework.state.location import pattern_of
 
-    from ._state_keys import respell
+    from ._keys import respell
 
     calls = [line for line in lines if isinstance(line, StoredCall)]
     rows = await respell(admin, [line for line in lines if not isinstance(line, StoredCall)], spellings)

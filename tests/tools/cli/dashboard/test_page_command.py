@@ -16,15 +16,16 @@ from pathlib import Path
 import httpx2
 import pytest
 from starlette.responses import PlainTextResponse
-from test_page_state import stored
 
 import synod
 from _cells import PATIENCE_S, STEADY, RealCell, clean_environment, wait_for
 from _cells import synod as command
 from _forks import started
 from _tls import TlsCell, user_files
-from synod.tools.cli._dashboard_gate import Gate
-from synod.tools.cli._dashboard_proxy import Proxy
+from server.page.conftest import browser as browser
+from server.page.test_page_state import stored
+from synod.tools.cli.dashboard._gate import Gate
+from synod.tools.cli.dashboard._proxy import Proxy
 
 
 async def echo(_request, path):

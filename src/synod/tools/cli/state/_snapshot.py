@@ -28,9 +28,8 @@ from synod.framework.state.admin import StateAdmin
 from synod.framework.state.cell import expiry_of
 from synod.framework.state.postgres import PostgresRows
 from synod.tools.backup import name_of, open_backup
-
-from ._backup import FIND_S, backups_of
-from ._operator import connected
+from synod.tools.cli._backup import FIND_S, backups_of
+from synod.tools.cli._operator import connected
 
 if TYPE_CHECKING:
     from synod.core.storage import BackupReader

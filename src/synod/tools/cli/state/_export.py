@@ -13,9 +13,9 @@ from synod.base import SynodError, counted
 from synod.formats.state import StoredCall
 from synod.framework.state import KEYS, Row, Rows
 from synod.framework.state.admin import StateAdmin, all_calls, line_of, line_of_call
+from synod.tools.cli._output import print_error
 
-from ._output import print_error
-from ._state_snapshot import NoSnapshot, Snapshot, WithAdmin, check_unchanged, locate_complete
+from ._snapshot import NoSnapshot, Snapshot, WithAdmin, check_unchanged, locate_complete
 
 _WRITE_BYTES: Final = 64 << 10
 """An export is written in parts of about this size, which is that of a pipe's buffer."""

@@ -15,9 +15,9 @@ import httpx2
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from ._dashboard import fetch_page_from, login_headers
-from ._operator import RESPONSE_S, Deadline, find_member, is_reachable, known_addresses
-from ._survey import StatusCredentials, probe_cell, status_row
+from synod.tools.cli._dashboard import fetch_page_from, login_headers
+from synod.tools.cli._operator import RESPONSE_S, Deadline, find_member, is_reachable, known_addresses
+from synod.tools.cli._survey import StatusCredentials, probe_cell, status_row
 
 ROUTES: Final = re.compile(
     r"GET /(page/[\w-]+(\.\w+)?)?|POST /operator/(break-lock|drain|job|settings|transfer-leader)"

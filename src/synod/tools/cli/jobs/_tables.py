@@ -9,9 +9,8 @@ from typing import Any, Final
 
 from synod.base import printable
 from synod.formats.jobs import JobStatus, PastRun
-
-from ._output import print_error, print_json
-from ._text import format_table
+from synod.tools.cli._output import print_error, print_json
+from synod.tools.cli._text import format_table
 
 ERROR_CHARS_MAX: Final = 60
 """Length to which the list of jobs cuts an error."""
