@@ -23,9 +23,13 @@ TESTED_THROUGH = {
 
 
 def test_each_directory_of_tests_is_in_the_quick_tier() -> None:
-    directories = {path.parent for path in (ROOT / "tests").rglob("test_*.py")}
-    directories.remove(ROOT / "tests" / "core" / "model")  # only searches
-    assert directories - {path.parent for path in FILES} == set(), "add a test of these to tests/quick.toml"
+    """Directories below the second level only divide the tests of one package, and count as part of it."""
+
+    def directories(files):
+        return {"/".join(path.parent.relative_to(ROOT / "tests").parts[:2]) for path in files}
+
+    missing = directories((ROOT / "tests").rglob("test_*.py")) - directories(FILES)
+    assert missing == {"core/model"}, "add a test of these to tests/quick.toml, except core/model, which only searches"
 
 
 def test_each_package_is_in_the_quick_tier() -> None:

@@ -6,10 +6,10 @@ import asyncio
 
 import httpx2
 import pytest
-from peer_world import scripted
 
 import synod
 from client.client_systems import wait_until
+from framework.service.peers.peer_world import scripted
 from synod.service import AsyncDistributedSystem, Discovery, Registration, Request, service_path
 
 

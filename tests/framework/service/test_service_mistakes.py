@@ -9,11 +9,11 @@ import sqlite3
 import httpx2
 import pytest
 from fastapi import FastAPI, Request
-from service_world import local_cell
 
 import synod
 from _cells import free_ports
 from client.client_systems import wait_until
+from framework.service.service_world import local_cell
 from synod.framework.shards import _cancellation
 
 

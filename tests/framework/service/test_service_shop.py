@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from shop_world import PROTECTIONS, variant, world_of
+
+from framework.service.shop_world import PROTECTIONS, variant, world_of
 
 
 @pytest.mark.slow

@@ -15,7 +15,7 @@ import pytest
 
 import synod
 from framework.service.shop_world import SHARDS, repeatable
-from framework.state.state_history import Request
+from framework.state.saving.state_history import Request
 from synod.base import STATE_BUCKETS
 from synod.framework.service.asgi import UNAPPLIED
 from synod.framework.service.owned_keys.instance._internal_port import InternalPort

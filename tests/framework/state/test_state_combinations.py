@@ -11,10 +11,10 @@ import pytest
 from a2wsgi import WSGIMiddleware
 from fastapi import FastAPI
 from flask import Flask
-from state_databases import server, url
 
 import synod
 from _cells import clean_environment
+from framework.state.state_databases import server, url
 from framework.state.state_world import once, serving
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("synod_cell")]

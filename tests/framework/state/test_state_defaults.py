@@ -7,9 +7,9 @@ from uuid import UUID, uuid4
 
 import pydantic
 import pytest
-from test_state_models import Key
 
 import synod
+from framework.state.test_state_models import Key
 from synod.framework.state import KeyState, as_model
 
 

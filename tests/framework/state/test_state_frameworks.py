@@ -19,14 +19,14 @@ from django.urls import path
 from fastapi import Depends, FastAPI
 from fastapi.middleware.gzip import GZipMiddleware
 from fastapi.responses import FileResponse, RedirectResponse, StreamingResponse
-from pipeline_world import Shop, outcomes
 from pydantic import BaseModel
 from starlette.applications import Starlette
 from starlette.responses import JSONResponse
 from starlette.routing import Mount, Route
-from state_world import once, problem, serving, shop, shop_api
 
 import synod
+from framework.state.saving.pipeline_world import Shop, outcomes
+from framework.state.state_world import once, problem, serving, shop, shop_api
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 

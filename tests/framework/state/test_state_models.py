@@ -19,9 +19,9 @@ import pytest
 from fastapi import Depends, FastAPI, HTTPException
 from fastapi.testclient import TestClient
 from pydantic import BaseModel, Field, SecretStr
-from state_world import problem, shop
 
 import synod
+from framework.state.state_world import problem, shop
 from synod.framework.state import KeyState, encode
 
 

@@ -4,11 +4,11 @@
 
 import pytest
 from fastapi import FastAPI, Response
-from state_databases import server, sql, url
-from state_world import once, serving
 
 import synod
 from _peers import JVM, ZooKeeper
+from framework.state.state_databases import server, sql, url
+from framework.state.state_world import once, serving
 from synod.formats.state import Layout
 
 

@@ -14,9 +14,9 @@ import pydantic
 import pytest
 from hypothesis import HealthCheck, given, seed, settings
 from hypothesis import strategies as st
-from test_state_models import Key
 
 import synod
+from framework.state.test_state_models import Key
 from synod.framework.service.owned_keys._call_codec import CallCodec
 
 BERLIN = ZoneInfo("Europe/Berlin")

@@ -1,0 +1,267 @@
+"""What callers get when state cannot be read or saved, when it is full, and when it expires."""
+
+import asyncio
+
+import httpx2
+import pytest
+from fastapi import HTTPException
+
+import synod
+from client.client_systems import wait_until
+from framework.state.state_world import once, problem, serving, shop, shop_api
+from synod.formats.state import Layout
+from synod.framework.service.owned_keys.retries import _lifetime
+from synod.framework.shards._shard import Shard
+from synod.framework.state.admin import StateAdmin
+from synod.framework.state.cell import Quotas, _batches, _cell_store
+from synod.framework.state.cell._batches import Batches
+
+LAYOUT = Layout("shop")
+
+
+@pytest.fixture
+def hurried(monkeypatch):
+    """Let the background work of a store run every few milliseconds."""
+    monkeypatch.setattr(_cell_store, "_REAP_S", 0.02)
+    monkeypatch.setattr(_cell_store, "_REAPS_PER_QUOTA_CHECK", 1)
+
+
+def interrupted_shop(interrupt, **options):
+    """Return a shop with a write that calls `interrupt` after it has changed its state."""
+    api = shop_api()
+
+    @api.post("/items/{sku}/interrupted")
+    def interrupted():
+        synod.state()["stock"] = 99
+        interrupt()
+
+    return shop(api, **options)
+
+
+async def stored_below(cell, directory):
+    buckets = [f"{directory}/{name}" for name in await cell.children(directory)]
+    return sum(map(len, await asyncio.gather(*map(cell.children, buckets))))
+
+
+@pytest.mark.parametrize("fenced", [False, True])
+async def test_without_the_cell_keyed_requests_get_503_and_others_continue(synod_cell, fenced, monkeypatch, caplog):
+    async with serving(shop(fenced=fenced)) as client:
+        await client.post("/items/a")
+        synod_cell.cut(seconds=60)
+        await wait_until(lambda: "Requests with a key get 503" in caplog.text, "the warning")
+        with monkeypatch.context() as patch:
+            patch.setattr(_batches, "REQUEST_S", 0.05)
+            for response in await asyncio.gather(client.get("/items/a"), client.post("/items/a")):
+                assert problem(response) == (503, "no")
+                assert "the state of /items/a could not be read" in response.json()["detail"]
+        assert (await client.get("/health")).status_code == 200
+        synod_cell.cut()
+        assert (await client.get("/items/a")).json() == {"stock": 1}
+
+
+async def test_a_read_that_arrives_during_shutdown_gets_503(synod_cell):
+    """The caller can retry at another instance. Closing the client takes long if the cell is unreachable."""
+    service = shop()
+    async with serving(service) as client:
+        await service.cell.close()
+        assert problem(await client.get("/items/a")) == (503, "no")
+
+
+async def test_a_write_whose_fence_is_gone_saves_neither_state_nor_response(synod_cell, monkeypatch):
+    """The instance does not act on the loss before the save, so only the cell can reject the write."""
+    other, has_responded, give_back = synod_cell.connect_blocking(), asyncio.Event(), Shard._give_back
+
+    async def give_back_late(shard, lock):
+        await has_responded.wait()
+        await give_back(shard, lock)
+
+    service = interrupted_shop(lambda: other.delete(synod.current_run().fence()), fenced=True)
+    async with serving(service) as client:
+        monkeypatch.setattr(Shard, "_give_back", give_back_late)
+        try:
+            response = await client.post("/items/a/interrupted", headers=once())
+        finally:
+            has_responded.set()
+        assert problem(response) == (503, "no")
+        assert "another process has taken over /items/a" in response.json()["detail"]
+        assert (await service.state_of("/items/a"), await stored_below(service.cell, LAYOUT.answers)) == ({}, 0)
+
+
+async def test_a_write_that_is_canceled_for_its_lost_fence_saves_neither_state_nor_response(synod_cell):
+    """The handler was interrupted, so the instance cannot know what else it has done."""
+    other = synod_cell.connect_blocking()
+
+    def lose_fence():
+        run = synod.current_run()
+        other.delete(run.fence())
+        asyncio.run(wait_until(lambda: run.is_key_lost, "the cancellation"))
+
+    async with serving(service := interrupted_shop(lose_fence, fenced=True)) as client:
+        response = await client.post("/items/a/interrupted", headers=once())
+        assert problem(response) == (503, "perhaps")
+        assert "another instance may own its key" in response.json()["detail"]
+        assert (await service.state_of("/items/a"), await stored_below(service.cell, LAYOUT.answers)) == ({}, 0)
+
+
+@pytest.mark.usefixtures("synod_cell")
+@pytest.mark.parametrize(("losses", "is_applied"), [(1, True), (1, False), (3, True), (3, False)])
+async def test_a_lost_confirmation_is_resolved_or_gets_502_and_a_retry_is_applied_once(losses, is_applied, monkeypatch):
+    async with serving(service := shop()) as client:
+        left = [True] * losses
+
+        def lossy(send):
+            async def send_and_lose(*arguments, **options):
+                if not left or not arguments[-1][-1].path.startswith(LAYOUT.root):
+                    return await send(*arguments, **options)
+                if len(left) == losses and is_applied:
+                    await send(*arguments, **options)
+                left.pop()
+                raise synod.OutcomeUnknown("the connection was lost")
+
+            return send_and_lose
+
+        monkeypatch.setattr(Batches, "commit", lossy(Batches.commit))
+        monkeypatch.setattr(synod.Cell, "multi", lossy(synod.Cell.multi))
+        first = await client.post("/items/a", headers=once())
+        assert first.json() == {"stock": 1} if losses == 1 else problem(first) == (502, "perhaps")
+        assert (await client.post("/items/a", headers=once())).json() == {"stock": 1}
+        assert await service.state_of("/items/a") == {"stock": 1}
+
+
+async def test_znodes_that_someone_else_has_changed_are_reported(synod_cell):
+    other = synod_cell.connect_blocking()
+    async with serving(interrupted_shop(lambda: other.delete(LAYOUT.key_path("/items/a")))) as client:
+        await client.post("/items/a")
+        assert problem(await client.post("/items/a/interrupted")) == (503, "no")
+        other.create(LAYOUT.key_path("/items/a"), b'{"stock": 5}')
+        for response in (await client.get("/items/a"), await client.post("/items/a")):
+            assert problem(response) == (500, "no")
+            assert "was not written by synod" in response.json()["detail"]
+
+
+@pytest.mark.usefixtures("synod_cell", "hurried")
+async def test_a_full_service_gets_507_and_disturbs_nothing_else(caplog):
+    async with serving(service := shop()) as client, serving(shop(name="other")) as other:
+        await Quotas(service.cell).change(LAYOUT.keys, entries_max=5, size_max=10_000)
+        for sku in "abcd":
+            await client.post(f"/items/{sku}")
+        await wait_until(lambda: "almost full: it has 4 of 5 keys" in caplog.text, "the warning")
+        await client.post("/items/e")
+        full = await client.post("/items/f", headers=once())
+        assert problem(full) == (507, "no")
+        assert "it has 5 of 5 keys. Nothing was saved. Delete keys" in full.json()["detail"]
+
+        assert (await client.post("/items/a")).json() == {"stock": 2}
+        assert (await other.post("/items/f")).json() == {"stock": 1}
+        has_run = asyncio.Event()
+
+        @synod.every(1)
+        async def report():
+            has_run.set()
+
+        async with service.cell.lock("/locks/report"), synod.Jobs("shop", report):
+            await has_run.wait()
+
+        await client.delete("/items/a")
+        assert (await client.post("/items/f", headers=once())).json() == {"stock": 1}
+    assert caplog.text.count("almost full") == 1
+
+
+@pytest.mark.usefixtures("synod_cell")
+async def test_stored_responses_have_their_own_limit_which_generated_keys_do_not_use():
+    async with serving(service := shop(fenced=True)) as client:
+        await Quotas(service.cell).change(LAYOUT.answers, entries_max=1, size_max=10_000)
+        async with httpx2.AsyncClient(transport=synod.Transport(service.cell)) as caller:
+            assert [(await caller.post("http://shop/items/a")).json()["stock"] for _ in range(3)] == [1, 2, 3]
+        assert await stored_below(service.cell, LAYOUT.retries) == 3
+        assert (await client.post("/items/a", headers=once())).json() == {"stock": 4}
+        full = await client.post("/items/a", headers=once("two"))
+        assert problem(full) == (507, "no")
+        assert "1 of 1 stored responses. Nothing was saved. Wait until" in full.json()["detail"]
+        assert (await client.post("/items/a")).json() == {"stock": 5}
+
+
+@pytest.mark.usefixtures("synod_cell", "hurried")
+async def test_an_instance_deletes_the_responses_that_it_stored(monkeypatch):
+    monkeypatch.setattr(_cell_store, "RESPONSE_KEPT_S", 0.0)
+    monkeypatch.setattr(_cell_store, "GRACE_S", 600.0)  # so that the cell does not do it
+    monkeypatch.setattr(_lifetime, "RETRY_S", -139.99)
+    async with serving(service := shop()) as client:
+        for key in ("one", _lifetime.GENERATED_KEY_PREFIX + "two"):
+            await client.post("/items/a", headers=once(key))
+
+        async def are_deleted():
+            return not any([await stored_below(service.cell, one) for one in (LAYOUT.answers, LAYOUT.retries)])
+
+        await wait_until(are_deleted, "the deletion of the responses")
+        assert (await client.post("/items/a", headers=once())).json() == {"stock": 3}
+
+
+@pytest.mark.slow
+async def test_keys_and_responses_expire_and_a_new_ttl_applies_from_the_next_change(synod_cell, caplog, monkeypatch):
+    async def release(ttl_s, skus):
+        async with serving(shop(state_ttl_s=ttl_s)) as client:
+            for sku in skus:
+                assert (await client.post(f"/items/{sku}", headers=once(f"{ttl_s}{skus}"))).status_code == 200
+
+    async with synod_cell.connect() as cell:
+
+        async def is_settled():
+            left = [sku for sku in "abc" if await cell.exists(LAYOUT.key_path(f"/items/{sku}"))]
+            return left == ["a", "b"] and not await stored_below(cell, LAYOUT.answers)
+
+        monkeypatch.setattr(_cell_store, "RESPONSE_KEPT_S", 1.0)
+        monkeypatch.setattr(_cell_store, "GRACE_S", 1.0)
+        await release(None, "abc")
+        assert "state_ttl_s" not in caplog.text
+        await release(2, "bc")
+        assert "the new lifetime (2 s) when its state next changes" in caplog.text
+        await release(None, "b")
+        assert "it keeps the old lifetime (2 s)" in caplog.text
+        await wait_until(is_settled, "the expiry of the responses, and of the key that was last changed with a ttl")
+
+
+@pytest.mark.parametrize(
+    ("options", "why"),
+    [
+        ({"state_ttl_s": 60}, "Pass state=True as well"),
+        ({"state": True, "state_ttl_s": 0}, "state_ttl_s must be"),
+        ({"state": {"stock": 0}}, "state must be True, False or a URL"),
+        ({"state": "redis://:secret@host"}, "got a string that does not start with postgresql://$"),
+    ],
+)
+def test_invalid_options_are_rejected(options, why):
+    with pytest.raises(synod.UserError, match=why):
+        synod.Service("shop", shop_api(), key="/items/{sku}", **options)
+
+
+@pytest.mark.parametrize(
+    ("other", "caught", "applied"),
+    [("old", [], "perhaps"), ("bad", [synod.service.CallFailed], "perhaps"), ("new", [synod.NotApplied], "no")],
+)
+async def test_a_failed_save_after_a_keyed_function_may_have_been_applied(synod_cell, other, caught, applied):
+    api, errors = shop_api(), []
+
+    @api.post("/items/{sku}/take")
+    async def take():
+        try:
+            await add(other)
+        except synod.SynodError as error:
+            errors.append(type(error))
+        synod.state()["stock"] = 1
+
+    service = shop(api)
+
+    @service.writes(key="/items/{sku}")
+    async def add(sku):
+        if sku == "bad":
+            raise HTTPException(409)
+        synod.state()["stock"] = 5
+
+    async with serving(service) as client:
+        await client.post("/items/old")
+        await StateAdmin(service.cell, "shop").in_cell.set_limits("keys", entries_max=1, size_max=None)
+        response = await client.post("/items/a/take")
+        assert (problem(response), errors) == ((507, applied), caught)
+        assert ("synod-applied" in response.headers) == ("Nothing was saved" in response.text) == (applied == "no")
+        assert await service.state_of("/items/old") == {"stock": 5 if other == "old" else 1}

@@ -1,0 +1,92 @@
+"""Shared by the tests of pipelined writes: a shop whose commits can be held, and then be made to fail."""
+
+import asyncio
+import contextlib
+
+import synod
+from client.client_systems import PATIENCE_S
+from framework.state.state_world import once, problem, serving, shop_api
+from synod.framework.state._pipeline import Pipeline, Pipelines
+
+
+async def until(condition):
+    async with asyncio.timeout(PATIENCE_S):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.002)
+
+
+class Commits:
+    """Sends every write through a pipeline. While commits are held, the first write is one group and the next ones share."""
+
+    def __init__(self, monkeypatch):
+        self.sizes, self.errors, self.tasks, self.added = [], [], [], 0
+        self._open = asyncio.Event()
+        self._open.set()
+        commit, add = Pipeline._commit, Pipeline.add
+
+        async def held(pipeline, group):
+            self.sizes.append(len(group.requests))
+            await self._open.wait()
+            error = self.errors.pop(0) if self.errors else None
+            if error is None or isinstance(error, synod.OutcomeUnknown):
+                await commit(pipeline, group)
+            if error is not None:
+                raise error
+
+        def counted(*arguments):
+            self.added += 1
+            return add(*arguments)
+
+        monkeypatch.setattr(Pipeline, "_commit", held)
+        monkeypatch.setattr("synod.framework.state._pipeline.FILL_WRITES", 1)
+        monkeypatch.setattr(Pipeline, "add", counted)
+        monkeypatch.setattr(Pipelines, "_is_contended", lambda *_: True)
+
+    def start(self, *writes):
+        self._open.clear()
+        self.tasks += map(asyncio.ensure_future, writes)
+
+    async def hold(self, *writes):
+        """Start each write once the one before it has joined a group."""
+        for write in writes:
+            before = self.added
+            self.start(write)
+            await until(lambda: self.added > before or self.tasks[-1].done())  # noqa: B023
+            await asyncio.sleep(0)
+        assert not any(task.done() for task in self.tasks)
+
+    async def release(self, *errors):
+        """Let the groups end with these errors, and return the results of the writes."""
+        self.errors, tasks, self.tasks = list(errors), self.tasks, []
+        self._open.set()
+        return await asyncio.gather(*tasks, return_exceptions=True)
+
+
+class Shop(Commits):
+    def __init__(self, monkeypatch, api=None, **options):
+        super().__init__(monkeypatch)
+        self.api, self.log = api or shop_api(), []
+        options = {"state": True, "pipelined": True, "session_timeout_ms": 20_000} | options
+        self.app = synod.Service("shop", self.api, key="/items/{sku}", **options)
+
+    @contextlib.asynccontextmanager
+    async def running(self):
+        async with serving(self.app, raise_app_exceptions=False) as self.client:
+            self.stateful = self.app._instance.stateful
+            self.store = self.stateful.store.store
+            try:
+                yield
+            finally:
+                await self.release()
+            await until(lambda: not self.stateful._pipelines.active)
+
+    def post(self, rest="", key=None):
+        return self.client.post(f"/items/a{rest}", headers=None if key is None else once(str(key)))
+
+    async def stock(self):
+        """Read the stored stock. Requests that need no commit make progress meanwhile."""
+        return (await self.app.state_of("/items/a")).get("stock", 0)
+
+
+def outcomes(responses):
+    return [problem(response) if response.status_code > 500 else response.status_code for response in responses]

@@ -1,0 +1,114 @@
+"""Stored calls are created and deleted with the group of their write."""
+
+# ruff: noqa: F401, F811 -- pytest collects the imported fixtures
+
+import pytest
+
+import synod
+from framework.state.cell.test_state_cells import few_shards
+from framework.state.saving.pipeline_world import Commits, outcomes
+from framework.state.state_databases import server, url
+from framework.state.stored_calls.calls_world import LATER_S, World
+from framework.state.stored_calls.test_calls_stores import in_znodes, options, zookeeper
+
+
+@pytest.fixture
+def commits(synod_cell, monkeypatch):
+    return Commits(monkeypatch)
+
+
+async def test_calls_share_commits_and_a_duplicate_does_not_run(options, commits):
+    world = World(pipelined=True, **options)
+    async with world.running() as client:
+        await commits.hold(*(client.post("/k/a?to=b") for _ in range(3)))
+        assert outcomes(await commits.release()) == [200] * 3
+        calls = await world.pending()
+        await commits.hold(*map(world.outbox.deliver, calls))
+        commits.start(*map(world.outbox.deliver, calls))
+        await world.pending()
+        assert await commits.release() == [None] * 6
+        assert (world.runs, await world.applied("b"), await world.pending()) == (["b"] * 3, 3, [])
+        assert commits.sizes == [1, 2, 1, 2]
+
+
+async def test_a_call_is_scheduled_by_its_commit(commits):
+    world, scheduled = World(pipelined=True), []
+    async with world.running() as client:
+        world.outbox.add = scheduled.extend
+        await commits.hold(client.post("/k/a?to=b"), client.post("/k/a?to=c"))
+        await commits.release(None, synod.NotApplied("no"))
+        assert [call.fields().to for call in scheduled] == ["count/b"]
+        assert scheduled == await world.pending()
+
+
+async def test_a_postponed_call_fails_its_whole_group(options, commits):
+    world = World(pipelined=True, **options)
+    async with world.running() as client:
+        await client.post("/k/a?to=b&times=3")
+        calls = await world.pending()
+        await commits.hold(*map(world.outbox.deliver, calls))
+        await world.outbox.calls.replace(calls[2].name, calls[2].due_at(calls[2].due_ms))
+        await commits.release()
+        assert await world.applied("b") == 1
+        await world.app.run_calls(2 * LATER_S)
+        assert await world.applied("b") == 3
+
+
+async def test_a_group_that_only_creates_calls_is_not_sent_again(commits):
+    world = World(pipelined=True)
+    world.api.post("/k/{k}/clear")(lambda: synod.state().clear())
+    async with world.running() as client:
+        await commits.hold(*map(client.post, ["/k/a?to=first", "/k/a?to=b&size=1", "/k/a/clear"]))
+        commit = world.store.batches.commit
+
+        async def lose_reply(*arguments):
+            await commit(*arguments)
+            if commits.sizes[-1] == 2:
+                await world.app.run_calls(LATER_S)
+                raise synod.OutcomeUnknown("lost")
+            return True
+
+        world.store.batches.commit = lose_reply
+        assert outcomes(await commits.release()) == [200, (502, "perhaps"), (502, "perhaps")]
+        assert (await world.applied("b"), await world.pending()) == (1, [])
+
+
+async def test_a_missing_call_is_no_proof_that_its_group_was_saved(commits):
+    world = World(pipelined=True)
+    world.api.post("/k/{k}/take")(lambda: synod.state().pop("n"))
+    async with world.running() as client:
+        await client.post("/k/a?to=b")
+        [call] = await world.pending()
+        await commits.hold(client.post("/k/b?to=c"), world.outbox.deliver(call), client.post("/k/b/take"))
+        await world.outbox.calls.replace(call.name, call.due_at(call.due_ms))
+
+        async def lose_request(*_):
+            if len(commits.sizes) > 2:
+                raise synod.OutcomeUnknown("lost")
+            return False
+
+        world.store.batches.commit = lose_request
+        assert outcomes((await commits.release())[2:]) == [(503, "no")]
+
+
+@in_znodes
+async def test_a_request_beyond_the_quota_of_calls_fails_alone(options, commits):
+    world = World(pipelined=True, **options)
+    async with world.running() as client:
+        await world.outbox.prepare()
+        await world.store.quotas.change(world.store.layout.calls, entries_max=100, size_max=1 << 20)
+        await commits.hold(*(client.post(f"/k/a?to=b&times={times}") for times in (1, 1, 81)))
+        assert outcomes(await commits.release()) == [200, 200, (507, "no")]
+
+
+async def test_many_calls_to_one_key_are_in_flight(commits):
+    world = World(pipelined=True)
+    async with world.running() as client:
+        async with world.outbox.paused():
+            await client.post("/k/a?to=b&times=12&delay=0")
+            commits.start()
+        await world.pending()
+        in_flight = len(world.outbox._deliveries)
+        await commits.release()
+        await world.wait_for("b", 12)
+        assert in_flight == 12
