@@ -15,25 +15,22 @@ import sys
 import threading
 import time
 import urllib.request
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import Self
 from unittest import mock
 
 import pytest
 from bench.peers import LOOK_S, SynodCell, fetched, format_replica, four_letter_word, free_ports
 
 from _forks import Forked, started
+from _waiting import PATIENCE_S, wait_for
 from synod.base import NotApplied, OutcomeUnknown
 from synod.client import BlockingCell
 from synod.tools.cli import main
 
-T = TypeVar("T")
-
 SYNOD = (sys.executable, "-m", "synod")
 UNAVAILABLE = 3
-PATIENCE_S = 60.0
-"""Longest wait for anything; a test that waits so long has failed."""
 
 DIGEST_S = 2.0
 """Time after which a test asks for another digest: a replica that is busy with an earlier one omits it."""
@@ -56,17 +53,6 @@ _instance.Ownership = partial(_instance.Ownership, count=32)
 """
 """The first lines of an application for `synod.Service`: each instance takes a lock for each of its shards, which costs
 CPU time."""
-
-
-def wait_for(condition: Callable[[], T], what: str, patience_s: float = PATIENCE_S) -> T:
-    """Wait for a condition, not for a time; returns what made it true, fails with its name."""
-    began = time.monotonic()
-    while True:
-        if found := condition():
-            return found
-        passed = time.monotonic() - began
-        assert passed < patience_s, f"never came: {what}"
-        time.sleep(min(0.01 + passed / 10, 0.1))  # polling costs each replica some milliseconds of CPU
 
 
 def clean_environment(**more: str) -> dict[str, str]:

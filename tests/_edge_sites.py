@@ -31,7 +31,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from _cells import FEW_SHARDS, clean_environment, synod, wait_for
+from _cells import FEW_SHARDS, clean_environment, synod
+from _waiting import wait_for
 from synod.certs import Secret
 from synod.server import free_ports
 

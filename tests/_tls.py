@@ -13,8 +13,9 @@ from urllib.error import URLError
 
 from bench.peers import ANSWER_S, fetched, format_replica, free_ports
 
-from _cells import PATIENCE_S, RealCell, config_document, write_config
+from _cells import RealCell, config_document, write_config
 from _certificates import CELL_ID, authority, replica_files
+from _waiting import PATIENCE_S
 from synod.certs import Files, Pair, Request, issue
 from synod.server import load_config
 from synod.server._run import Server

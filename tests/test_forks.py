@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from _cells import PATIENCE_S, SYNOD
+from _cells import SYNOD
 from _forks import started
+from _waiting import PATIENCE_S
 
 PIPES = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
 

@@ -11,9 +11,10 @@ from typing import Any, get_args, is_typeddict
 
 import pytest
 
-from _cells import PATIENCE_S, SYNOD, config_document, synod, wait_for, write_config
+from _cells import SYNOD, config_document, synod, write_config
 from _certificates import CELL_ID, replica_files
 from _tls import client_context, user_files
+from _waiting import PATIENCE_S, wait_for
 from releases import RELEASES, unpacked
 from synod.admin import REQUEST_ERRORS, AdminClient, ChangedMembers, ReplicaStatus, probe
 from synod.base import parse_address

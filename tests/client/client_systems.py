@@ -24,11 +24,11 @@ import pytest
 
 import synod.server.embedded
 from _peers import JVM, SynodCell, ZooKeeper
+from _waiting import PATIENCE_S, wait_until
 from synod.base import SECOND, NoNode, SynodError
 from synod.client import Cell, connect
 from synod.client._threads import _Outcome
 
-PATIENCE_S = 60.0
 SYSTEMS = (
     "local",
     pytest.param("cell", marks=pytest.mark.thorough),  # simulated worlds have three replicas as well
@@ -67,19 +67,6 @@ def shared(name: str, directory: Path) -> Iterator[str]:
 def unique_root() -> str:
     """Return a path that no other test uses."""
     return f"/test-{os.getpid()}-{next(_numbers)}"
-
-
-async def wait_until(condition: Callable[[], object | Awaitable[object]], what: str) -> None:
-    """Wait until a condition is true; fail with its name after PATIENCE_S."""
-    until = time.monotonic() + PATIENCE_S
-    while True:
-        holds = condition()
-        if isinstance(holds, Awaitable):
-            holds = await holds
-        if holds:
-            return
-        assert time.monotonic() < until, f"timed out waiting for {what}"
-        await asyncio.sleep(0.005)
 
 
 class SignalError(Exception):

@@ -11,6 +11,7 @@ import pytest
 from client_calls import CALLS, LAST_CALLS, MAKERS, cancelled_at, coroutines, prepare
 
 import synod
+from _waiting import wait_until
 from synod.base import SessionExpired, SynodError, UserError
 from synod.client import Cell
 from synod.sim import Plan, run
@@ -27,13 +28,6 @@ def simulate(main, *, seconds: float = 5) -> None:
 
     outcome = run(scenario, seed=1, plan=Plan.calm(replicas=1), seconds=seconds, patience=600)
     assert outcome.violation is None, outcome.violation
-
-
-async def until(condition) -> None:
-    while True:
-        if condition():
-            return
-        await asyncio.sleep(0.01)
 
 
 async def until_gone(cell: Cell, path: str, *, but: int = 0) -> None:
@@ -68,7 +62,7 @@ def test_a_call_that_is_cancelled_anywhere_leaves_nothing_behind(name, late):
                     recipe = other.lock(f"{path}/lock") if name == "lock" else other.elect(f"{path}/election")
                     assert await recipe.acquire(timeout=60)
                     await recipe.release()
-                await until(lambda: not cell._background)
+                await wait_until(lambda: not cell._background, every_s=0.01)
                 if reached:
                     assert not len(cell._session.watches)
                     assert not cell._leases
@@ -91,7 +85,7 @@ def test_an_ephemeral_of_a_cancelled_caller_is_deleted(name, late):
                 reached = await cancelled_at(MAKERS[name](cell, path), at, late=late)
                 await cell.exists(path)  # its answer comes after those to all earlier requests
                 await asyncio.sleep(0)
-                await until(lambda: not cell._background)
+                await wait_until(lambda: not cell._background, every_s=0.01)
                 await other.sync(path)
                 assert bool(await other.children(path)) != reached
                 assert await cell.exists(path) is not None

@@ -7,7 +7,8 @@ import asyncio
 import pytest
 
 import synod
-from client.client_systems import PATIENCE_S, Relay, wait_until
+from _waiting import PATIENCE_S, wait_until
+from client.client_systems import Relay
 from synod.base import BadArguments, ConfigError, NodeExists, NoNode
 from synod.client import READ_ACL, Check, Create, Delete, SetData, parse_hosts, split_chroot
 from synod.wire import GetEphemerals, take_children

@@ -10,8 +10,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 import synod
+from _waiting import PATIENCE_S, wait_until
 from client.claims_world import run_story
-from client.client_systems import PATIENCE_S, end_raised_at, expire, wait_until
+from client.client_systems import end_raised_at, expire
 from synod.base import BadArguments, ConnectionLoss, LocalProtocolError, LockLost, UserError
 from synod.client import JobRecord
 from synod.client._claim import Tick, claim

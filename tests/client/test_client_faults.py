@@ -22,15 +22,14 @@ from client_calls import CALLS, prepare
 
 import synod
 import synod.core.tree._watches as watches_module
+from _waiting import PATIENCE_S, wait_until
 from client.client_systems import (
-    PATIENCE_S,
     Relay,
     end_raised_at,
     interrupted,
     left_in,
     raised_at,
     raised_twice,
-    wait_until,
     without_collections,
 )
 from synod.base import (
@@ -63,13 +62,6 @@ def simulate(main, *, plan: Plan | None = None, seconds: float = 5) -> None:
 
     outcome = run(scenario, seed=1, plan=plan or Plan.calm(replicas=1), seconds=seconds, patience=600)
     assert outcome.violation is None, outcome.violation
-
-
-async def until(condition) -> None:
-    while True:
-        if condition():
-            return
-        await asyncio.sleep(0.01)
 
 
 def time_here() -> float:
@@ -155,7 +147,7 @@ async def test_a_client_with_eager_tasks_retries_a_connection_that_failed_at_onc
     relay.cut()
     relay.mend()
     try:
-        await wait_until(lambda: len(failures) == 3 and cell.state == "connected", "the next connection")
+        await wait_until(lambda: len(failures) == 3 and cell.state == "connected", "the next connection", every_s=0.01)
     finally:
         loop.set_task_factory(None)
 
@@ -236,7 +228,7 @@ async def test_a_client_learns_that_another_one_has_ended_their_shared_session(h
     await first.create(root, ephemeral=True)
     async with synod.connect(hosts, session=first.session):
         pass
-    await wait_until(lambda: "expired" in states, "the end of the session")
+    await wait_until(lambda: "expired" in states, "the end of the session", every_s=0.01)
 
 
 # -- programs and outages ---------------------------------------------------------------------------------
@@ -264,7 +256,7 @@ def test_calls_that_fail_in_an_outage_leave_nothing_in_memory():
             run = await cell.claim("/job", due=1.0)
             await run.end()
             process[0].cut(1_000)
-            await until(lambda: cell.state == "suspended")
+            await wait_until(lambda: cell.state == "suspended", every_s=0.01)
             for _ in range(10):
                 with contextlib.suppress(SynodError):
                     await cell.set("/a", bytes(1_000), timeout=0.1)
@@ -488,8 +480,8 @@ def test_cleaning_up_after_a_cancelled_create_spares_a_new_ephemeral(monkeypatch
             creating = asyncio.create_task(cell.create("/a", ephemeral=True))
             await asyncio.sleep(0)
             creating.cancel()
-            await until(lambda: cell.delete != lose_answer)
-            await until(lambda: not cell._background)
+            await wait_until(lambda: cell.delete != lose_answer, every_s=0.01)
+            await wait_until(lambda: not cell._background, every_s=0.01)
             assert (await other.get("/a"))[0] == b"other"
 
     simulate(main)
@@ -515,7 +507,7 @@ def test_an_ephemeral_of_a_cancelled_caller_is_deleted_though_the_answer_is_lost
                 known = set()
                 if cancelled.cancelled():
                     known = {await cell.create("/a", b"me", ephemeral=True, sequential=sequential)}
-                await until(lambda: not cell._background)
+                await wait_until(lambda: not cell._background, every_s=0.01)
                 await other.sync()
                 left = {f"/{name}" for name in await other.children("/")} - {"/zookeeper"}
                 if cancelled.cancelled():
@@ -550,7 +542,7 @@ def test_a_call_that_follows_a_cancelled_one_creates_its_own_ephemeral(in_transa
                     await register()
                 except NodeExists:
                     pytest.fail("the znode of the cancelled call was in the way")
-                await until(lambda: not cell._background)
+                await wait_until(lambda: not cell._background, every_s=0.01)
                 await cell.delete("/a")
 
     simulate(main)
@@ -673,7 +665,7 @@ def test_an_ephemeral_goes_if_its_thread_gets_an_interrupt_instead_of_the_unknow
                 relay.hold_answers()
 
             async def cut():
-                await wait_until(lambda: cell.children(root), "the znode")
+                await wait_until(lambda: cell.children(root), "the znode", every_s=0.01)
                 relay.cut()
                 relay.mend()
 

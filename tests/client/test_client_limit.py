@@ -11,7 +11,7 @@ from dataclasses import replace
 import pytest
 
 import synod
-from client.client_systems import wait_until
+from _waiting import wait_until
 from client.limit_world import WANTS, plan_of, play
 from client.recipes.recipes_world import in_calm_world
 from synod.base import BadArguments, UserError

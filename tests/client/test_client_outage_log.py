@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from _cells import wait_for
+from _waiting import wait_for
 from synod.base import Address
 from synod.client import _outage
 from synod.client._outage import QUIET, OutageLog

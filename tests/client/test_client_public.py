@@ -12,7 +12,8 @@ import pytest
 import uvloop
 
 import synod
-from client.client_systems import PATIENCE_S, ManualClock, Relay, expire, wait_for_children, wait_until
+from _waiting import PATIENCE_S, wait_until
+from client.client_systems import ManualClock, Relay, expire, wait_for_children
 from synod.base import (
     MILLISECOND,
     SECOND,

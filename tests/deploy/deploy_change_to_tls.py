@@ -26,8 +26,9 @@ from bench.peers import fetched, format_replica
 from kazoo.client import KazooClient
 from three_hosts import IDS, name_hosts
 
-from _cells import PATIENCE_S, PAUSE_S, SYNOD, synod, wait_for
+from _cells import PAUSE_S, SYNOD, synod
 from _forks import Child, preload
+from _waiting import PATIENCE_S, wait_for
 from synod.base import NotApplied, OutcomeUnknown
 from synod.client import BlockingCell
 from synod.tools.torment._namespaces import NetworkNamespaces, _ip

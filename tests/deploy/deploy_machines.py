@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Self
 
-from _cells import wait_for
+from _waiting import wait_for
 
 ROOT = Path(__file__).parents[2]
 PARTS = ROOT / ".machines"

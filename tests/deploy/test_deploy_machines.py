@@ -17,8 +17,9 @@ import yaml
 from bench._join_machines import APP
 from deploy_machines import ROOT, Machines
 
-from _cells import SYNOD, wait_for
+from _cells import SYNOD
 from _docs import page
+from _waiting import wait_for
 from synod.certs import Bundle, Pair, Request, issue, replica_uri
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("machines"), pytest.mark.timeout(900)]

@@ -12,7 +12,8 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 import _docs
-from _cells import Replica, http, operated, wait_for
+from _cells import Replica, http, operated
+from _waiting import wait_for
 
 FILES = _docs.ROOT / "deploy" / "monitoring"
 RULES = [

@@ -16,8 +16,9 @@ from typing import Any
 
 import pytest
 
-from _cells import PATIENCE_S, clean_environment
+from _cells import clean_environment
 from _peers import zookeeper_command
+from _waiting import PATIENCE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("namespaces")]
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from _cells import synod, wait_for
+from _cells import synod
 from _docs import example, page
 from _edge_sites import PATIENCE_S, Headquarters, Place, headquarters  # noqa: F401 -- a fixture
+from _waiting import wait_for
 from synod.server import free_ports
 
 PAGE = page("operations/edge-sites")

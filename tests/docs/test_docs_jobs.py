@@ -7,8 +7,8 @@ from typing import Any
 
 from starlette.testclient import TestClient
 
-from _cells import wait_for
 from _docs import example, page
+from _waiting import wait_for
 from synod.testing import CellFixture
 from synod.tools.cli._app import app
 

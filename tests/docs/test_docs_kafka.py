@@ -19,9 +19,10 @@ from bench.peers import free_ports
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 import synod
-from _cells import FEW_SHARDS, PATIENCE_S, SYNOD, clean_environment, wait_for
+from _cells import FEW_SHARDS, SYNOD, clean_environment
 from _docs import example, page
 from _forks import started
+from _waiting import PATIENCE_S, wait_for
 
 pytestmark = pytest.mark.slow
 

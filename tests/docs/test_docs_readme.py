@@ -18,8 +18,8 @@ import yaml
 from fastapi.testclient import TestClient
 from paste_readme import STEPS
 
-from _cells import PATIENCE_S, wait_for
 from _docs import README, ROOT, blocks, example, page, paste, printed
+from _waiting import PATIENCE_S, wait_for
 from synod.testing import CellFixture
 
 HOME = page("index")

@@ -10,8 +10,8 @@ from types import ModuleType
 import pytest
 from fastapi.testclient import TestClient
 
-from _cells import PATIENCE_S
 from _docs import example, page
+from _waiting import PATIENCE_S
 from synod.testing import CellFixture
 
 GUIDE = page("guide/transactions")

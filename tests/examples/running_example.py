@@ -12,9 +12,10 @@ from pathlib import Path
 import httpx
 import pytest
 
-from _cells import PATIENCE_S, SYNOD, clean_environment, free_ports, synod, wait_for
+from _cells import SYNOD, clean_environment, free_ports, synod
 from _forks import started
 from _peers import JVM, ZooKeeper
+from _waiting import PATIENCE_S, wait_for
 from framework.stores import postgres_server
 
 EXAMPLES = Path(__file__).parents[2] / "examples"

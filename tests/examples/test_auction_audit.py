@@ -20,7 +20,8 @@ from fastapi.testclient import TestClient
 from running_example import edited, exported, imported, retried, running
 from running_example import store as store
 
-from _cells import PATIENCE_S, synod, wait_for
+from _cells import synod
+from _waiting import PATIENCE_S, wait_for
 
 pytestmark = pytest.mark.slow
 

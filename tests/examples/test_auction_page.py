@@ -10,7 +10,7 @@ import httpx
 import pytest
 from running_example import button, lose_the_response, retried, running
 
-from _cells import PATIENCE_S, wait_for
+from _waiting import PATIENCE_S, wait_for
 from server.page.conftest import browser as browser
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("chromium")]

@@ -15,7 +15,8 @@ from pathlib import Path
 import httpx
 import pytest
 
-from _cells import PATIENCE_S, clean_environment, free_ports, wait_for
+from _cells import clean_environment, free_ports
+from _waiting import PATIENCE_S, wait_for
 from framework.stores import postgres_server
 
 pytestmark = pytest.mark.slow

@@ -18,7 +18,7 @@ from running_example import exported, imported, retried, running
 from running_example import store as store
 from ticket_sale import mail_server
 
-from _cells import PATIENCE_S, wait_for
+from _waiting import PATIENCE_S, wait_for
 
 pytestmark = pytest.mark.slow
 

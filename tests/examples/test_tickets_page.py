@@ -9,7 +9,7 @@ import pytest
 from running_example import button, lose_the_response, running
 from ticket_sale import mail_server
 
-from _cells import PATIENCE_S, wait_for
+from _waiting import PATIENCE_S, wait_for
 from server.page.conftest import browser as browser
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("chromium")]

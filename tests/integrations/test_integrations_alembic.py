@@ -12,7 +12,7 @@ import pytest
 from alembic import command
 from alembic.config import Config
 
-from _cells import wait_for
+from _waiting import wait_for
 from synod.base import LockLost, LockNotAcquired, UserError
 from synod.client import BlockingLock
 from synod.jobs import migrate_once

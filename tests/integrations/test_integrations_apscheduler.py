@@ -26,8 +26,7 @@ from apscheduler.triggers.calendarinterval import CalendarIntervalTrigger
 from apscheduler.triggers.combining import OrTrigger
 from apscheduler.triggers.interval import IntervalTrigger
 
-from _cells import wait_for
-from client.client_systems import PATIENCE_S, wait_until
+from _waiting import PATIENCE_S, wait_for, wait_until
 from synod.apscheduler import SKIPPED, Once
 from synod.base import BadArguments, UserError
 from synod.client import JobRecord, WrongEnvironment

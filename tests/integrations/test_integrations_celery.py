@@ -18,7 +18,7 @@ from celery import Celery
 from celery.exceptions import OperationalError
 from celery.schedules import crontab
 
-from client.client_systems import PATIENCE_S, wait_until
+from _waiting import PATIENCE_S, wait_until
 from synod.celery import Scheduler
 from synod.client import WrongEnvironment
 from synod.testing import CellFixture

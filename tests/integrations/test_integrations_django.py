@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from client.client_systems import PATIENCE_S, wait_until
+from _waiting import PATIENCE_S, wait_until
 from synod.testing import CellFixture
 
 TESTS = Path(__file__).parents[1]

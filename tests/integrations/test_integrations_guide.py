@@ -12,7 +12,7 @@ from celery import Celery
 from starlette.testclient import TestClient
 
 from _docs import example, page, printed
-from client.client_systems import PATIENCE_S
+from _waiting import PATIENCE_S
 from synod.testing import CellFixture
 
 

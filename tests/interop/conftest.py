@@ -15,11 +15,12 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 
 import pytest
-from interop_wire import BARRIER, CLOSE, CREATE, PATIENCE_S, SUPER, Wire, create, wait_until
+from interop_wire import BARRIER, CLOSE, CREATE, PATIENCE_S, SUPER, Wire, create
 from kazoo.client import KazooClient
 from kazoo.handlers.threading import KazooTimeoutError
 
 from _peers import JVM, Peer, SynodCell, ZooKeeper, nudge
+from _waiting import wait_for
 from synod.core.tree import FEATURE_LEVEL
 
 SESSION_TIMEOUT_MS_MIN = 1_000
@@ -60,7 +61,7 @@ def synod_cell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Peer]:
         "words": '["dump", "wchc", "wchp"]',
     }
     with SynodCell(tmp_path_factory.mktemp("synod"), settings=settings) as system:
-        wait_until(lambda: all(system.status(number)["feature_level"] == FEATURE_LEVEL for number in range(3)))
+        wait_for(lambda: all(system.status(number)["feature_level"] == FEATURE_LEVEL for number in range(3)))
         yield system
 
 

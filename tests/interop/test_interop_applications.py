@@ -12,7 +12,8 @@ from pydantic import BaseModel
 
 import synod
 from _cells import synod as typed
-from client.client_systems import PATIENCE_S, shared, unique_root, wait_until
+from _waiting import PATIENCE_S, wait_until
+from client.client_systems import shared, unique_root
 from synod.framework.shards import Ownership
 
 pytestmark = pytest.mark.requires("zookeeper")

@@ -32,10 +32,10 @@ from interop_wire import (
     set_data,
     text,
     versioned,
-    wait_until,
 )
 
 from _peers import Peer
+from _waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("zookeeper")]
 
@@ -142,7 +142,7 @@ def test_the_cell_deletes_what_is_due(system: Peer, root: str) -> None:
         ):
             assert wire.ask(op, body).err == 0
         for path in (f"{root}-ttl", f"{root}-box"):
-            wait_until(lambda path=path: wire.ask(EXISTS, read(path)).err == -101)
+            wait_for(lambda path=path: wire.ask(EXISTS, read(path)).err == -101)
     finally:
         wire.drop()
 

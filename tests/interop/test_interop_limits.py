@@ -8,7 +8,7 @@ import pytest
 
 import synod
 from _peers import JVM, ZooKeeper
-from client.client_systems import wait_until
+from _waiting import wait_until
 
 
 @pytest.mark.thorough

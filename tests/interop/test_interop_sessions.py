@@ -32,13 +32,13 @@ from interop_wire import (
     set_watches,
     text,
     versioned,
-    wait_until,
 )
 from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionLoss, SessionExpiredError
 from kazoo.protocol.states import KazooState
 
 from _peers import Peer
+from _waiting import wait_for
 
 pytestmark = pytest.mark.slow
 
@@ -320,7 +320,7 @@ def test_zxids_of_replies_never_fall(wire: Wires, root: str) -> None:
             reply = one.ask(op, body)
             assert reply.zxid >= last
             last = reply.zxid
-        wait_until(partial(move, turn))
+        wait_for(partial(move, turn))
 
 
 @pytest.mark.parametrize("op", [9_999, 999])
@@ -360,7 +360,7 @@ def killing(system: Peer) -> Iterator[Peer]:
 
 
 def find_leader(system: Peer) -> int:
-    wait_until(lambda: system.leader() is not None)
+    wait_for(lambda: system.leader() is not None)
     leader = system.leader()
     assert leader is not None
     return leader
@@ -387,7 +387,7 @@ def test_a_session_outlives_its_server(killing: Peer, wire: Wires, root: str, wh
             return False
         return True
 
-    wait_until(resume)
+    wait_for(resume)
     back = resumed[-1]
     assert (back.session, back.password) == (owner.session, owner.password)
     back.ask(*BARRIER)
@@ -416,7 +416,7 @@ def test_a_client_moves_by_itself(killing: Peer, connect: Connect) -> None:
             return False
         return True
 
-    wait_until(written)
+    wait_for(written)
     assert client.client_id == session
     assert KazooState.LOST not in states
     assert client.exists("/mine").ephemeralOwner == session[0]
@@ -451,6 +451,6 @@ def test_a_cell_without_a_majority_says_so_and_comes_back(killing: Peer, wire: W
             return False
         return resumed[-1].session == owner.session
 
-    wait_until(resume)
+    wait_for(resume)
     resumed[-1].ask(*BARRIER)
     assert Reader(resumed[-1].ask(GET, read(root)).body).text() in (b"0", b"1")

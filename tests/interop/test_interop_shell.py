@@ -8,9 +8,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from interop_wire import BARRIER, GET, SUPER, Reader, Wire, read, wait_until
+from interop_wire import BARRIER, GET, SUPER, Reader, Wire, read
 
 from _peers import Peer, SynodCell
+from _waiting import wait_for
 from synod.core.tree import FEATURE_LEVEL
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("zookeeper")]
@@ -151,7 +152,7 @@ def test_the_shell_changes_the_members(tmp_path: Path) -> None:
     """An operator's `reconfig` removes a replica, and prints the members as they are then."""
     settings = {"timing.election_timeout_ms": 3_000, "reconfig": "true", "auth.operators": f'["digest:{SUPER}"]'}
     with SynodCell(tmp_path, settings=settings) as cell:
-        wait_until(lambda: all(cell.status(number)["feature_level"] == FEATURE_LEVEL for number in range(3)))
+        wait_for(lambda: all(cell.status(number)["feature_level"] == FEATURE_LEVEL for number in range(3)))
         leader = cell.leader()
         gone = next(number + 1 for number in range(3) if number != leader)
         removal = f"reconfig -remove {gone}"  # the replica that goes closes its connections

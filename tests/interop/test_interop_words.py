@@ -8,10 +8,11 @@ import socket
 from collections.abc import Callable
 
 import pytest
-from interop_wire import CREATE, EXISTS, SILENT_S, Wire, create, read, wait_until
+from interop_wire import CREATE, EXISTS, SILENT_S, Wire, create, read
 from kazoo.client import KazooClient
 
 from _peers import Peer, four_letter_word
+from _waiting import wait_for
 
 pytestmark = pytest.mark.slow
 
@@ -60,7 +61,7 @@ def lines_of_all(system: Peer, word: bytes, state: str) -> list[list[str]]:
         states = [line.removeprefix(state) for lines in said for line in lines if line.startswith(state)]
         return sorted(states) == ["follower", "follower", "leader"]
 
-    wait_until(is_settled)
+    wait_for(is_settled)
     return said
 
 
@@ -77,7 +78,7 @@ def keys_of(system: Peer, number: int) -> dict[str, str]:
         lines[:] = lines_of(system, b"mntr", number)
         return lines != ["This ZooKeeper instance is not currently serving requests"]
 
-    wait_until(serves)
+    wait_for(serves)
     return keys_in(lines)
 
 
@@ -88,7 +89,7 @@ def test_are_you_ok(system: Peer) -> None:
 
 def test_is_it_read_only(system: Peer) -> None:
     """A server with a majority accepts writes."""
-    wait_until(lambda: {said_by(system, b"isro", number) for number in range(3)} == {"rw"})
+    wait_for(lambda: {said_by(system, b"isro", number) for number in range(3)} == {"rw"})
 
 
 def test_a_word_may_have_an_end_of_line(system: Peer) -> None:
@@ -111,7 +112,7 @@ def test_mntr_has_the_keys_that_are_looked_for(system: Peer) -> None:
             assert int(found["zk_quorum_size"]) == 3
 
     # A server that has returned may still be catching up.
-    wait_until(lambda: any("zk_synced_followers\t2" in lines_of(system, b"mntr", number) for number in range(3)))
+    wait_for(lambda: any("zk_synced_followers\t2" in lines_of(system, b"mntr", number) for number in range(3)))
 
 
 def test_mntr_counts_what_there_is(system: Peer, wire: Callable[..., Wire], root: str) -> None:
@@ -119,7 +120,7 @@ def test_mntr_counts_what_there_is(system: Peer, wire: Callable[..., Wire], root
 
     The test first waits until the sessions of earlier tests have expired, since their end also changes the numbers.
     """
-    wait_until(lambda: keys_of(system, 0)["zk_global_sessions"] == "0", within_s=30)
+    wait_for(lambda: keys_of(system, 0)["zk_global_sessions"] == "0")
     before = keys_of(system, 0)
     one = wire(0)
     for i in range(3):
@@ -173,7 +174,7 @@ def test_stat_lists_the_clients_before_it(system: Peer, wire: Callable[..., Wire
         lines[:] = lines_of(system, b"stat")
         return any(line.startswith(f" /{host}:{port}[1]") for line in lines)
 
-    wait_until(is_listed)
+    wait_for(is_listed)
     assert re.fullmatch(SRVR[0], lines[0])
     assert lines[1] == "Clients:"
     end = lines.index("")
@@ -249,7 +250,7 @@ def test_cons_describes_each_session(system: Peer, wire: Callable[..., Wire]) ->
         lines[:] = [line for line in lines_of(system, b"cons") if line.startswith(f" /{host}:{port}[1](")]
         return bool(lines)
 
-    wait_until(is_listed)
+    wait_for(is_listed)
     found = dict(pair.split("=") for pair in lines[0].partition("(")[2].rstrip(")").split(","))
     assert [key for key in found if key != "lcxid"] == keys
     assert (int(found["sid"], 16), found["to"]) == (one.session, str(one.timeout_ms))

@@ -7,7 +7,8 @@ import socket
 import pytest
 from test_machine_processes import APP, PATIENCE_S, Machines, machines  # noqa: F401 -- a fixture
 
-from _cells import FEW_SHARDS, http, synod, wait_for
+from _cells import FEW_SHARDS, http, synod
+from _waiting import wait_for
 
 pytestmark = pytest.mark.slow
 

@@ -16,7 +16,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from _cells import contents, sentence, synod, wait_for
+from _cells import contents, sentence, synod
+from _waiting import wait_for
 from synod.base import SynodError, UserError, format_toml
 from synod.certs import Keyring, Secret, write_file
 from synod.client._internal import is_at_edge

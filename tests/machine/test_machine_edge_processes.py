@@ -9,8 +9,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from _cells import synod, wait_for
+from _cells import synod
 from _edge_sites import PATIENCE_S, Headquarters, Site, headquarters  # noqa: F401 -- a fixture
+from _waiting import wait_for
 
 pytestmark = pytest.mark.slow
 

@@ -8,7 +8,8 @@ import shutil
 import pytest
 from test_machine_processes import PATIENCE_S, Machines, machines  # noqa: F401 -- a fixture
 
-from _cells import synod, wait_for
+from _cells import synod
+from _waiting import wait_for
 from synod.certs import Secret
 
 pytestmark = pytest.mark.slow

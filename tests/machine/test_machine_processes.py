@@ -15,7 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from _cells import FEW_SHARDS, clean_environment, contents, http, sentence, synod, wait_for
+from _cells import FEW_SHARDS, clean_environment, contents, http, sentence, synod
+from _waiting import wait_for
 from synod.certs import Keyring, Secret
 from synod.machine import Entry
 from synod.machine._survey import Surveyor

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 from test_machine_processes import Machines, machines  # noqa: F401 -- a fixture
 
-from _cells import synod, wait_for
+from _cells import synod
+from _waiting import wait_for
 from synod.tools.cli import _stoppable
 
 

@@ -16,7 +16,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from _cells import wait_for
+from _waiting import wait_for
 from synod.server import free_ports
 from synod.system import platform
 

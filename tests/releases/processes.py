@@ -18,7 +18,8 @@ import httpx2
 import pytest
 
 import synod
-from _cells import clean_environment, free_ports, wait_for
+from _cells import clean_environment, free_ports
+from _waiting import wait_for
 from releases import unpacked
 
 NEW = synod.__version__

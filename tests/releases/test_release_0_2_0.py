@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from _cells import PATIENCE_S, clean_environment, free_ports, wait_for
+from _cells import clean_environment, free_ports
+from _waiting import PATIENCE_S, wait_for
 from releases import unpacked
 
 PROGRAM = Path(__file__).with_name("program_0_2_0.py")

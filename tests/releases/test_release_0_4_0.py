@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 import synod
-from _cells import wait_for
+from _waiting import wait_for
 from framework.state.state_databases import server, url
 from machine.test_machine_processes import machines
 from releases.processes import NEW, PATIENCE_S, SYNOD, Site, thorough

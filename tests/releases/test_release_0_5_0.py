@@ -15,8 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from _cells import free_ports, wait_for
+from _cells import free_ports
 from _edge_sites import Place, headquarters
+from _waiting import wait_for
 from framework.state.state_databases import server, sql, url
 from releases.processes import NEW, PATIENCE_S, SYNOD, Site, thorough
 

@@ -13,7 +13,7 @@ import pytest
 
 import synod
 from _cells import clean_environment
-from client.client_systems import wait_until
+from _waiting import wait_until
 from releases import service_0_2_0, unpacked
 
 ORDERS = [str(uuid.UUID(int=number, version=4)).replace("0", "a") for number in range(1, 11)]

@@ -9,7 +9,8 @@ import time
 
 import pytest
 
-from _cells import STEADY, RealCell, comes_to_be, tampered, wait_for
+from _cells import STEADY, RealCell, comes_to_be, tampered
+from _waiting import wait_for
 from synod.client import BlockingCell
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("strace")]

@@ -10,7 +10,7 @@ import struct
 import pytest
 import uvloop
 
-from _cells import PATIENCE_S
+from _waiting import PATIENCE_S
 from synod.server._dialer import _speak
 
 

@@ -18,7 +18,8 @@ from kazoo.protocol.states import KazooState
 from prometheus_client.parser import text_string_to_metric_families
 
 import synod
-from _cells import PATIENCE_S, SETTINGS, STEADY, RealCell, comes_to_be, http, paused, says_ok, small_disk, wait_for
+from _cells import SETTINGS, STEADY, RealCell, comes_to_be, http, paused, says_ok, small_disk
+from _waiting import PATIENCE_S, wait_for
 from synod.base import NotApplied, OutcomeUnknown
 from synod.client import BlockingCell
 

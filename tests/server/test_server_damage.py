@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from _cells import SETTINGS, RealCell, comes_to_be, http, sentence, synod, wait_for
+from _cells import SETTINGS, RealCell, comes_to_be, http, sentence, synod
+from _waiting import wait_for
 from synod.client import BlockingCell
 from synod.core.storage import RealFileSystem, load_identity
 from synod.core.storage._log import Log

@@ -7,7 +7,7 @@ from itertools import pairwise
 
 import pytest
 
-from _cells import wait_for
+from _waiting import wait_for
 from synod.base import Ballot, Configuration, Entry, Member, NoSpace
 from synod.core.replica import DiskWrite, SnapshotInstall, SnapshotRead, SnapshotWrite, TransferRead, TransferWrite
 from synod.core.storage import Identity, MemoryFileSystem, Store, StoreOptions, format_directory

@@ -6,7 +6,8 @@ import shutil
 
 import pytest
 
-from _cells import Replica, config_document, http, small_disk, synod, wait_for
+from _cells import Replica, config_document, http, small_disk, synod
+from _waiting import wait_for
 from synod.server._disk_space import disk_space
 
 GIB = 1 << 30

@@ -15,8 +15,9 @@ import pytest
 from bench.peers import format_replica, four_letter_word
 
 import synod
-from _cells import PATIENCE_S, SETTINGS, SYNOD, RealCell, comes_to_be, paused, wait_for
+from _cells import SETTINGS, SYNOD, RealCell, comes_to_be, paused
 from _forks import started
+from _waiting import PATIENCE_S, wait_for
 from synod.tools.torment._fault_proxy import FaultProxy
 
 SCRIPT = Path(__file__).with_name("edge_site.py")

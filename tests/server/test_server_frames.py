@@ -21,7 +21,8 @@ import synod
 import synod.server._clients as clients_module
 import synod.server._descriptors as descriptors
 import synod.server._host as host_module
-from _cells import PATIENCE_S, Replica, config_document, http, says_ok, wait_for, write_config
+from _cells import Replica, config_document, http, says_ok, write_config
+from _waiting import PATIENCE_S, wait_for, wait_until
 from synod.base import BadArguments
 from synod.client import BlockingCell
 from synod.core.storage import Identity, MemoryFileSystem, format_directory
@@ -426,10 +427,7 @@ async def test_a_hung_client_is_disconnected_after_its_session(server, monkeypat
                 client.transport.set_write_buffer_limits(high=1 << 30)  # all its answers fit
             get = frame(struct.pack(">iii", 1, GET, 6) + b"/large\0")
             await loop.sock_sendall(hung, get * 10 + frame(struct.pack(">ii", 2, CLOSE)))
-            until = time.monotonic() + PATIENCE_S
-            while len(server.host.clients.open) > 1:
-                assert time.monotonic() < until, "the connection is never closed"
-                await asyncio.sleep(0.01)
+            await wait_until(lambda: len(server.host.clients.open) <= 1, "the end of the connection")
         assert server.host.measures.refusals["slow reader"] == 1
 
 
@@ -537,11 +535,8 @@ async def test_a_malformed_frame_is_logged(server, caplog):
         writer.write(struct.pack(">i", -1) + bytes(20))
         assert await reader.read() == b""
         writer.close()
-        until = time.monotonic() + PATIENCE_S
         # A busy machine also logs that the event loop stood still.
-        while not (told := [said for said in warned(caplog) if "event loop stalled" not in said]):
-            assert time.monotonic() < until, "there is no warning in the log"
-            await asyncio.sleep(0.005)
+        told = await wait_until(lambda: [said for said in warned(caplog) if "event loop stalled" not in said])
     assert told == ["1 connections were closed for malformed or oversize frames"]
 
 

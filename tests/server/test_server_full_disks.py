@@ -11,7 +11,8 @@ from bench.peers import four_letter_word
 from kazoo.client import KazooClient
 from kazoo.exceptions import NotReadOnlyCallError
 
-from _cells import PATIENCE_S, STEADY, RealCell, Replica, http, sentence, small_disk, synod, wait_for
+from _cells import STEADY, RealCell, Replica, http, sentence, small_disk, synod
+from _waiting import PATIENCE_S, wait_for
 from synod.base import NotApplied, NotReadOnly, OutcomeUnknown
 from synod.client import BlockingCell
 

@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 from starlette.requests import Request
 
-from _cells import PATIENCE_S, SYNOD, config_document, synod, wait_for, write_config
+from _cells import SYNOD, config_document, synod, write_config
+from _waiting import PATIENCE_S, wait_for
 from synod.base import ConfigError, UserError
 from synod.server import Address, free_ports, listening_socket, load_config
 from synod.server._config import joining_config

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import struct
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 from bench.peers import format_replica
 
-from _cells import PATIENCE_S, config_document, write_config
+from _cells import config_document, write_config
+from _waiting import PATIENCE_S, wait_until
 from synod.client import connect
 from synod.server import _dialer, _peers, load_config
 from synod.server._run import Server
@@ -94,12 +95,6 @@ async def two_replicas(directory: Path) -> AsyncIterator[tuple[Server, Server, S
             await network.end()
 
 
-async def comes(condition: Callable[[], object]) -> None:
-    """Poll until a condition holds; `two_replicas` has the timeout."""
-    while not condition():  # noqa: ASYNC110
-        await asyncio.sleep(0.001)
-
-
 async def test_late_hellos_do_not_make_a_disk_look_rolled_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Replica 2 must not dial replica 1 while a connection is open: late hellos made its sound disk look rolled back.
 
@@ -114,11 +109,11 @@ async def test_late_hellos_do_not_make_a_disk_look_rolled_back(tmp_path: Path, m
             await cell.create("/a", b"")
             leader, follower = first.host.replica.paxos, second.host.replica.paxos
             second.host.hand_over()  # a follower reports each write at once
-            await comes(lambda: leader.role == "leader" and follower.quorum_connected)
+            await wait_until(lambda: leader.role == "leader" and follower.quorum_connected, every_s=0.001)
             network.is_slow = True
             network.mains[-1].transport.abort()
-            await comes(lambda: not follower.quorum_connected)
-            await comes(lambda: follower.quorum_connected)
+            await wait_until(lambda: not follower.quorum_connected, every_s=0.001)
+            await wait_until(lambda: follower.quorum_connected, every_s=0.001)
             calls_before = len(network.mains)
             for _ in range(WRITES):
                 late = network.held.copy()

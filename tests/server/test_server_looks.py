@@ -13,7 +13,8 @@ from typing import cast
 import pytest
 from bench.peers import format_replica
 
-from _cells import PATIENCE_S, config_document, write_config
+from _cells import config_document, write_config
+from _waiting import PATIENCE_S, wait_until
 from synod.base import Ballot
 from synod.core.paxos import Heartbeat, Paxos, encode
 from synod.core.replica import Hello, decode_message, encode_message
@@ -82,8 +83,7 @@ async def test_a_started_replica_has_its_disk_checked(tmp_path: Path, monkeypatc
     monkeypatch.setattr(_dialer, "AWAY_CHECK_S", 1e9)  # these calls come too seldom for that
     async with beside(tmp_path) as (server, kinds):
         assert await kinds.get() == _peers.LOOK
-        while server.host.replica.voting.awaited:  # noqa: ASYNC110 -- there is no event to wait for
-            await asyncio.sleep(0.01)
+        await wait_until(lambda: not server.host.replica.voting.awaited)
 
 
 async def test_a_peer_is_dialled_again_after_an_unexpected_error(

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from _cells import PATIENCE_S, Replica, synod, wait_for
+from _cells import Replica, synod
+from _waiting import PATIENCE_S, wait_for
 from synod import BlockingCell, SynodError
 from synod.base import Ballot, Configuration, Entry, Member
 from synod.core.storage import Identity, Store, StoreOptions, WatchedFileSystem, format_directory

@@ -11,8 +11,9 @@ from bench.peers import four_letter_word
 from prometheus_client.parser import text_string_to_metric_families
 from website import tables
 
-from _cells import STEADY, RealCell, http, paused, synod, wait_for
+from _cells import STEADY, RealCell, http, paused, synod
 from _statuses import peer_with, status_with
+from _waiting import wait_for
 from synod.admin import silent_members
 from synod.base import Ballot
 from synod.client import BlockingCell

@@ -14,7 +14,8 @@ from bench.peers import free_ports
 from kazoo.client import KazooClient
 from kazoo.exceptions import KazooException
 
-from _cells import PATIENCE_S, PAUSE_S, SETTINGS, STEADY, SYNOD, RealCell, sentence, synod, wait_for
+from _cells import PAUSE_S, SETTINGS, STEADY, SYNOD, RealCell, sentence, synod
+from _waiting import PATIENCE_S, wait_for
 from synod.base import ConfigError, Configuration, Member, SynodError
 from synod.server import load_config
 from synod.server._config import joining_config  # as the leader's answer holds it

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Callable
 
 from _cells import config_document
+from _waiting import wait_until
 from synod.core.storage import Identity, RealFileSystem, format_directory
 from synod.server import parse_config
 from synod.server._clients import ClientConnection
@@ -51,11 +51,6 @@ class Told:
         return getattr(self._replica, name)
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    while not condition():  # noqa: ASYNC110 -- there is no event to wait for
-        await asyncio.sleep(0.01)
-
-
 async def test_pings_share_turns_and_each_is_answered(tmp_path) -> None:
     """Many pings share one turn, and each is answered. Ten thousand idle sessions send a thousand pings a second."""
     config = parse_config(config_document(tmp_path), str(tmp_path / "replica.toml"))
@@ -64,17 +59,17 @@ async def test_pings_share_turns_and_each_is_answered(tmp_path) -> None:
     host.start()
     try:
         async with asyncio.timeout(30):
-            await until(lambda: host.replica.can_read)
+            await wait_until(lambda: host.replica.can_read)
             wire, client = Wire(), ClientConnection(host)
             client.connection_made(wire)
             client.data_received(CONNECT)
-            await until(lambda: wire.got != b"")
+            await wait_until(lambda: wire.got != b"")
             wire.got = b""
             host.inputs = told = Told(host.replica)
             for _ in range(PINGS):
                 client.data_received(PING)
                 await asyncio.sleep(0)  # let the loop run what is scheduled for this turn
-            await until(lambda: len(wire.got) >= PINGS * PONG_BYTES)
+            await wait_until(lambda: len(wire.got) >= PINGS * PONG_BYTES)
         assert told.turns < PINGS // 2
         assert len(wire.got) == PINGS * PONG_BYTES
     finally:

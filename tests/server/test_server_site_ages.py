@@ -8,8 +8,9 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from test_server_sites import Cell, cell, until  # noqa: F401 -- a fixture
+from test_server_sites import Cell, cell  # noqa: F401 -- a fixture
 
+from _waiting import wait_until
 from synod.admin import Probe, site_age, site_state, sites_of
 from synod.admin.findings import Observations, diagnose
 from synod.base import SECOND, Address, Member, RemoteProtocolError, UserError
@@ -95,13 +96,13 @@ async def test_an_offline_site_is_no_replica_that_is_down(cell: Cell, capsys) ->
     voters, site = [*cell.running.values()], await cell.add(16)
     at = {key: f"unused.edge.invalid:{port}" for port, key in enumerate(("client", "address", "http"), 2181)}
     await (await cell.operator()).member_add({"id": 17, "role": "observer", **at})
-    await until(lambda: all(len(one.host.replica.configuration.members) == 5 for one in voters))
-    await until(lambda: all(site_state(host_status(one.host)["sites"][0]) == "online" for one in voters))
-    await until(lambda: all(one.host.replica.configuration.member(16).disk for one in voters))
+    await wait_until(lambda: all(len(one.host.replica.configuration.members) == 5 for one in voters))
+    await wait_until(lambda: all(site_state(host_status(one.host)["sites"][0]) == "online" for one in voters))
+    await wait_until(lambda: all(one.host.replica.configuration.member(16).disk for one in voters))
     hello = decode_message(site.host.replica.hello(1))
     await cell.stop(16)
     stopped_at = asyncio.get_running_loop().time()
-    await until(lambda: not any(16 in one.host.replica.peers.connected for one in voters))
+    await wait_until(lambda: not any(16 in one.host.replica.peers.connected for one in voters))
     assert report(*voters) == (True, ["site-offline", "site-never-connected"])
     assert Report.of(host_status(voters[0].host)).members == 3
     assert set(samples(voters[0], "synod_peer_connected")) == {"2", "3"}
@@ -122,7 +123,7 @@ async def test_an_offline_site_is_no_replica_that_is_down(cell: Cell, capsys) ->
     ]
 
     restarted = await cell.start(old)
-    await until(lambda: restarted.host.replica.can_read)
+    await wait_until(lambda: restarted.host.replica.can_read)
     assert samples(restarted, "synod_site_age_seconds") == {"site-16": math.inf}
     assert sites_of(host_status(one.host) for one in (restarted, leader))[0]["age_ms"] is not None
     restarted.host.unknown_callers.note(hello)  # the machine would take it for one of a second cell, and dial it
@@ -133,10 +134,10 @@ async def test_an_offline_site_is_no_replica_that_is_down(cell: Cell, capsys) ->
 async def test_a_site_reports_only_on_itself(cell: Cell) -> None:  # noqa: F811 -- the fixture
     await cell.begin()
     site = await cell.add(16)
-    await until(lambda: site.host.replica.state_age is not None)
+    await wait_until(lambda: site.host.replica.state_age is not None)
     assert report(site) == (True, [])
     await cell.stop(1)
-    await until(lambda: not site.host.replica.peers.connected)
+    await wait_until(lambda: not site.host.replica.peers.connected)
     assert report(site) == (False, ["site-offline"])
     assert is_serving(host_status(site.host))
     assert host_status(site.host)["peers"] == []
@@ -146,10 +147,10 @@ async def test_a_site_reports_only_on_itself(cell: Cell) -> None:  # noqa: F811 
 async def test_a_site_that_is_too_old_says_so_at_both_ends(cell: Cell) -> None:  # noqa: F811 -- the fixture
     await cell.begin()
     voter, site = cell.running[1], await cell.add(16)
-    await until(lambda: voter.host.replica.tree.feature_level > 1)
+    await wait_until(lambda: voter.host.replica.tree.feature_level > 1)
     site.host.replica.tree.supported_level = 1
     voter.host.connection(16, bulk=False).close()
-    await until(lambda: all(host_status(one.host)["sites"][0]["rejected"] for one in (voter, site)))
+    await wait_until(lambda: all(host_status(one.host)["sites"][0]["rejected"] for one in (voter, site)))
     assert report(voter) == (True, ["site-rejected"])
     assert report(site) == (False, ["site-rejected"])
     assert all("upgrade" in host_status(one.host)["sites"][0]["rejected"].lower() for one in (voter, site))

@@ -7,14 +7,14 @@ import contextlib
 import ssl
 import struct
 import tomllib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from bench.peers import format_replica
 
-from _cells import PATIENCE_S
+from _waiting import PATIENCE_S, wait_until
 from synod.base import LoginRequired, NoAuth, format_toml
 from synod.certs import OPERATOR_SUBJECT, Keyring, Pair, Pem, Secret, SiteId, client_context, write_file
 from synod.client import connect
@@ -41,12 +41,6 @@ def as_site(id_: int, incarnation: int = 1, cell_id: str = CELL_ID) -> ssl.SSLCo
     return login(KEYRING.issue_site(SiteId(cell_id, id_, incarnation)))
 
 
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(PATIENCE_S):
-        while not condition():  # noqa: ASYNC110 -- the replicas announce nothing
-            await asyncio.sleep(0.01)
-
-
 class Cell:
     """Voters with the ids from 1 on, and the sites that a test adds."""
 
@@ -63,7 +57,7 @@ class Cell:
             config = {"id": id_, "cell_id": CELL_ID, "peers": peers, "auth": {"operators": [OPERATOR_SUBJECT]}}
             self._format(config, KEYRING.issue_replica(CELL_ID, id_, []), port)
             await self.start(id_)
-        await until(lambda: all(server.host.replica.can_read for server in self.running.values()))
+        await wait_until(lambda: all(server.host.replica.can_read for server in self.running.values()))
 
     def _format(self, config: dict, pair: Pair, port: int) -> None:
         directory = self._path / f"{config['id']}-{config.get('incarnation', 1)}"
@@ -87,7 +81,7 @@ class Cell:
             await self.running.pop(id_).stop(hand_over=False)
 
     async def leader(self) -> Server:
-        await until(lambda: any(server.host.replica.paxos.serving for server in self.running.values()))
+        await wait_until(lambda: any(server.host.replica.paxos.serving for server in self.running.values()))
         return next(server for server in self.running.values() if server.host.replica.paxos.serving)
 
     async def operator(self) -> Operator:
@@ -100,7 +94,7 @@ class Cell:
         pair = KEYRING.issue_site(SiteId(CELL_ID, id_, answer["incarnation"]))
         self._format(tomllib.loads(answer["config"]) | config, pair, free_ports(3)[0])
         site = await self.start(id_)
-        await until(lambda: site.host.replica.can_read)
+        await wait_until(lambda: site.host.replica.can_read)
         return site
 
     async def greet(self, voter: int, tls: ssl.SSLContext, hello: bytes) -> tuple[bytes, asyncio.StreamReader]:
@@ -184,7 +178,7 @@ async def test_a_site_cannot_vote(cell: Cell) -> None:
     for tls in (as_site(16), as_site(other)):  # the second one is from a time when a site had this id
         assert (await cell.greet(me, tls, hello))[0].startswith(REFUSED)
     await cell.stop(other, last)
-    await until(lambda: not leader.host.replica.can_read)
+    await wait_until(lambda: not leader.host.replica.can_read)
     assert all(site.config.id in leader.host.replica.peers.connected for site in sites)
 
 

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from _cells import PATIENCE_S
 from _certificates import replica_files
 from _tls import client_context, serving, user_files, written
+from _waiting import PATIENCE_S, wait_until
 from synod.base import Ballot
 from synod.certs import CertError, Files, explain, load
 from synod.core.replica import Hello, decode_message, encode_message
@@ -26,13 +26,6 @@ from synod.server._status import host_warnings
 from synod.server._warnings import current_warnings
 
 OTHER_CELL = "0ff5" * 8
-
-
-async def comes(condition: Callable[[], object]) -> None:
-    """Poll until a condition holds."""
-    async with asyncio.timeout(PATIENCE_S):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
 
 
 def framed(message: bytes) -> bytes:
@@ -172,7 +165,7 @@ async def test_an_impostor_at_a_peers_address_cannot_stop_a_replica(tmp_path, ca
         impostor(context, framed(_peers.FORGOTTEN + b"you have forgotten")) as (port, heard),
         serving(tmp_path, 2, peers={1: port}) as server,
     ):
-        await comes(lambda: said in caplog.text and heard)
+        await wait_until(lambda: said in caplog.text and heard)
         assert server.host.replica.stopped is None
         # In plain text it receives the beginning of a handshake.
         assert all(told[:1] in (b"", b"\x16") for told in heard)
@@ -286,12 +279,12 @@ async def test_a_renewed_certificate_is_used_and_a_bad_one_is_not(tmp_path, capl
         ):
             replica_files(tmp_path / "tls", **how)
             server.reload()
-            await comes(lambda said=said: said in caplog.text)
+            await wait_until(lambda said=said: said in caplog.text)
             assert await shown(port, context) == old
         new = serial(replica_files(tmp_path / "tls", 1, days=400))
         assert new != old
         server.reload()
-        await comes(lambda: "a new certificate is in use, valid until" in caplog.text)
+        await wait_until(lambda: "a new certificate is in use, valid until" in caplog.text)
         assert await shown(port, context) == new
 
 
@@ -369,7 +362,7 @@ async def test_a_peer_that_cannot_be_reached_is_named(tmp_path, monkeypatch) -> 
     async with serving(tmp_path, 3) as server:
         others = [member.address for member in server.config.peers if member.id < 3]
         told = [f"the replica at {address} cannot be reached from here (Connection refused)" for address in others]
-        await comes(lambda: all(any(one in warning for warning in host_warnings(server.host)) for one in told))
+        await wait_until(lambda: all(any(one in warning for warning in host_warnings(server.host)) for one in told))
 
 
 async def test_an_operator_is_warned_before_a_certificate_ends(tmp_path) -> None:

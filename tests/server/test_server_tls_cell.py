@@ -15,9 +15,10 @@ from typing import Self
 import pytest
 from kazoo.client import KazooClient
 
-from _cells import PATIENCE_S, PAUSE_S, STEADY, RealCell, synod, wait_for
+from _cells import PAUSE_S, STEADY, RealCell, synod
 from _certificates import authority
 from _tls import TlsCell, client_context, user_files
+from _waiting import PATIENCE_S, wait_for
 from synod.base import LoginRequired, NotApplied, OutcomeUnknown
 from synod.client import BlockingCell, connect
 from synod.tools.torment import why_no_namespaces

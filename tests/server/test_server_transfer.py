@@ -6,7 +6,8 @@ import os
 
 import pytest
 
-from _cells import STEADY, RealCell, wait_for
+from _cells import STEADY, RealCell
+from _waiting import wait_for
 from synod.client import BlockingCell
 
 pytestmark = pytest.mark.slow

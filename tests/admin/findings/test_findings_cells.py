@@ -18,9 +18,10 @@ from typing import Any
 import pytest
 from bench.peers import format_replica, free_ports
 
-from _cells import PATIENCE_S, Replica, synod, wait_for, write_config
+from _cells import Replica, synod, write_config
 from _certificates import CELL_ID, replica_files
 from _tls import user_files
+from _waiting import PATIENCE_S, wait_for, wait_until
 from synod.admin import Probe, probe
 from synod.admin.findings import Diagnosis, diagnose, english
 from synod.base import BALLOT_ZERO, Address, Member
@@ -222,9 +223,7 @@ async def test_a_cell_with_tls_and_an_ordinary_user(tmp_path: Path, monkeypatch:
         )
         survey = _peer_survey.PeerSurvey(cell.servers[1].host)
         with contextlib.closing(survey):
-            async with asyncio.timeout(PATIENCE_S):
-                while not await is_refreshed_without_a_probe(survey):  # noqa: ASYNC110
-                    await asyncio.sleep(0.01)  # until the next survey
+            await wait_until(lambda: is_refreshed_without_a_probe(survey), every_s=0.01)
         assert not host_status(cell.servers[1].host)["uses_join"]
         log_in("stranger")
         await cell.shows(*each("tls-failed"))

@@ -16,9 +16,11 @@ import sys
 from collections import Counter as Count
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TypeVar
 
 import synod
+from _waiting import wait_until
 from synod.client import Cell
 from synod.core.tree import _watches
 from synod.recipes import Barrier, Cache, Counter, DoubleBarrier, Election, Lock, Queue, RWLock, Semaphore
@@ -55,13 +57,8 @@ class Limits:
             _watches.WATCHES_PER_CONNECTION_MAX = before
 
 
-async def until(condition: Callable[[], bool | Awaitable[bool]], every: float = 0.3) -> None:
-    """Wait until a condition is true. It may depend on other processes, which have event loops of their own."""
-    while True:
-        holds = condition()
-        if await holds if isinstance(holds, Awaitable) else holds:
-            return
-        await asyncio.sleep(every)
+until = partial(wait_until, patience_s=3_600, every_s=0.3)
+"""Waits through faults, on virtual time. The simulator's own deadline comes first."""
 
 
 class Story:

@@ -8,7 +8,8 @@ from functools import partial
 
 import pytest
 
-from client.client_systems import expire, left_in, wait_for_children, wait_until
+from _waiting import wait_until
+from client.client_systems import expire, left_in, wait_for_children
 from client.recipes.recipes_world import in_calm_world
 from synod.base import BadArguments, LocalProtocolError, OperationTimeout, SessionExpired
 from synod.client import Unavailable, connect

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import synod
-from client.client_systems import PATIENCE_S
+from _waiting import PATIENCE_S
 from synod.base import LocalProtocolError, LockLost, LockNotAcquired
 from synod.client import BlockingLock
 from synod.recipes import BlockingBarrier, BlockingCounter, BlockingDoubleBarrier, BlockingQueue, RWLock, Semaphore

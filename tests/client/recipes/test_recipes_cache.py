@@ -8,7 +8,8 @@ import itertools
 
 import pytest
 
-from client.client_systems import expire, wait_until
+from _waiting import wait_until
+from client.client_systems import expire
 from client.recipes.recipes_world import in_calm_world
 from synod.base import NoAuth, QuotaExceeded, UserError
 from synod.client import CREATOR_ACL, OPEN_ACL, Unavailable, connect

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from client.client_systems import wait_until
+from _waiting import wait_until
 from synod.base import BadArguments, OutcomeUnknown
 from synod.recipes import Counter
 

@@ -6,7 +6,8 @@ import asyncio
 
 import pytest
 
-from client.client_systems import expire, wait_for_children, wait_until
+from _waiting import wait_until
+from client.client_systems import expire, wait_for_children
 from synod.base import LockLost
 
 

@@ -8,7 +8,8 @@ import random
 
 import pytest
 
-from client.client_systems import wait_for_children, wait_until
+from _waiting import wait_until
+from client.client_systems import wait_for_children
 from client.recipes.recipes_world import in_calm_world
 from synod.base import (
     LocalProtocolError,

@@ -7,7 +7,8 @@ from functools import partial
 
 import pytest
 
-from client.recipes.recipes_world import in_calm_world, until
+from _waiting import wait_until
+from client.recipes.recipes_world import in_calm_world
 from synod.base import SynodError
 from synod.client import connect
 from synod.recipes import Barrier, Cache, DoubleBarrier, Election, Queue, RWLock, Semaphore
@@ -39,7 +40,7 @@ LEFT = ("/free", "/full/taken", "/double")
 async def empty(cell):
     """Wait until no contender is left."""
     for path in LEFT:
-        await until(partial(is_empty, cell, path), every=0.01)
+        await wait_until(partial(is_empty, cell, path), every_s=0.01)
 
 
 async def is_empty(cell, path):

@@ -7,7 +7,8 @@ import asyncio
 import pytest
 from kazoo.client import KazooClient
 
-from client.client_systems import PATIENCE_S, left_in, wait_for_children
+from _waiting import PATIENCE_S
+from client.client_systems import left_in, wait_for_children
 from synod.recipes import Barrier, Counter, DoubleBarrier, Queue, RWLock
 
 

@@ -11,7 +11,8 @@ from functools import partial
 
 import pytest
 
-from client.client_systems import PATIENCE_S, ManualClock, expire, left_in, wait_for_children, wait_until
+from _waiting import PATIENCE_S, wait_until
+from client.client_systems import ManualClock, expire, left_in, wait_for_children
 from client.recipes.recipes_world import in_calm_world
 from synod.base import (
     SECOND,

@@ -9,7 +9,8 @@ from itertools import pairwise
 
 import pytest
 
-from client.client_systems import PATIENCE_S, expire, left_in, wait_for_children, wait_until
+from _waiting import PATIENCE_S, wait_until
+from client.client_systems import expire, left_in, wait_for_children
 from client.recipes.recipes_world import in_calm_world
 from synod.base import (
     BadArguments,

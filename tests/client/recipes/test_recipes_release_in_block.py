@@ -8,7 +8,7 @@ import contextlib
 import pytest
 
 import synod
-from client.client_systems import wait_until
+from _waiting import wait_until
 from client.recipes.recipes_world import in_calm_world
 
 

@@ -6,7 +6,8 @@ import asyncio
 
 import pytest
 
-from client.client_systems import PATIENCE_S, expire, wait_for_children
+from _waiting import PATIENCE_S
+from client.client_systems import expire, wait_for_children
 from synod.recipes import RWLock, Semaphore
 
 

@@ -19,7 +19,7 @@ from website import tables
 
 import synod
 from _docs import example, page, printed
-from client.client_systems import wait_until
+from _waiting import wait_until
 from synod.base import find_telemetry, hook, measure, span
 from synod.framework.service.transport._tracing import failed_attempt, observed
 from synod.integrations.telemetry import METRICS, OpenTelemetry, _opentelemetry

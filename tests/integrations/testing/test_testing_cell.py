@@ -19,7 +19,7 @@ from kazoo.client import KazooClient
 
 import synod
 from _docs import example, page
-from client.client_systems import PATIENCE_S, wait_until
+from _waiting import PATIENCE_S, wait_until
 from synod.base import BadArguments, UserError
 from synod.client import SystemClock, set_when_clock_moves
 from synod.testing import CellFixture

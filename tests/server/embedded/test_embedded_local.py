@@ -12,7 +12,8 @@ import threading
 import pytest
 
 import synod
-from client.client_systems import PATIENCE_S, interrupted, raised_at, wait_until
+from _waiting import PATIENCE_S, wait_until
+from client.client_systems import interrupted, raised_at
 from synod.base import SynodError
 from synod.client import BlockingCell, Cell
 from synod.recipes import Cache, Queue

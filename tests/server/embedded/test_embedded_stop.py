@@ -8,8 +8,8 @@ import socket
 
 import pytest
 
-from _cells import PATIENCE_S
 from _tls import serving
+from _waiting import PATIENCE_S
 from synod.base import Configuration, Member
 from synod.core.storage import Identity, MemoryFileSystem, StoreOptions, format_directory
 from synod.server import Address, Config, Server, free_ports

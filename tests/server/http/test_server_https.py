@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from _cells import PATIENCE_S
 from _certificates import replica_files
 from _tls import client_context, serving, user_files
-from server.test_server_tls import answer_to, call, close, comes, serial, shown
+from _waiting import PATIENCE_S, wait_until
+from server.test_server_tls import answer_to, call, close, serial, shown
 from synod.client import connect
 from synod.core.replica import USERS, digest_identity, token_hash, user_record
 from synod.server._run import Server
@@ -157,7 +157,7 @@ async def test_a_renewed_certificate_is_shown_to_the_next_caller(tmp_path, caplo
         assert await shown(port, context) == serial(replica_files(tmp_path / "tls", 1))
         new = serial(replica_files(tmp_path / "tls", 1, days=400))
         server.reload()
-        await comes(lambda: "a new certificate is in use, valid until" in caplog.text)
+        await wait_until(lambda: "a new certificate is in use, valid until" in caplog.text)
         assert await shown(port, context) == new
 
 

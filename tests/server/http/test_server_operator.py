@@ -8,7 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from _cells import STEADY, RealCell, http, paused, synod, wait_for
+from _cells import STEADY, RealCell, http, paused, synod
+from _waiting import wait_for
 from synod.core.paxos import PaxosOptions
 from synod.server.http._admin import _stoppable
 

@@ -8,8 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from _cells import PATIENCE_S, Replica, synod
+from _cells import Replica, synod
 from _tls import client_context, serving, user_files
+from _waiting import PATIENCE_S
 from synod.admin import AdminClient, AdminResponse, AsyncAdminClient
 from synod.server.http import _reservation
 from synod.server.http._reservation import StopReservation

@@ -13,7 +13,8 @@ from typing import Any, TypeVar
 
 from bench.peers import format_replica
 
-from _cells import PATIENCE_S, SETTINGS, config_document, write_config
+from _cells import SETTINGS, config_document, write_config
+from _waiting import PATIENCE_S, wait_until
 from synod.server import Server, load_config
 
 T = TypeVar("T")
@@ -37,11 +38,11 @@ class Replica:
 
     async def until(self, what: str, condition: Callable[[Any], T]) -> T:
         """Ask for a document of the page until a condition is true of it; return what the condition returns."""
-        async with asyncio.timeout(PATIENCE_S):
-            while True:
-                if found := condition(await self.page(what)):
-                    return found
-                await asyncio.sleep(0.02)  # until the next look
+
+        async def check() -> T:
+            return condition(await self.page(what))
+
+        return await wait_until(check, f"a change of /page/{what}", every_s=0.02)
 
 
 def _asked(url: str, document: object) -> Any:

@@ -9,7 +9,8 @@ from dataclasses import dataclass
 import pytest
 
 import synod
-from _cells import STEADY, RealCell, wait_for
+from _cells import STEADY, RealCell
+from _waiting import wait_for
 from synod.service import Registration
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("chromium")]

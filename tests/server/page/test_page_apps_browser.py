@@ -8,7 +8,8 @@ import threading
 import pytest
 
 import synod
-from _cells import PATIENCE_S, STEADY, RealCell
+from _cells import STEADY, RealCell
+from _waiting import PATIENCE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("chromium")]
 

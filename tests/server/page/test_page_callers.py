@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 
 from page_world import replica
 
 import synod
+from _waiting import wait_until
 from synod.balance import Outcome, make_policy
 from synod.framework.service import Discovery, Registration
 from synod.framework.service.transport import _caller_reports, _reports
@@ -55,9 +55,7 @@ async def test_a_name_that_is_no_text_hides_no_other_service(tmp_path):
         tree = running.server.host.replica.tree
         shown = Callers(lambda names: ask_callers(running.server.host, names))
         shown.looked([{"name": "\ufffd", "instances": [1]}, {"name": "shop", "instances": [1]}])
-        async with asyncio.timeout(60):
-            while b"/callers/shop" not in tree.nodes:  # noqa: ASYNC110 -- there is no event to wait for
-                await asyncio.sleep(0.01)
+        await wait_until(lambda: b"/callers/shop" in tree.nodes)
 
 
 async def test_reports_that_make_no_sense_are_ignored(tmp_path):

@@ -11,7 +11,7 @@ from page_world import replica
 from pydantic import BaseModel
 
 import synod
-from _cells import PATIENCE_S
+from _waiting import PATIENCE_S
 from synod.admin.findings import diagnose
 from synod.base import NoAuth
 from synod.client import ACL, PERM_ALL

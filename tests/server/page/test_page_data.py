@@ -19,8 +19,9 @@ from urllib.parse import quote
 import pytest
 
 import synod
-from _cells import STEADY, RealCell, wait_for
+from _cells import STEADY, RealCell
 from _cells import synod as typed
+from _waiting import wait_for
 from synod.admin.findings import Observations, diagnose
 from synod.base import read_json
 from synod.client import ACL, PERM_ALL, PERM_READ, Unavailable

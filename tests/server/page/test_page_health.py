@@ -8,7 +8,7 @@ from page_world import replica
 from prometheus_client.parser import text_string_to_metric_families
 
 import synod
-from client.client_systems import wait_until
+from _waiting import wait_until
 from synod.admin.findings import Finding, english
 from synod.formats.services import Instance
 from synod.framework.state.cell import CellStore, Quotas

@@ -10,8 +10,8 @@ import pytest
 from page_world import replica
 
 import synod
-from _cells import PATIENCE_S, clean_environment
-from client.client_systems import wait_until
+from _cells import clean_environment
+from _waiting import PATIENCE_S, wait_until
 from releases import unpacked
 from synod.base import NotApplied
 from synod.framework.jobs import _planner

@@ -11,8 +11,9 @@ import urllib.request
 import pytest
 
 import synod
-from _cells import STEADY, RealCell, free_ports, wait_for
+from _cells import STEADY, RealCell, free_ports
 from _docs import blocks, page
+from _waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("chromium"), pytest.mark.requires("nginx")]
 

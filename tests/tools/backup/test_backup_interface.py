@@ -3,7 +3,8 @@
 import pytest
 
 import synod
-from _cells import PATIENCE_S, Replica
+from _cells import Replica
+from _waiting import PATIENCE_S
 from synod.admin import AdminClient, ReplicaEndpoint
 from synod.tools.backup import CellBackups, open_output, read_selection, restore_online, verify
 

@@ -20,9 +20,10 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from _backup_files import CELL, CONFIGURATION, file_of
-from _cells import PATIENCE_S, SETTINGS, SYNOD, RealCell, clean_environment, contents, sentence, synod, wait_for
+from _cells import SETTINGS, SYNOD, RealCell, clean_environment, contents, sentence, synod
 from _forks import started
 from _statuses import status_with
+from _waiting import PATIENCE_S, wait_for
 from synod.admin import AdminClient, AdminResponse, ReplicaEndpoint
 from synod.base import OutcomeUnknown, UserError
 from synod.client import Unavailable

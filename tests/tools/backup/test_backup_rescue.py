@@ -15,18 +15,9 @@ from types import SimpleNamespace
 import pytest
 
 from _backup_files import CELL, CONFIGURATION, chunks_of
-from _cells import (
-    SYNOD,
-    Replica,
-    clean_environment,
-    config_document,
-    contents,
-    sentence,
-    synod,
-    wait_for,
-    write_config,
-)
+from _cells import SYNOD, Replica, clean_environment, config_document, contents, sentence, synod, write_config
 from _forks import started
+from _waiting import wait_for
 from releases import RELEASES, unpacked
 from synod.base import SECOND, Ballot, Configuration, Entry, Member, UserError
 from synod.certs import Bundle, _bundle

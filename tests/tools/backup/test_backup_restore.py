@@ -19,7 +19,6 @@ from bench.peers import free_ports
 
 from _backup_files import CELL, CONFIGURATION, file_of, written
 from _cells import (
-    PATIENCE_S,
     PAUSE_S,
     SETTINGS,
     SYNOD,
@@ -29,10 +28,10 @@ from _cells import (
     operated,
     sentence,
     synod,
-    wait_for,
     write_config,
 )
 from _forks import started
+from _waiting import PATIENCE_S, wait_for
 from synod.base import NoAuth, NoNode, NotApplied, SynodError, UserError
 from synod.client import BlockingCell, Cell
 from synod.client import connect as synod_connect

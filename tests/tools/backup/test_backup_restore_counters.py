@@ -9,7 +9,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from _backup_files import CONFIGURATION, file_of, written
-from _cells import PATIENCE_S, sentence, synod
+from _cells import sentence, synod
+from _waiting import PATIENCE_S
 from synod.admin import RefusedByCell
 from synod.base import NoAuth, OutcomeUnknown
 from synod.client import Cell, connect

@@ -17,7 +17,8 @@ from pathlib import Path
 import pytest
 
 from _backup_files import CONFIGURATION, file_of, written
-from _cells import clean_environment, synod, wait_for
+from _cells import clean_environment, synod
+from _waiting import wait_for
 from synod.base import SynodError, UserError
 from synod.certs import Secret
 from synod.core.tree import Tree

@@ -26,10 +26,11 @@ import pytest
 from bench.peers import free_ports
 
 from _backup_files import CONFIGURATION, file_of, written
-from _cells import PATIENCE_S, SYNOD, clean_environment, config_document, sentence, synod, wait_for, write_config
+from _cells import SYNOD, clean_environment, config_document, sentence, synod, write_config
 from _certificates import replica_files
 from _forks import Forked, started
 from _statuses import status_with
+from _waiting import PATIENCE_S, wait_for
 from synod.admin import ReplicaEndpoint
 from synod.base import ZXIDS_PER_MILLISECOND, Configuration, Member, OutcomeUnknown, UserError
 from synod.certs import (

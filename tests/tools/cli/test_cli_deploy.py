@@ -14,9 +14,10 @@ from pathlib import Path
 import pytest
 from bench.peers import free_ports
 
-from _cells import Replica, config_document, sentence, synod, wait_for, write_config
+from _cells import Replica, config_document, sentence, synod, write_config
 from _certificates import authority, replica_files
 from _tls import serving
+from _waiting import wait_for
 from synod.certs import Request, issue
 from synod.server._logging import NOTE, JsonLines
 

@@ -9,8 +9,9 @@ import subprocess
 from pathlib import Path
 
 import synod as package
-from _cells import PATIENCE_S, SYNOD, clean_environment, synod
+from _cells import SYNOD, clean_environment, synod
 from _docs import page
+from _waiting import PATIENCE_S
 from synod.tools.cli._crontab import read_crontab
 
 GUIDE = page("guide/shell-commands")

@@ -13,9 +13,10 @@ from subprocess import CompletedProcess
 import pytest
 from kazoo.client import KazooClient
 
-from _cells import PATIENCE_S, SYNOD, Replica, clean_environment, config_document, contents, sentence, synod
+from _cells import SYNOD, Replica, clean_environment, config_document, contents, sentence, synod
 from _docs import example, page
 from _forks import started
+from _waiting import PATIENCE_S
 from synod import BlockingCell
 from synod.certs import OPERATOR_SUBJECT, Bundle, Keyring, Secret, write_file
 

@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from _cells import PATIENCE_S, SYNOD, Replica, clean_environment, http, wait_for
+from _cells import SYNOD, Replica, clean_environment, http
+from _waiting import PATIENCE_S, wait_for
 from synod.client import BlockingCell
 from synod.tools.cli._serve import plain
 from synod.wire import ACL, PERM_ALL

@@ -10,8 +10,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from _cells import synod, wait_for
+from _cells import synod
 from _edge_sites import PATIENCE_S, Headquarters, headquarters  # noqa: F401 -- a fixture
+from _waiting import wait_for
 from synod.base import OutcomeUnknown, UserError
 from synod.certs import Secret
 from synod.machine import SiteFile

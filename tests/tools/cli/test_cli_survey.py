@@ -18,10 +18,11 @@ from collections.abc import AsyncIterator
 import pytest
 from bench.peers import free_ports
 
-from _cells import SYNOD, RealCell, clean_environment, operated, synod, wait_for
+from _cells import SYNOD, RealCell, clean_environment, operated, synod
 from _certificates import replica_files
 from _statuses import peer_with, status_with
 from _tls import client_context, user_files
+from _waiting import wait_for
 from synod.base import UserError
 from synod.client import Address, Unavailable
 from synod.tools.cli import _member, _operator

@@ -12,10 +12,11 @@ from types import SimpleNamespace
 import pytest
 from kazoo.client import KazooClient
 
-from _cells import PATIENCE_S, STEADY, sentence
+from _cells import STEADY, sentence
 from _cells import synod as command
 from _certificates import authority
 from _tls import TlsCell, user_files
+from _waiting import PATIENCE_S
 from synod.base import AuthFailed, LoginRequired, OutcomeUnknown, UserError
 from synod.client import BlockingCell, Unavailable, credentials_in
 from synod.core.replica import digest_identity, token_hash, user_record

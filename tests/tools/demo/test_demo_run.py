@@ -16,8 +16,9 @@ from typing import Any
 
 import pytest
 
-from _cells import synod, wait_for
+from _cells import synod
 from _forks import started
+from _waiting import wait_for
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from _cells import sentence, wait_for
+from _cells import sentence
+from _waiting import wait_for
 from synod.base import UserError
 from synod.client import BlockingCell
 from synod.formats.jobs import _schedule

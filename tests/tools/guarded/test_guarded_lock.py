@@ -18,8 +18,9 @@ from typing import Self
 import pytest
 from bench.peers import free_ports
 
-from _cells import PATIENCE_S, SYNOD, RealCell, clean_environment, paused, sentence, synod, wait_for
+from _cells import SYNOD, RealCell, clean_environment, paused, sentence, synod
 from _forks import started
+from _waiting import PATIENCE_S, wait_for
 from synod.client import BlockingCell
 
 SESSION_TIMEOUT_S = 6.0

@@ -13,7 +13,8 @@ from typing import Self
 
 import pytest
 
-from _cells import PATIENCE_S, Replica, clean_environment
+from _cells import Replica, clean_environment
+from _waiting import PATIENCE_S
 from synod.client import BlockingCell
 
 SESSION_TIMEOUT_S = 6

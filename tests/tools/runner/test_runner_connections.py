@@ -12,7 +12,8 @@ import pytest
 from test_runner_run import Running, hello, refuses
 
 import synod
-from _cells import PATIENCE_S, http, wait_for
+from _cells import http
+from _waiting import PATIENCE_S, wait_for
 from synod.service import supervisor
 from synod.tools.runner import _instance, _unavailable
 from synod.tools.runner._instance import Instance, config_for

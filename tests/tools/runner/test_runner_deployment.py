@@ -13,8 +13,9 @@ import httpx2
 import pytest
 from test_runner_run import APP, Running
 
-from _cells import FEW_SHARDS, SYNOD, clean_environment, free_ports, synod, wait_for
+from _cells import FEW_SHARDS, SYNOD, clean_environment, free_ports, synod
 from _forks import started
+from _waiting import wait_for
 
 PREFIXED = f"""{FEW_SHARDS}
 import os, fastapi, synod

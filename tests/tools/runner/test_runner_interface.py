@@ -8,7 +8,8 @@ import pytest
 from test_runner_run import APP, Running
 
 import synod
-from _cells import FEW_SHARDS, PATIENCE_S, clean_environment
+from _cells import FEW_SHARDS, clean_environment
+from _waiting import PATIENCE_S
 from releases import unpacked
 from synod.tools.runner import request_reload
 

@@ -12,9 +12,10 @@ import pytest
 from test_runner_proxies import configuration
 from test_runner_run import FEW_SHARDS, refuses
 
-from _cells import RealCell, clean_environment, free_ports, paused, wait_for
+from _cells import RealCell, clean_environment, free_ports, paused
 from _docs import example, page
 from _forks import started
+from _waiting import wait_for
 
 GUIDE = page("guide/timers-and-messages")
 FREQUENT_READS = "from synod.framework.state.changes import _watchers\n_watchers.CHECK_S = 0.3\n"

@@ -14,7 +14,8 @@ import pytest
 from test_runner_run import Running, refuses, seen_during
 
 import synod
-from _cells import clean_environment, free_ports, wait_for
+from _cells import clean_environment, free_ports
+from _waiting import wait_for
 
 GUIDE = Path(__file__).parents[3] / "docs" / "guide" / "running-services.md"
 

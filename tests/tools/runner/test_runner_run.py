@@ -28,8 +28,9 @@ from starlette.responses import JSONResponse
 from starlette.routing import Mount, Route
 
 import synod
-from _cells import FEW_SHARDS, PAUSE_S, SYNOD, clean_environment, free_ports, wait_for
+from _cells import FEW_SHARDS, PAUSE_S, SYNOD, clean_environment, free_ports
 from _forks import started
+from _waiting import wait_for
 from synod.service import SUPERVISOR_PIPE, with_true_end
 from synod.service import supervisor as instances_supervisor
 from synod.tools.runner._application import load, other_services

@@ -17,8 +17,9 @@ import pytest
 from test_runner_run import APP, TWO_CLIENTS, Running, refuses, run  # noqa: F401 -- a fixture
 
 import synod
-from _cells import SYNOD, clean_environment, free_ports, wait_for
+from _cells import SYNOD, clean_environment, free_ports
 from _forks import started
+from _waiting import wait_for
 from synod.tools.runner import _watchdog
 from synod.tools.runner._heartbeat import ALIVE, ATTACHED, BLOCKED, PAUSED, HeartbeatReceiver
 from synod.tools.runner._instance_process import InstanceProcess

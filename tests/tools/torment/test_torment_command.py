@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 from torment_world import good_history
 
-from _cells import PATIENCE_S, STEADY, SYNOD, RealCell, sentence, synod, wait_for
+from _cells import STEADY, SYNOD, RealCell, sentence, synod
 from _forks import started
+from _waiting import PATIENCE_S, wait_for
 from synod.client import BlockingCell
 from synod.tools.torment import FAULTS, draw_plan
 

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from _cells import wait_for
+from _waiting import wait_for
 from synod.tools.torment import CLIENTS, FAULTS, FaultProxy, draw_plan
 from synod.tools.torment import _clocks as clocked
 from synod.tools.torment import _hostnames as named

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from _cells import PATIENCE_S
+from _waiting import PATIENCE_S
 from synod.client import Cell, connect
 from synod.tools.torment import FaultProxy, History, check_history, read_history
 from synod.tools.torment._replicas import Replicas

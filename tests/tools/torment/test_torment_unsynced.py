@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from _cells import PATIENCE_S
+from _waiting import PATIENCE_S
 from synod.core.storage import Ring
 from synod.tools.torment._power_cut import SECTOR, Notes, lose_power
 

@@ -16,6 +16,7 @@ from zookeeper_data import RestoredCell, synod
 
 from _docs import example, page
 from _peers import CLICKHOUSE, JVM, Processes, ZooKeeper, free_ports, nudge
+from _waiting import wait_for
 from interop import interop_wire as w
 from synod.base import UserError
 from synod.tools.backup._file import Damaged
@@ -50,7 +51,7 @@ def test_a_cell_reports_what_zookeeper_reported(tmp_path: Path) -> None:
                     return "ZooKeeper is still running" in str(refusal)
                 return False
 
-            w.wait_until(is_seen_running)
+            wait_for(is_seen_running)
             data.stop(zookeeper)
     synod(*command, "--force")
 
@@ -122,11 +123,11 @@ class ClickHouse:
                 assert self.processes.running[0].poll() is None
             return bool(responses)
 
-        w.wait_until(succeeds, PATIENCE_S)
+        wait_for(succeeds, patience_s=PATIENCE_S)
         return responses[0]
 
     def wait_for(self, text: str, expected: str) -> None:
-        w.wait_until(lambda: self.query(text) == expected, PATIENCE_S)
+        wait_for(lambda: self.query(text) == expected, patience_s=PATIENCE_S)
 
     def insert(self, batch: int) -> None:
         rows = ", ".join(f"('2024-05-01', {batch * 100 + row})" for row in range(100))
@@ -148,7 +149,7 @@ class ClickHouse:
             self.query("OPTIMIZE TABLE a")
             return self.query("SELECT count(), min(rows) FROM system.parts") == f"2\t{rows}"
 
-        w.wait_until(is_merged, PATIENCE_S)
+        wait_for(is_merged, patience_s=PATIENCE_S)
 
 
 @pytest.mark.requires("clickhouse")

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from _peers import JVM, SynodCell, ZooKeeper
+from _waiting import wait_for
 from interop import interop_wire as w
 from interop.interop_wire import Reader, Wire
 from synod.tools.cli._app import app
@@ -75,7 +76,7 @@ def fill(wire: Wire, port: int, top: str) -> None:
         done(wire, w.CREATE_CONTAINER, w.create(f"{top}/{name}", b"", CONTAINER))
         done(wire, w.CREATE, w.create(f"{top}/{name}/child"))
     done(wire, w.DELETE, w.versioned(f"{top}/emptied/child"))
-    w.wait_until(lambda: wire.ask(w.EXISTS, w.read(f"{top}/emptied")).err != 0)
+    wait_for(lambda: wire.ask(w.EXISTS, w.read(f"{top}/emptied")).err != 0)
 
     done(wire, w.CREATE, w.create(f"/zookeeper/quota{top}"))
     done(wire, w.CREATE, w.create(f"/zookeeper/quota{top}/zookeeper_limits", b"count=-1,bytes=-1=;countHardLimit=900"))

@@ -18,10 +18,11 @@ import pytest
 from starlette.responses import PlainTextResponse
 
 import synod
-from _cells import PATIENCE_S, STEADY, RealCell, clean_environment, wait_for
+from _cells import STEADY, RealCell, clean_environment
 from _cells import synod as command
 from _forks import started
 from _tls import TlsCell, user_files
+from _waiting import PATIENCE_S, wait_for
 from server.page.conftest import browser as browser
 from server.page.test_page_state import stored
 from synod.tools.cli.dashboard._gate import Gate

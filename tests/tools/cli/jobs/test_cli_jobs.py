@@ -17,7 +17,8 @@ import pytest
 
 import _forks
 import synod as package
-from _cells import PATIENCE_S, SYNOD, clean_environment, sentence, wait_for
+from _cells import SYNOD, clean_environment, sentence
+from _waiting import PATIENCE_S, wait_for
 from synod.base import UserError
 from synod.client import BlockingCell, JobRecord, SystemClock, validate_path
 from synod.formats.jobs import _schedule
