@@ -8,7 +8,7 @@ from multiprocessing.pool import ThreadPool
 
 import pytest
 
-from server.test_server_tls_layer import Pair, at_once
+from server.tls_pair import Pair, at_once
 from synod.client._lock_blocks import _has_cancellation_pending
 from synod.client._lock_owner import this_caller
 

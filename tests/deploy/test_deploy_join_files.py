@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 import yaml
-from test_deploy_kubernetes import POD as POD_WITH_CA
-from test_deploy_kubernetes import validate
 
 from _docs import page
+from deploy.deploy_manifest import POD as POD_WITH_CA
+from deploy.deploy_manifest import validate
 from synod.tools.cli._run import run_service
 from synod.tools.cli._stoppable import stoppable
 from synod.tools.runner._instance_process import DRAIN_S

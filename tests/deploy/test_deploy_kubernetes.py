@@ -4,29 +4,15 @@ from __future__ import annotations
 
 import copy
 import socket
-import warnings
-from pathlib import Path
 
 import pytest
 import yaml
 
+from deploy.deploy_manifest import DOCUMENTS, MANIFEST, POD, SET, kubernetes_validate, validate
 from synod.certs import Bundle, Files, load
 from synod.server import load_config
 
-with warnings.catch_warnings():
-    warnings.simplefilter("ignore")
-    import kubernetes_validate
-
-MANIFEST = Path(__file__).parents[2] / "deploy" / "kubernetes.yaml"
-DOCUMENTS = {document["kind"]: document for document in yaml.safe_load_all(MANIFEST.read_text())}
-SET = DOCUMENTS["StatefulSet"]["spec"]
-POD = SET["template"]["spec"]
 (CONTAINER,) = POD["containers"]
-
-
-def validate(document: object) -> None:
-    """Validate a document against Kubernetes' schema, with unknown fields forbidden."""
-    kubernetes_validate.validate(document, kubernetes_validate.latest_version(), strict=True)
 
 
 @pytest.mark.parametrize("kind", DOCUMENTS)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from deploy.test_deploy_join import output_of
+from deploy.deploy_scenarios import output_of
 
 
 @pytest.mark.slow

@@ -5,10 +5,10 @@ from __future__ import annotations
 import socket
 
 import pytest
-from test_machine_processes import APP, PATIENCE_S, Machines, machines  # noqa: F401 -- a fixture
 
 from _cells import FEW_SHARDS, http, synod
 from _waiting import wait_for
+from machine.machine_processes import APP, PATIENCE_S, Machines, machines  # noqa: F401 -- a fixture
 
 pytestmark = pytest.mark.slow
 

@@ -6,10 +6,10 @@ import json
 import shutil
 
 import pytest
-from test_machine_processes import PATIENCE_S, Machines, machines  # noqa: F401 -- a fixture
 
 from _cells import synod
 from _waiting import wait_for
+from machine.machine_processes import PATIENCE_S, Machines, machines  # noqa: F401 -- a fixture
 from synod.certs import Secret
 
 pytestmark = pytest.mark.slow

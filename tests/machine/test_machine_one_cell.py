@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from machine.test_machine_steps import CELL, DISK, HOLDS, OLD_ID, RESTORED, VOTES, A, B, C, F, members, step, waits
+from machine.machine_steps import CELL, DISK, HOLDS, OLD_ID, RESTORED, VOTES, A, B, C, F, members, step, waits
 from synod.machine._one_cell import short_list_warning
 from synod.machine._steps import CLOCK_BEHIND
 from synod.machine._view import Step, View

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from _cells import clean_environment, synod
-from machine.test_machine_processes import PATIENCE_S, Machines, machines
+from machine.machine_processes import PATIENCE_S, Machines, machines
 from synod.certs import Keyring
 from synod.client import SessionInfo, Unavailable, connect
 

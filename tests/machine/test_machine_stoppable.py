@@ -6,10 +6,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from test_machine_processes import Machines, machines  # noqa: F401 -- a fixture
 
 from _cells import synod
 from _waiting import wait_for
+from machine.machine_processes import Machines, machines  # noqa: F401 -- a fixture
 from synod.tools.cli import _stoppable
 
 

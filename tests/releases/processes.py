@@ -87,3 +87,8 @@ class Site:
         ):
             wait_for(is_ready, f"an instance of {version}", PATIENCE_S)
             yield http
+
+
+def state_command(site, version, *words):
+    database = ["--database", "env:BANK_DATABASE"] if "BANK_DATABASE" in site.variables else []
+    return site.run(version, *SYNOD, "state", "bank", *database, *words)

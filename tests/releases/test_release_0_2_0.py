@@ -15,9 +15,9 @@ import pytest
 from _cells import clean_environment, free_ports
 from _waiting import PATIENCE_S, wait_for
 from releases import unpacked
+from releases.processes import SYNOD
 
 PROGRAM = Path(__file__).with_name("program_0_2_0.py")
-SYNOD = ("-m", "synod")
 
 
 class Version:

@@ -19,8 +19,8 @@ import pytest
 import synod
 from _waiting import wait_for
 from framework.state.state_databases import server, url
-from machine.test_machine_processes import machines
-from releases.processes import NEW, PATIENCE_S, SYNOD, Site, thorough
+from machine.machine_processes import machines
+from releases.processes import NEW, PATIENCE_S, SYNOD, Site, state_command, thorough
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(600)]
 
@@ -32,11 +32,6 @@ SERVICE = Path(__file__).with_name("service_0_4_0.py")
 def site(request, synod_cell, tmp_path):
     database = {"BANK_DATABASE": request.getfixturevalue("url")} if request.param == "postgres" else {}
     return Site(tmp_path, SYNOD_CELL=synod_cell.hosts, **database)
-
-
-def state_command(site, version, *words):
-    database = ["--database", "env:BANK_DATABASE"] if "BANK_DATABASE" in site.variables else []
-    return site.run(version, *SYNOD, "state", "bank", *database, *words)
 
 
 def post(http, path):

@@ -19,7 +19,7 @@ from _cells import free_ports
 from _edge_sites import Place, headquarters
 from _waiting import wait_for
 from framework.state.state_databases import server, sql, url
-from releases.processes import NEW, PATIENCE_S, SYNOD, Site, thorough
+from releases.processes import NEW, PATIENCE_S, SYNOD, Site, state_command, thorough
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(600)]
 
@@ -37,11 +37,6 @@ LARGE = b"x" * 100_000
 def site(store, request, synod_cell, tmp_path):
     database = {"BANK_DATABASE": request.getfixturevalue("url")} if store == "postgres" else {}
     return Site(tmp_path, SYNOD_CELL=synod_cell.hosts, **database)
-
-
-def state_command(site, version, *words):
-    database = ["--database", "env:BANK_DATABASE"] if "BANK_DATABASE" in site.variables else []
-    return site.run(version, *SYNOD, "state", "bank", *database, *words)
 
 
 def get(http, path, **query):

@@ -8,9 +8,9 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from test_server_sites import Cell, cell  # noqa: F401 -- a fixture
 
 from _waiting import wait_until
+from server.site_cell import Cell, cell  # noqa: F401 -- a fixture
 from synod.admin import Probe, site_age, site_state, sites_of
 from synod.admin.findings import Observations, diagnose
 from synod.base import SECOND, Address, Member, RemoteProtocolError, UserError

@@ -16,8 +16,9 @@ import pytest
 from _certificates import replica_files
 from _tls import client_context, serving, user_files, written
 from _waiting import PATIENCE_S, wait_until
+from server.tls_connections import answer_to, call, close, serial, shown
 from synod.base import Ballot
-from synod.certs import CertError, Files, explain, load
+from synod.certs import CertError, explain, load
 from synod.core.replica import Hello, decode_message, encode_message
 from synod.server import _peers, _renewal, _warnings, load_config
 from synod.server._four_letter_words import NO_LOGIN
@@ -37,29 +38,6 @@ def hello(server: Server, id_: int) -> bytes:
     first = server.host.replica.first
     cell_id = bytes.fromhex(first.cell_id)
     return encode_message(Hello(1, 99, cell_id, first.digest(), id_, 1, 1, 1, 1, Ballot(0, 0), 0, disk=77))
-
-
-async def call(port: int, context: ssl.SSLContext | None) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    return await asyncio.open_connection("127.0.0.1", port, ssl=context)
-
-
-async def close(writer: asyncio.StreamWriter) -> None:
-    writer.close()
-    with contextlib.suppress(OSError):
-        await writer.wait_closed()
-
-
-async def answer_to(port: int, context: ssl.SSLContext | None, data: bytes) -> bytes:
-    """Send some bytes, and return the server's whole answer; empty if it refuses the connection."""
-    async with asyncio.timeout(PATIENCE_S):
-        with contextlib.suppress(OSError):  # includes TLS errors
-            reader, writer = await call(port, context)
-            try:
-                writer.write(data)
-                return await reader.read()
-            finally:
-                await close(writer)
-    return b""
 
 
 def listening_for_hellos(server: Server, monkeypatch: pytest.MonkeyPatch) -> list[int]:
@@ -252,18 +230,6 @@ async def test_tls_1_2_is_enough_for_clients_and_not_for_replicas(tmp_path) -> N
 
 
 # -- new files -----------------------------------------------------------------------------------------------
-
-
-def serial(files: Files) -> str:
-    """The serial number of a certificate."""
-    return str(ssl._ssl._test_decode_cert(str(files.cert))["serialNumber"])
-
-
-async def shown(port: int, context: ssl.SSLContext) -> str:
-    """The serial number of the certificate that a replica shows its clients."""
-    _, writer = await call(port, context)
-    await close(writer)
-    return str(writer.get_extra_info("peercert")["serialNumber"])
 
 
 async def test_a_renewed_certificate_is_used_and_a_bad_one_is_not(tmp_path, caplog) -> None:

@@ -7,11 +7,11 @@ import contextlib
 import hypothesis
 import pytest
 from hypothesis import strategies as st
-from test_wire_golden import REPLIES, REQUESTS, h
 
 from _cases import in_one_test
 from synod import wire
 from synod.base import BadArguments, RemoteProtocolError
+from wire.wire_golden import REPLIES, REQUESTS, h
 
 FRAMES = [wire.encode_request(7, request) for request, _, _ in REQUESTS]
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from admin.findings.test_findings_rules import Cell, advice, found
+from admin.findings.findings_observed import Cell, advice, found
 
 
 def growing() -> Cell:

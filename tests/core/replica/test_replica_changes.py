@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 from replica_driven import CELL, FIRST, Driven, hello
-from test_replica_taken_over import LAST, OLD, SNAPSHOT, fetching, state
 
+from core.replica.replica_fetching import LAST, OLD, SNAPSHOT, fetching, state
 from synod.base import BALLOT_ZERO, Ballot, Change, ConfigError, Configuration, Entry
 from synod.core.paxos import Accept, Accepted, Heartbeat, HeartbeatAck, PaxosMessage, Prepare, Promise, Slots
 from synod.core.replica import Lagging, encode_message

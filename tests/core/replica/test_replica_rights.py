@@ -9,9 +9,9 @@ from dataclasses import replace
 
 import pytest
 from replica_driven import Driven
-from test_replica_answers import answers
-from test_replica_login import APP, Cell, auth
 
+from core.replica.replica_logins import APP, Cell, auth
+from core.replica.replica_requests import answers
 from releases import unpacked
 from synod.base import SECOND
 from synod.core.replica import (

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from tree_world import World, create, delete, exists, get_data, set_acl, set_data
+from tree_world import World, create, delete, digest, exists, get_data, set_acl, set_data
 
 from synod.core.tree import Tree, UnknownCommand, encode_batch, encode_raise
 
@@ -16,13 +16,6 @@ def whole(tree: Tree) -> list[bytes]:
     while (chunk := tree.snapshot_step(1_000)) is not None:
         chunks.append(chunk)
     return chunks
-
-
-def digest(tree: Tree) -> int:
-    tree.freeze()
-    while tree.digest_step(1_000):
-        pass
-    return tree.digest()
 
 
 def raised(level: int) -> World:

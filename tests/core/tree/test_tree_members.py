@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from tree_world import World, get_data, multi, op_set, set_acl, set_data, state_of
+from tree_world import World, digest, get_data, multi, op_set, set_acl, set_data, state_of
 
 from synod.base import Change, Configuration, Member
 from synod.core.tree import Tree, UnknownCommand, encode_addresses, encode_raise
@@ -22,13 +22,6 @@ def value(before: Configuration, after: Configuration) -> bytes:
 
 def world() -> World:
     return World(Tree(configuration=FIRST.encode()))
-
-
-def digest(tree: Tree) -> int:
-    tree.freeze()
-    while tree.digest_step(1_000):
-        pass
-    return tree.digest()
 
 
 def test_clients_can_read_and_watch_the_members() -> None:

@@ -344,3 +344,10 @@ def state_of(tree: Tree) -> list[bytes]:
     records += sorted(b"session" + session.record() for session in tree.sessions.values())
     records += sorted(b"znode" + node.record() for node in tree.nodes.values())
     return records
+
+
+def digest(tree: Tree) -> int:
+    tree.freeze()
+    while tree.digest_step(1_000):
+        pass
+    return tree.digest()

@@ -6,7 +6,7 @@ import pytest
 from pydantic import BaseModel, SecretStr
 
 import synod
-from tools.cli.jobs.test_cli_jobs import Run, app, hosts, run  # noqa: F401 -- fixtures
+from tools.cli.jobs.job_commands import Run, app, hosts, run  # noqa: F401 -- fixtures
 
 # ruff: noqa: F811 -- the imported fixtures are arguments
 

@@ -12,7 +12,7 @@ from bench.peers import format_replica
 
 from _cells import config_document, write_config
 from _tls import client_context, serving, user_files
-from server.test_server_tls import answer_to, call, close
+from server.tls_connections import answer_to, call, close
 from synod.server import load_config
 from synod.server._run import Server
 from synod.system.http_protocol import HEAD_BYTES_MAX

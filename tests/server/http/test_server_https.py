@@ -14,7 +14,7 @@ import pytest
 from _certificates import replica_files
 from _tls import client_context, serving, user_files
 from _waiting import PATIENCE_S, wait_until
-from server.test_server_tls import answer_to, call, close, serial, shown
+from server.tls_connections import answer_to, call, close, serial, shown
 from synod.client import connect
 from synod.core.replica import USERS, digest_identity, token_hash, user_record
 from synod.server._run import Server

@@ -16,29 +16,15 @@ from page_world import replica
 import synod
 from _cells import STEADY, RealCell
 from _cells import synod as typed
+from server.page.page_states import stored
 from synod.admin.findings import _applications
 from synod.client import ACL, PERM_ALL, PERM_READ
-from synod.framework.state import RequestId
-from synod.framework.state.cell import CellStore, _quotas
+from synod.framework.state.cell import _quotas
 from synod.server._status import host_status
 from synod.server.page import AuthorizedView, DashboardState, LogEvents
 from synod.server.page._routes import _answer
 
 HIDDEN = [ACL(PERM_ALL, "digest", "anna:" + "x" * 28), ACL(PERM_ALL - PERM_READ, "world", "anyone")]
-HOLDER = SimpleNamespace(fence=lambda: "/state")
-
-
-async def stored(cell: synod.Cell, name: str, states: dict[str, str], *, with_responses: bool = False) -> CellStore:
-    """Save states as a service does."""
-    store = CellStore(cell, name)
-    await store.prepare()
-
-    async def save(key: str, state: str) -> None:
-        entry = await store.load(key, HOLDER, RequestId(key, None) if with_responses else None)
-        await entry.save(state.encode(), b"response" if with_responses else None)
-
-    await asyncio.gather(*(save(key, state) for key, state in states.items()))
-    return store
 
 
 def lookup(path: str, key: str) -> str:

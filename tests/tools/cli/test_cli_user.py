@@ -15,44 +15,21 @@ from kazoo.client import KazooClient
 from _cells import STEADY, sentence
 from _cells import synod as command
 from _certificates import authority
-from _tls import TlsCell, user_files
 from _waiting import PATIENCE_S
 from synod.base import AuthFailed, LoginRequired, OutcomeUnknown, UserError
-from synod.client import BlockingCell, Unavailable, credentials_in
+from synod.client import Unavailable, credentials_in
 from synod.core.replica import digest_identity, token_hash, user_record
 from synod.tools.cli import _user
 from synod.wire import CREATOR_ACL
+from tools.cli.user_cell import Cell, connected, login
 
 pytestmark = pytest.mark.slow
-
-OPERATORS = 'auth = { operators = ["CN=admin,O=prod"] }\n'
-
-
-class Cell(TlsCell):
-    """A cell whose operator has the certificate of `admin`."""
-
-    def use_tls(self, id_: int, *more: str) -> None:
-        super().use_tls(id_, OPERATORS, *more)
 
 
 @pytest.fixture(scope="module")
 def cell(tmp_path_factory):
     with Cell(tmp_path_factory.mktemp("cell"), settings=STEADY) as running:
         yield running
-
-
-def login(directory, name: str, hosts: str) -> str:
-    """Write a client.toml with a certificate; return its path."""
-    files = user_files(directory, name)
-    path = directory / "client.toml"
-    path.write_text(f'cell = "{hosts}"\nca = "{files.ca}"\ncert = "{files.cert}"\nkey = "{files.key}"\n')
-    return str(path)
-
-
-def connected(path) -> BlockingCell:
-    """Return a client with the login of a file."""
-    found = credentials_in(path)
-    return BlockingCell(found.hosts, tls=found.tls(), auth=found.auth(has_tls=True))
 
 
 class Stored:

@@ -16,7 +16,7 @@ from synod.framework.jobs import MEMBERS, Jobs, cron
 from synod.tools.cli import _crontab
 from synod.tools.cli._crontab import load_crontab, read_crontab
 from synod.tools.guarded import _time_limit
-from tools.cli.jobs.test_cli_jobs import Run, app, hosts, lines, run  # noqa: F401 -- fixtures
+from tools.cli.jobs.job_commands import Run, app, hosts, lines, run  # noqa: F401 -- fixtures
 
 # ruff: noqa: F811 -- the imported fixtures are arguments
 

@@ -9,7 +9,6 @@ import signal
 import socket
 
 import pytest
-from test_runner_run import Running, hello, refuses
 
 import synod
 from _cells import http
@@ -18,6 +17,7 @@ from synod.service import supervisor
 from synod.tools.runner import _instance, _unavailable
 from synod.tools.runner._instance import Instance, config_for
 from synod.tools.runner._unavailable import UnavailableResponder
+from tools.runner.runner_process import Running, hello, refuses
 
 REQUEST = b"POST /items/1 HTTP/1.1\r\nhost: shop\r\ncontent-length: 0\r\n\r\n"
 

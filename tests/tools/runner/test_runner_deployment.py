@@ -11,11 +11,11 @@ from pathlib import Path
 
 import httpx2
 import pytest
-from test_runner_run import APP, Running
 
 from _cells import FEW_SHARDS, SYNOD, clean_environment, free_ports, synod
 from _forks import started
 from _waiting import wait_for
+from tools.runner.runner_process import APP, Running
 
 PREFIXED = f"""{FEW_SHARDS}
 import os, fastapi, synod

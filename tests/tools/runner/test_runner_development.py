@@ -16,12 +16,12 @@ from pathlib import Path
 
 import httpx2
 import pytest
-from test_runner_run import APP, Running, refuses, run  # noqa: F401 -- a fixture
 
 import synod
 from _cells import FEW_SHARDS, SYNOD, clean_environment, free_ports
 from _waiting import wait_for
 from synod.tools.runner._reload import Sources
+from tools.runner.runner_process import APP, Running, refuses, run  # noqa: F401 -- a fixture
 
 LOG_LINE = r"^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d,\d{3} "
 

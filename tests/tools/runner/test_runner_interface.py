@@ -5,13 +5,13 @@ import sys
 
 import httpx2
 import pytest
-from test_runner_run import APP, Running
 
 import synod
 from _cells import FEW_SHARDS, clean_environment
 from _waiting import PATIENCE_S
 from releases import unpacked
 from synod.tools.runner import request_reload
+from tools.runner.runner_process import APP, Running
 
 pytestmark = pytest.mark.slow
 

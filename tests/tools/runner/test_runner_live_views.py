@@ -9,13 +9,13 @@ import sys
 
 import httpx2
 import pytest
-from test_runner_proxies import configuration
-from test_runner_run import FEW_SHARDS, refuses
 
-from _cells import RealCell, clean_environment, free_ports, paused
+from _cells import FEW_SHARDS, RealCell, clean_environment, free_ports, paused
 from _docs import example, page
 from _forks import started
 from _waiting import wait_for
+from tools.runner.runner_guide import configuration
+from tools.runner.runner_process import refuses
 
 GUIDE = page("guide/timers-and-messages")
 FREQUENT_READS = "from synod.framework.state.changes import _watchers\n_watchers.CHECK_S = 0.3\n"

@@ -5,19 +5,16 @@ from __future__ import annotations
 import contextlib
 import http.client
 import json
-import re
 import signal
 import subprocess
-from pathlib import Path
 
 import pytest
-from test_runner_run import Running, refuses, seen_during
 
 import synod
 from _cells import clean_environment, free_ports
 from _waiting import wait_for
-
-GUIDE = Path(__file__).parents[3] / "docs" / "guide" / "running-services.md"
+from tools.runner.runner_guide import configuration
+from tools.runner.runner_process import Running, refuses, seen_during
 
 APP = """
 import asyncio
@@ -44,25 +41,6 @@ async def stream(request):
 
 app = Starlette(routes=[Route("/items/{sku}", item, methods=["POST"]), Route("/items/{sku}/parts", stream, methods=["POST"])])
 """
-
-
-def configuration(proxy: str, directory: Path, port: int, machines: tuple[int, int]) -> list[str]:
-    """Write the guide's text, with other ports; return the command."""
-    [text] = re.findall(rf"```{proxy}\n(.*?)```", GUIDE.read_text(), flags=re.DOTALL)
-    for number, machine in enumerate(machines, 1):
-        text, count = re.subn(rf"10\.0\.0\.{number}:8000", f"127.0.0.1:{machine}", text)
-        assert count == 1
-    text, count = re.subn(r"(listen |bind :)80\b", rf"\g<1>{port}", text)
-    assert count == 1
-    file = directory / proxy
-    if proxy == "haproxy":
-        file.write_text(text)
-        return ["haproxy", "-db", "-f", str(file)]
-    ways = "".join(
-        f"{kind}_temp_path {directory}/{kind}; " for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-    )
-    file.write_text(f"pid {directory}/pid; events {{}} http {{ access_log off; {ways}\n{text}}}")
-    return ["nginx", "-c", str(file), "-e", "stderr", "-g", "daemon off; master_process off;"]
 
 
 def post(connection: http.client.HTTPConnection, path: str, body: bytes = b"") -> tuple[int, dict]:

@@ -6,10 +6,10 @@ import sys
 from pathlib import Path
 
 import pytest
-from test_runner_run import APP, Running
 
 from _cells import FEW_SHARDS, clean_environment
 from synod.tools.runner._release import Releases, logical_directory
+from tools.runner.runner_process import APP, Running
 
 
 @pytest.fixture

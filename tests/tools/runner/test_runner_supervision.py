@@ -14,7 +14,6 @@ from pathlib import Path
 
 import httpx2
 import pytest
-from test_runner_run import APP, TWO_CLIENTS, Running, refuses, run  # noqa: F401 -- a fixture
 
 import synod
 from _cells import SYNOD, clean_environment, free_ports
@@ -23,6 +22,7 @@ from _waiting import wait_for
 from synod.tools.runner import _watchdog
 from synod.tools.runner._heartbeat import ALIVE, ATTACHED, BLOCKED, PAUSED, HeartbeatReceiver
 from synod.tools.runner._instance_process import InstanceProcess
+from tools.runner.runner_process import APP, TWO_CLIENTS, Running, refuses, run  # noqa: F401 -- a fixture
 
 HANGS = """
 async def deadlocked(request):

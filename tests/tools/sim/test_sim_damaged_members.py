@@ -7,7 +7,6 @@ from itertools import combinations
 from types import SimpleNamespace
 
 import pytest
-from test_sim_members import CALM, ask, end, join, leader_of, make
 
 from synod.base import MILLISECOND, SECOND, ConfigError
 from synod.server.http._admin import _stoppable
@@ -17,6 +16,7 @@ from synod.tools.sim._machine import (
     Machine,
 )
 from synod.wire import Delete
+from tools.sim.members_world import CALM, ask, end, join, leader_of, make
 
 IN_FLIGHT = 8
 """Slots that a leader proposes at once over distance."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from test_sim_members import CALM, busy, end, leader_of, make, promote
 
 from synod.base import MILLISECOND, SECOND, RemoteProtocolError
 from synod.core.replica import BLANK
 from synod.sim import Plan, Violation, World, run_seed, summary
+from tools.sim.members_world import CALM, busy, end, leader_of, make, promote
 
 FAULTY = replace(
     Plan.calm(clients=1), replacements=True, crashes=True, partitions=True, pauses=True, snapshots=True, small=True

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from test_sim_members import CALM, busy, end, leader_of
 
 from synod.base import MILLISECOND, SECOND
 from synod.sim import World, run_seed
 from synod.tools.sim._machine import Machine  # a test of the simulator may open its machines
+from tools.sim.members_world import CALM, busy, end, leader_of
 
 
 def put_back_an_older_copy(world: World, machine: Machine) -> None:

@@ -100,10 +100,11 @@ def test_the_careless_lock_of_the_document_is_found_out() -> None:
 
 SCRIPT = """
 import sys
-sys.path[:0] = {tests!r}
-from test_sim_processes import documented
+sys.path.insert(0, {tests!r})
+from _docs import example, page
 from synod.sim import run
-print(run(documented()["scenario"], seed=3).trace)
+exec(compile(example(page("guide/testing"), "counter"), "docs/guide/testing.md", "exec"), names := dict())
+print(run(names["scenario"], seed=3).trace)
 """
 
 
@@ -111,7 +112,7 @@ print(run(documented()["scenario"], seed=3).trace)
 def test_the_same_seed_gives_the_same_run_in_every_process() -> None:
     """Tasks and futures live at other addresses there, and sets of strings have another order than in this process."""
     elsewhere = subprocess.run(
-        [sys.executable, "-c", SCRIPT.format(tests=[str(Path(__file__).parents[up]) for up in (0, 2)])],
+        [sys.executable, "-c", SCRIPT.format(tests=str(Path(__file__).parents[2]))],
         capture_output=True,
         text=True,
         timeout=100,

@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from test_sim_members import CALM, ask, busy, join, leader_of, make
 
 from _cases import in_one_test
 from synod.base import SECOND, Change, ConfigError, Configuration, Member
@@ -31,6 +30,7 @@ from synod.wire import (
     Request,
     take_data,
 )
+from tools.sim.members_world import CALM, ask, busy, join, leader_of, make
 
 
 def new_cell(replicas: int = 3) -> World:

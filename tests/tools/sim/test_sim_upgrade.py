@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from test_sim_members import join, promote
 
 from synod.base import SECOND
 from synod.sim import Plan, summary
+from tools.sim.members_world import join, promote
 from tools.sim.upgrade_world import TODAY, UpgradeWorld, run_upgrade
 
 

@@ -18,7 +18,7 @@ from synod.framework.state.changes import _feed_marks
 from synod.framework.state.location._location import Locator
 from synod.service import AsyncDistributedSystem, Request
 from synod.sim import Simulation
-from tools.sim.test_sim_edge import PLAN, SITE, SNAPSHOTS, cut, mend, site, with_site
+from tools.sim.site_world import PLAN, SITE, SNAPSHOTS, cut, mend, site, with_site
 
 pytestmark = pytest.mark.slow
 

@@ -24,7 +24,7 @@ from _forks import started
 from _tls import TlsCell, user_files
 from _waiting import PATIENCE_S, wait_for
 from server.page.conftest import browser as browser
-from server.page.test_page_state import stored
+from server.page.page_states import stored
 from synod.tools.cli.dashboard._gate import Gate
 from synod.tools.cli.dashboard._proxy import Proxy
 

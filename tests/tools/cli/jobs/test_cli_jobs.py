@@ -7,59 +7,24 @@ import json
 import re
 import signal
 import subprocess
-import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
 import _forks
-import synod as package
 from _cells import SYNOD, clean_environment, sentence
 from _waiting import PATIENCE_S, wait_for
 from synod.base import UserError
 from synod.client import BlockingCell, JobRecord, SystemClock, validate_path
 from synod.formats.jobs import _schedule
-from synod.tools.cli import main
 from synod.tools.cli._crontab import read_crontab
 from synod.tools.guarded._job_names import NAME_CHARS_MAX, job_path, name_of, shown, znode_of
-
-Run = Callable[..., tuple[int, str, str]]
-
-
-@pytest.fixture(scope="module")
-def hosts() -> Iterator[str]:
-    """A cell in this process."""
-    with package.local() as cell:
-        yield cell.hosts
-
-
-@pytest.fixture
-def run(hosts: str, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Run:
-    """Run a command of synod in this process; return its exit code and what it and its command have printed."""
-
-    def run(*arguments: str) -> tuple[int, str, str]:
-        monkeypatch.setenv("SYNOD_CELL", hosts)
-        monkeypatch.setattr("sys.argv", ["synod", *arguments])
-        capfd.readouterr()
-        with pytest.raises(SystemExit) as ended:
-            main()
-        sys.stdout.flush()
-        out, err = capfd.readouterr()
-        code = ended.value.code or 0
-        assert isinstance(code, int)
-        return code, out, err
-
-    return run
-
-
-@pytest.fixture
-def app(request: pytest.FixtureRequest) -> str:
-    """An application that no other test uses."""
-    return f"test-{abs(hash(request.node.name))}"
-
+from tools.cli.jobs.job_commands import Run, lines
+from tools.cli.jobs.job_commands import app as app
+from tools.cli.jobs.job_commands import hosts as hosts
+from tools.cli.jobs.job_commands import run as run
 
 # -- synod once --------------------------------------------------------------------------------------------------------
 
@@ -180,10 +145,6 @@ class Hosts:
         for process in self.all:
             process.kill()
             process.communicate()
-
-
-def lines(file: Path) -> list[str]:
-    return file.read_text().splitlines() if file.exists() else []
 
 
 def test_three_hosts_with_the_same_crontab_line(hosts: str, app: str, tmp_path: Path) -> None:
