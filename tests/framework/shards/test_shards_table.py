@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from _cases import in_one_test
 from synod.base import BadArguments
-from synod.framework.shards import Table, UnreadableTable, count_for, shard_of
+from synod.framework.shards import Table, UnreadableTable, shard_of
 
 owners = st.lists(st.sampled_from([None, "a", "b", "ü", "\ud800", "a,b", '"']), min_size=1, max_size=50)
 values = st.recursive(
@@ -24,19 +24,6 @@ def test_the_shard_of_a_key_never_changes():
     """Callers and instances of different versions must find the same shard: these numbers never change."""
     assert [shard_of(key, 256) for key in ("/items/sku-17", "/items/ü", "/items/\udcff", "")] == [20, 0, 112, 194]
     assert {shard_of(f"/items/{number}", 256) for number in range(5000)} == set(range(256))
-
-
-def test_large_services_get_more_shards():
-    """At least 30 shards for each instance, so that shares differ little."""
-    assert [count_for(instances) for instances in (0, 1, 29, 30, 99, 100, 500)] == [
-        256,
-        256,
-        256,
-        1024,
-        1024,
-        4096,
-        4096,
-    ]
 
 
 @given(owners)

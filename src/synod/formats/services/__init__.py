@@ -6,7 +6,7 @@ from ._drain import DrainRequest
 from ._instance import Instance, decode_suspects, encode_suspects, process_of
 from ._registry import RegistryEntry
 from ._reports import REFUSALS_PATH, REQUESTS_MAX, BusyKey, CallerReport, InstanceReport, Refusal, ReportRequest
-from ._table import Table, UnreadableTable, count_for, shard_of
+from ._table import Table, UnreadableTable, shard_of
 
 __all__ = [
     "REFUSALS_PATH",
@@ -21,7 +21,6 @@ __all__ = [
     "ReportRequest",
     "Table",
     "UnreadableTable",
-    "count_for",
     "decode_suspects",
     "encode_suspects",
     "process_of",

@@ -22,20 +22,12 @@ from synod.base import BadArguments, SynodError
 SHARDS_MAX: Final = 65_536
 """Maximum number of shards in a table that is read, so that a wrong one takes no large memory."""
 
-_SHARDS: Final = ((100, 4096), (30, 1024), (0, 256))
-"""From how many instances on a service gets how many shards: at least 30 for each one, so that shares are even."""
-
 
 class UnreadableTable(SynodError, ValueError):
     """The table in the cell has an unknown format. The reader keeps its previous table.
 
     A newer version of synod wrote the table.
     """
-
-
-def count_for(instances: int) -> int:
-    """Return the number of shards for a service that starts with so many instances. It holds for as long as it exists."""
-    return next(count for least, count in _SHARDS if instances >= least)
 
 
 def shard_of(key: str, count: int) -> int:
