@@ -19,7 +19,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from _cells import PATIENCE_S, wait_for
-from synod import DistributedSystem, Request
+from framework.distributed_system.system_requests import read, write
+from synod import DistributedSystem
 from synod.base import DataDirError, NotApplied, UserError
 from synod.framework.distributed_system.replicas import OwnCell
 from synod.server._peer_troubles import Rejections
@@ -66,14 +67,6 @@ def make(request):
         yield lambda *args, **options: stack.enter_context(
             contextlib.closing(request.param(*args, lock_timeout=PATIENCE_S, **options))
         )
-
-
-def write(system, key, value):
-    return system.process_request(Request("write", key, value))
-
-
-def read(system, key):
-    return system.process_request(Request("read", key))
 
 
 def copies(system, key):

@@ -15,20 +15,13 @@ import pytest
 
 import synod
 from _cells import PATIENCE_S, wait_for
+from framework.distributed_system.system_requests import read, write
 from synod import DistributedSystem, Request
 from synod.base import DataDirError, NotApplied, UserError
 from synod.framework.state.cell import CellStore
 from synod.service import AsyncDistributedSystem, Node
 
 NAMES = ["node1", "node2", "node3"]
-
-
-def write(system, key, value):
-    return system.process_request(Request("write", key, value))
-
-
-def read(system, key):
-    return system.process_request(Request("read", key))
 
 
 def copies(system, key):

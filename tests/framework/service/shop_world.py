@@ -12,7 +12,7 @@ and appends itself to a ledger. In the meantime, instances are killed, restarted
 `Database.write` finds lost updates, and `Database.check_once` steps that are applied twice. `Shop.check` compares the ledger
 with what the callers were told.
 
-`python tests/framework/service/shop_world.py 0 500` runs seeds by hand and prints those that fail.
+`cd tests; python -m framework.service.shop_world 0 500` runs seeds by hand and prints those that fail.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ import contextlib
 import gc
 import itertools
 import logging
+import math
 import random
 import sqlite3
 import sys
@@ -34,6 +35,7 @@ from typing import Literal, NamedTuple
 import pytest
 
 import synod
+from _waiting import wait_until
 from synod.framework.service.asgi._problems import UNAPPLIED
 from synod.framework.service.owned_keys.instance import _instance
 from synod.framework.service.owned_keys.instance._internal_port import InternalPort, _ServerConnection
@@ -60,6 +62,22 @@ CALM_CELL = Plan.calm(replicas=1)
 FAULTY_CELL = replace(Plan.calm(), crashes=True, partitions=True, resets=True, fault_every=2_000_000)
 
 _databases = itertools.count()
+
+
+until = partial(wait_until, patience_s=math.inf, every_s=0.1)
+"""Waits in a simulated process for what another process does. The deadline is that of the simulation."""
+
+
+def disturb(process: Process, kind: str, seconds: float) -> None:
+    """Inject a fault that needs nothing but the process. Other kinds are left to the caller."""
+    if kind == "kill":
+        process.kill()
+    if kind in ("cut", "partition"):
+        process.cut(seconds)
+    if kind in ("isolate", "partition"):
+        process.isolate(seconds)
+    if kind == "pause":
+        process.pause(seconds)
 
 
 class Request(NamedTuple):
@@ -292,14 +310,7 @@ class Shop:
             number, kind, seconds = rng.randrange(INSTANCES), rng.choice(kinds), rng.uniform(0.5, 6.0)
             process = self._instances[number]
             self.seen[kind] += 1
-            if kind == "kill":
-                process.kill()
-            if kind in ("cut", "partition"):
-                process.cut(seconds)
-            if kind in ("isolate", "partition"):
-                process.isolate(seconds)
-            if kind == "pause":
-                process.pause(seconds)
+            disturb(process, kind, seconds)
             if kind == "restart":
                 self._must_restart.add(number)
             await asyncio.sleep(rng.uniform(0.3, 3.0))

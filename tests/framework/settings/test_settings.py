@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import Enum
@@ -17,6 +16,7 @@ from typing_extensions import TypeAliasType
 
 import synod
 from _cells import synod as synod_command
+from _waiting import wait_until
 from synod.base import LocalProtocolError, NoAuth, NotApplied, UserError
 from synod.client import ACL, PERM_ALL, PERM_READ, CellHandle
 from synod.core.replica import digest_identity
@@ -42,26 +42,6 @@ class Plain:
             raise ValueError("limit is below 0")
 
 
-@pytest.fixture(scope="module")
-def running() -> Iterator[synod.LocalCell]:
-    with synod.local() as cell:
-        yield cell
-
-
-@pytest.fixture
-def cell(running: synod.LocalCell) -> synod.LocalCell:
-    """A cell without settings."""
-    if running.exists("/settings"):
-        running.delete("/settings", recursive=True)
-    return running
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(20):
-        while not condition():  # noqa: ASYNC110 -- the settings of another process announce nothing
-            await asyncio.sleep(0.005)  # between two looks
-
-
 async def put(cell: synod.LocalCell, data: bytes) -> None:
     """Write to the settings as any program may."""
     async with cell.connect() as client:
@@ -81,7 +61,7 @@ async def test_a_change_reaches_every_instance(cell):
         before = two.now
         assert (before.discount, two.version, two.sources["discount"]) == (0, 0, "default")
         await one.change({"discount": 10}, why="January sale")
-        await until(lambda: two.version == 1)
+        await wait_until(lambda: two.version == 1)
         assert (two.now.discount, two.sources["discount"], before.discount) == (10, "cell", 0)
         assert [shop.discount for shop in told] == [10]
         latest = (await one.editor.history())[0]
@@ -119,10 +99,10 @@ async def test_a_wrong_value_in_the_cell_leaves_the_last_good_one(cell, caplog):
         ):
             caplog.clear()
             await put(cell, wrong)
-            await until(lambda: "the published values are invalid; keeping version 1" in caplog.text)
+            await wait_until(lambda: "the published values are invalid; keeping version 1" in caplog.text)
             assert shop.now.discount == 10
         await put(cell, b'{"version": 2, "values": {"discount": 30}}')
-        await until(lambda: shop.now.discount == 30)
+        await wait_until(lambda: shop.now.discount == 30)
 
 
 async def test_emptied_settings_are_not_lost(cell):
@@ -198,7 +178,7 @@ async def test_a_proposal_is_checked_for_all_processes(cell, monkeypatch):
         assert await shop.editor.history() == []
         # A value that is wrong already, in another environment, does not keep others from being changed.
         await Editor(client, PATH).change({"discount": 99}, environment="staging")
-        await until(lambda: shop.version == 1)
+        await wait_until(lambda: shop.version == 1)
         await shop.change({"banner": "hello"}, reset=("token",))
 
 
@@ -457,7 +437,7 @@ async def test_the_first_values_from_the_cell_are_reported_as_a_change(cell, tmp
     async with Settings(Shop, PATH, cell=cell, keep=kept, timeout=0.05, on_change=told.append) as shop:
         assert shop.now.discount == 10
         away.set()
-        await until(lambda: shop.now.discount == 20)
+        await wait_until(lambda: shop.now.discount == 20)
         assert [now.discount for now in told] == [20]
 
 
@@ -474,7 +454,7 @@ async def test_a_cell_that_has_lost_its_data_sets_nothing_back(cell, tmp_path, m
     monkeypatch.setattr(CellHandle, "start", late)
     async with Settings(Shop, PATH, cell=cell, keep=kept, timeout=0.05) as shop:
         away.set()
-        await until(lambda: "was deleted or emptied" in caplog.text)
+        await wait_until(lambda: "was deleted or emptied" in caplog.text)
         assert (shop.now.discount, shop.version) == (10, 18)
 
 
@@ -552,7 +532,7 @@ def test_a_program_without_asyncio_follows_them_as_well(cell):
         assert plain.now == Plain()
         cell.ensure_path(PATH)
         cell.set(PATH, b'{"version": 1, "values": {"limit": 20, "names": ["a"], "later": 1}}')
-        asyncio.run(until(lambda: plain.version == 1))
+        asyncio.run(wait_until(lambda: plain.version == 1))
         assert plain.now == Plain(20, ["a"])
     assert plain.now.limit == 20, "the last values stay after the end"
 
@@ -617,13 +597,13 @@ async def test_a_running_instance_tries_what_a_command_proposes(cell):
         )
         assert (code, said) == (0, "")
         assert printed.splitlines()[1:] == ['  banner = "Hello"', "  discount = 20"]
-        await until(lambda: shop.version == 2)
+        await wait_until(lambda: shop.version == 2)
         assert (shop.now.discount, shop.now.banner) == (20, "Hello")
         _, _, said = await asyncio.to_thread(typed, "set", PATH, "discuont=5", "--force")
         assert "does not know discuont; only a different version" in said
         assert (await asyncio.to_thread(typed, "back", PATH, "1"))[0] == 0
         assert (await asyncio.to_thread(typed, "back", PATH, "77"))[0] == 1, "the cell is there, the version is not"
-        await until(lambda: shop.now.discount == 10)
+        await wait_until(lambda: shop.now.discount == 10)
         _, printed, _ = await asyncio.to_thread(typed, "history", PATH, "--json")
         assert [version["why"] for version in json.loads(printed)["versions"]] == [
             "back to version 1",

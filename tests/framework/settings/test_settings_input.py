@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
@@ -78,20 +77,6 @@ class Gateway(BaseModel):
     since: date | None = None
     anything: Any = None
     token: SecretStr = SecretStr("")
-
-
-@pytest.fixture(scope="module")
-def running() -> Iterator[synod.LocalCell]:
-    with synod.local() as cell:
-        yield cell
-
-
-@pytest.fixture
-def cell(running: synod.LocalCell) -> synod.LocalCell:
-    """A cell without settings."""
-    if running.exists("/settings"):
-        running.delete("/settings", recursive=True)
-    return running
 
 
 async def applied(cell: synod.LocalCell, values: dict[str, Any], **options: Any) -> Gateway:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 import synod
-from framework.service.shop_world import SHARDS, repeatable
+from framework.service.shop_world import SHARDS, repeatable, until
 from framework.state.saving.state_history import Request
 from synod.base import STATE_BUCKETS
 from synod.framework.service.asgi import UNAPPLIED
@@ -23,11 +23,6 @@ from synod.framework.service.peers import NotSent, PeerClient
 from synod.framework.service.peers._client import Peer
 from synod.framework.state.cell._cell_store import CellStore
 from synod.sim import Outcome, Simulation
-
-
-async def until(condition: Callable[[], object]) -> None:
-    while not condition():  # noqa: ASYNC110 -- made true by another process
-        await asyncio.sleep(0.1)
 
 
 async def until_no_call_is_stored(world: Simulation, service: str) -> None:

@@ -16,7 +16,15 @@ def server():
 @pytest.fixture
 def url(server):
     """The URL of an empty database."""
-    url = f"postgresql:///postgres?host={server}&user=postgres"
+    return emptied(direct_url(server))
+
+
+def direct_url(server):
+    return f"postgresql:///postgres?host={server}&user=postgres"
+
+
+def emptied(url):
+    """Drop everything in a database, and return its URL."""
     sql(url, "DROP SCHEMA public CASCADE; CREATE SCHEMA public")
     return url
 

@@ -9,7 +9,7 @@ import pydantic
 import pytest
 
 import synod
-from framework.state.test_state_models import Key
+from framework.state.stored_models import Key
 from synod.framework.state import KeyState, as_model
 
 

@@ -1,16 +1,15 @@
 """`synod.state()` with the features of each web framework, with keyed functions, and with each kind of `busy`."""
 
+# ruff: noqa: F401, F811 -- imported fixtures
+
 import asyncio
 import sys
 from pathlib import Path
-from types import ModuleType
 from typing import Annotated, Any
 
 import anyio
-import django
 import litestar
 import pytest
-from django.conf import settings
 from django.core import mail
 from django.core.handlers.asgi import ASGIHandler
 from django.http import JsonResponse
@@ -25,6 +24,7 @@ from starlette.responses import JSONResponse
 from starlette.routing import Mount, Route
 
 import synod
+from framework.django_urls import urls
 from framework.state.saving.pipeline_world import Shop, outcomes
 from framework.state.state_world import once, problem, serving, shop, shop_api
 
@@ -62,16 +62,6 @@ def django_view(request, sku):
 
 async def async_django_view(request, sku):
     return django_view(request, sku)
-
-
-@pytest.fixture
-def urls():
-    if not settings.configured:
-        settings.configure(LOGGING_CONFIG=None)
-        django.setup()
-    urls = ModuleType("urls")
-    with override_settings(ROOT_URLCONF=urls):
-        yield urls
 
 
 @pytest.mark.parametrize("framework", [with_starlette, with_litestar, django_view, async_django_view])

@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import cProfile
-import enum
-import json
 import sys
 from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, timedelta
@@ -22,35 +18,7 @@ from pydantic import BaseModel, Field, SecretStr
 
 import synod
 from framework.state.state_world import problem, shop
-from synod.framework.state import KeyState, encode
-
-
-class Key:
-    """One stored key."""
-
-    def __init__(self, **state):
-        self.state = encode("/k", state)
-        self.saves = 0
-
-    async def save(self, state, _response):
-        self.state = state
-        self.saves += 1
-
-    @property
-    def stored(self):
-        return json.loads(self.state)
-
-    @contextlib.contextmanager
-    def request(self, model=None):
-        state = KeyState("/k", self)
-        with state:
-            yield synod.state(model)
-            asyncio.run(state.save())
-
-
-class Color(enum.Enum):
-    RED = 1
-    BLUE = 2
+from framework.state.stored_models import Color, Key
 
 
 @dataclass(frozen=True)

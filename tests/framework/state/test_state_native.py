@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from pydantic import AfterValidator, BaseModel, Field, PlainSerializer, SecretStr, create_model
 
 import synod
-from framework.state.test_state_models import Color, Key
+from framework.state.stored_models import Color, Key
 from synod.framework.state._native_view import NativeView
 
 NOON = datetime(2030, 1, 2, 12, tzinfo=UTC)

@@ -1,7 +1,8 @@
-"""`synod.state()` in a FastAPI application, as people write them."""
+"""`synod.state()` in a FastAPI application, as people write them, with state in the cell and in PostgreSQL."""
+
+# ruff: noqa: F401, F811 -- imported fixtures
 
 import asyncio
-import datetime as dt
 import logging
 import os
 import subprocess
@@ -10,77 +11,35 @@ import uuid
 from pathlib import Path
 
 import pytest
-from fastapi import APIRouter, BackgroundTasks, FastAPI, HTTPException
-from fastapi.responses import StreamingResponse
+from fastapi import APIRouter, FastAPI
 from starlette.testclient import TestClient
 
 import synod
+from framework.state.fastapi_shop import shop
+from framework.state.state_databases import server, sql, url
+from framework.state.state_stores import needing
 
 
-def shop(*, middleware=False, **options):
-    api = FastAPI()
-    api.state.calls = []
-
-    @api.post("/items/{sku}")
-    def change(sku: str, count: int):
-        api.state.calls.append(sku)
-        item = synod.state()
-        item["stock"] = item.get("stock", 0) + count
-        if item["stock"] < 0:
-            raise HTTPException(409, "sold out")
-        return item
-
-    @api.delete("/items/{sku}", status_code=204)
-    async def delete(sku: str):
-        synod.state().clear()
-
-    @api.get("/items/{sku}")
-    def show(sku: str):
-        return synod.state()
-
-    @api.get("/items/{sku}/touched")
-    def touch(sku: str):
-        synod.state()["seen"] = True
-
-    @api.post("/items/{sku}/store/{kind}")
-    def store(sku: str, kind: str, tasks: BackgroundTasks):
-        values = {"date": dt.date(2027, 1, 1), "large": "x" * 70_000, "key": {1: 2}, "nan": float("nan")}
-        synod.state().update(stock=99, bad=[values[kind]])
-        tasks.add_task(api.state.calls.append, "mail")
-
-    @api.post("/items/{sku}/later")
-    def later(sku: str, tasks: BackgroundTasks):
-        tasks.add_task(synod.state().update, stock=99)
-
-    @api.post("/items/{sku}/login")
-    def login(sku: str):
-        item = synod.state()
-        item["failures"] = item.get("failures", 0) + 1
-        asyncio.run(synod.current_run().save())
-        item["unsaved"] = True
-        raise HTTPException(401)
-
-    @api.post("/items/{sku}/stream")
-    async def stream(sku: str):
-        async def parts():
-            for number in range(3):
-                synod.state()["parts"] = number + 1
-                yield "part\n"
-
-        return StreamingResponse(parts())
-
-    if middleware:
-
-        @api.middleware("http")
-        async def passes_on(request, call_next):
-            return await call_next(request)
-
-    return synod.Service("shop", api, key="/items/{sku}", state=True, **options)
+@pytest.fixture
+def postgres(url, monkeypatch):
+    """Give every service a URL in place of `state=True`."""
+    service = synod.Service
+    monkeypatch.setattr(synod, "Service", lambda *given, **options: service(*given, **options | {"state": url}))
+    yield
+    assert sql(url, "SELECT count(*) FROM synod_state_names") == [(1,)]
 
 
-@pytest.fixture(params=[False, True], ids=["plain", "middleware"])
+@pytest.fixture(params=["cell", needing("postgres")])
+def each_store(request, synod_cell):
+    if request.param == "postgres":
+        request.getfixturevalue("postgres")
+
+
+@pytest.fixture(params=["plain", "middleware", needing("postgres")])
 def client(request, synod_cell):
-    with TestClient(shop(middleware=request.param)) as client:
+    if request.param == "postgres":
+        request.getfixturevalue("postgres")
+    with TestClient(shop(middleware=request.param == "middleware")) as client:
         yield client
 
 
@@ -144,7 +103,7 @@ def test_a_read_that_changes_its_copy_fails(client):
     assert "a read changed the state of /items/a" in response.json()["detail"]
 
 
-@pytest.mark.usefixtures("synod_cell")
+@pytest.mark.usefixtures("each_store")
 def test_changes_of_background_tasks_are_dropped_with_one_warning(caplog):
     with TestClient(shop()) as client, caplog.at_level(logging.WARNING):
         for _ in range(2):
@@ -169,7 +128,7 @@ def test_a_stream_is_saved_at_its_end_and_applied_once(client):
 WITHOUT_LIFESPAN = """
 from starlette.testclient import TestClient
 from synod.client import _in_process
-from test_state_service import shop
+from fastapi_shop import shop
 
 client = TestClient(shop())
 stocks = [client.post("/items/a?count=1").json()["stock"] for _ in range(3)]
@@ -195,7 +154,7 @@ def test_a_test_client_without_a_lifespan_keeps_the_state(is_named, synod_cell):
     assert ("the state is lost when the service stops" in done.stderr) != is_named
 
 
-@pytest.mark.usefixtures("synod_cell")
+@pytest.mark.usefixtures("each_store")
 def test_a_read_finds_the_key_of_the_writes_to_its_resource():
     """Routers, prefixes, suffixes and the spelling of a typed parameter do not give it another key."""
     router, api = APIRouter(prefix="/orders"), FastAPI()
@@ -229,7 +188,7 @@ def test_a_read_finds_the_key_of_the_writes_to_its_resource():
             asyncio.run(client.app.state_of(f"/order/{order}"))
 
 
-@pytest.mark.usefixtures("synod_cell")
+@pytest.mark.usefixtures("each_store")
 async def test_a_function_saves_when_it_returns():
     billing = synod.Service("billing", state=True)
 

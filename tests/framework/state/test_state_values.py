@@ -16,7 +16,7 @@ from hypothesis import HealthCheck, given, seed, settings
 from hypothesis import strategies as st
 
 import synod
-from framework.state.test_state_models import Key
+from framework.state.stored_models import Key
 from synod.framework.service.owned_keys._call_codec import CallCodec
 
 BERLIN = ZoneInfo("Europe/Berlin")

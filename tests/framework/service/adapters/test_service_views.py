@@ -1,9 +1,10 @@
 """In every framework, a view never runs without its key, and its `sys.exit` fails only its request."""
 
+# ruff: noqa: F401 -- imported fixtures
+
 import asyncio
 import contextlib
 import sys
-from types import ModuleType
 
 import django.http
 import django.urls
@@ -12,10 +13,8 @@ import flask
 import httpx2
 import litestar
 import pytest
-from django.conf import settings
 from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
-from django.test import override_settings
 from starlette.applications import Starlette
 from starlette.background import BackgroundTask
 from starlette.responses import Response, StreamingResponse
@@ -24,17 +23,8 @@ from werkzeug.middleware.dispatcher import DispatcherMiddleware
 from werkzeug.middleware.proxy_fix import ProxyFix
 
 import synod
+from framework.django_urls import urls
 from synod.framework.service.asgi import is_wsgi
-
-
-@pytest.fixture
-def urls():
-    if not settings.configured:
-        settings.configure(LOGGING_CONFIG=None)
-        django.setup()
-    urls = ModuleType("urls")
-    with override_settings(ROOT_URLCONF=urls):
-        yield urls
 
 
 @pytest.fixture

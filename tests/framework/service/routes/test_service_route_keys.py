@@ -1,21 +1,20 @@
 """One resource has one key, whatever the prefix, nesting, suffix or spelling. These tests start no service."""
 
+# ruff: noqa: F401, F811 -- imported fixtures
+
 import datetime as dt
 import decimal
 import enum
 import functools
 import ipaddress
 import uuid
-from types import ModuleType, SimpleNamespace
+from types import SimpleNamespace
 from typing import Annotated, NewType
 
-import django
 import litestar
 import pytest
-from django.conf import settings
 from django.conf.urls.i18n import i18n_patterns
 from django.core import mail
-from django.core.handlers.asgi import ASGIHandler
 from django.http import HttpResponse
 from django.test import Client, override_settings
 from django.urls import include, path, re_path
@@ -30,6 +29,7 @@ from starlette.endpoints import WebSocketEndpoint
 from starlette.routing import Mount, Route, WebSocketRoute
 
 import synod
+from framework.service.routes.route_keys import keys_of, project
 from synod.framework.shards import KeyRules, KeyTooLong, creation_key, run_if_any
 
 ID = "3fa85f64-5717-4562-b3fc-2c963f66afa6"
@@ -50,13 +50,6 @@ def api(routes):
         method, url = route.split()
         app.add_api_route(url, handler(mark), methods=[method])
     return app
-
-
-def keys_of(app, *requests, **options):
-    """Return the keys of some requests; a bare path is a POST."""
-    table = synod.Service("shop", app, **options)._keys.decide()
-    found = [table.find(*(request.split(" ", 1) if request[0] != "/" else ("POST", request))) for request in requests]
-    return [(one and one[1]) or None for one in found]
 
 
 def warnings_of(app, **options):
@@ -408,17 +401,6 @@ def test_a_typed_template_decides_the_spelling_if_the_routes_cannot_be_read():
 
 
 # -- Django ---------------------------------------------------------------------------------------------
-
-
-@pytest.fixture
-def project():
-    """Return Django's application and its URLconf."""
-    if not settings.configured:
-        settings.configure(LOGGING_CONFIG=None)
-        django.setup()
-    urls = ModuleType("urls")
-    with override_settings(ROOT_URLCONF=urls):
-        yield ASGIHandler(), urls
 
 
 def test_django_routes_have_marks_converters_and_suffixes(project):

@@ -21,11 +21,6 @@ from synod.framework.service.transport._pools import make_client
 from synod.service import AsyncDistributedSystem, NodeError, NodeFailed, NodeLost, NodeRefused, NodeUnreachable, Request
 
 
-@pytest.fixture(params=["httpx2", "httpx"])
-def http(request):
-    return importlib.import_module(request.param)
-
-
 def states(system) -> list[HealthState]:
     return [line.state for line in system._connection.nodes._balancer.statistics()]
 

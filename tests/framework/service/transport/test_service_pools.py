@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import importlib
 from types import SimpleNamespace
 
 import pytest
@@ -23,11 +22,6 @@ from synod.service import (
     Request,
     Transport,
 )
-
-
-@pytest.fixture(params=["httpx2", "httpx"])
-def http(request):
-    return importlib.import_module(request.param)
 
 
 @pytest.fixture

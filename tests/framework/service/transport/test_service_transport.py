@@ -21,11 +21,6 @@ from synod.framework.service.transport._outcomes import MEANINGS
 from synod.service import LOAD_HEADER, Registration, Transport, service_path
 
 
-@pytest.fixture(params=["httpx2", "httpx"])
-def http(request):
-    return importlib.import_module(request.param)
-
-
 class Instances:
     """Three instances behind the library's own mock transport. Each responds or fails as the test says."""
 

@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 
 import synod
-from framework.service.shop_world import repeatable
+from framework.service.shop_world import repeatable, until
 from synod.base import SECOND, Change
 from synod.framework.service.asgi import internal_scope
 from synod.framework.service.peers import Broken
@@ -230,11 +230,6 @@ class EdgeWorld:
     def owner_of(self, sku: str) -> int:
         name = self.shop.service._instance.ownership.directory.owner_of(f"/items/{sku}").name
         return next(number for number, shop in self.in_cell.items() if shop.service._instance.name == name)
-
-
-async def until(condition: Callable[[], object]) -> None:
-    while not condition():  # noqa: ASYNC110 -- made true by another process
-        await asyncio.sleep(0.1)
 
 
 def run_at_site(

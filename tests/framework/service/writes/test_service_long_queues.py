@@ -8,9 +8,9 @@ from collections import Counter
 import pytest
 
 import synod
-from framework.service.shop_world import repeatable
+from framework.service.shop_world import repeatable, until
 from framework.state.saving.simulated_world import CALM_CELL
-from framework.state.stored_calls.simulated_bank import _use_one_bucket_per_shard, until
+from framework.state.stored_calls.simulated_bank import _use_one_bucket_per_shard
 from synod.sim import run
 
 KEY = "/items/{item}"

@@ -6,15 +6,15 @@ import asyncio
 import json
 import os
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import synod
-from _peers import JVM, ZooKeeper
-from framework.state.admin.test_state_command import interrupt
-from framework.state.admin.test_state_restore import KEY, ROOT, back_up, cell, hosts, run
+from framework.state.admin.backups_world import KEY, ROOT, back_up, cell, hosts
+from framework.state.admin.commands_world import interrupt
+from framework.state.admin.exported_calls import EXPORT, ITEM, call, zookeeper
+from framework.state.state_commands import run
 from framework.state.state_databases import server, sql, url
 from synod.client import BlockingCell
 from synod.formats.state import Layout, StoredCall
@@ -25,17 +25,7 @@ pytestmark = pytest.mark.slow
 with_postgres = pytest.mark.requires("postgres")
 FIRST, SECOND = (f"{number:032x}" for number in (1, 2))
 MARKER = f"{ROOT}/clients/has-calls"
-TOMORROW = time.strftime("%Y-%m-%dT%H:%M:%S.007Z", time.gmtime(time.time() + 86_400))
 LONG_AGO = "2020-01-01T00:00:00.000Z"
-
-
-def call(number, **fields):
-    line = {"call": f"{number:032x}", "due_at": TOMORROW, "to": "restock/b", "arguments": {"sku": "b"}, **fields}
-    return json.dumps(line, separators=(",", ":"), ensure_ascii=False) + "\n"
-
-
-ITEM = '{"key":"/items/a","state":{"stock":1}}\n'
-EXPORT = ITEM + call(1) + call(2, failures=2, error="缺货\0")
 
 
 class Shop:
@@ -68,13 +58,6 @@ class Shop:
                 return (await app.state_of(f"{prefix}/b")).get("stock", 0)
 
         return asyncio.run(main())
-
-
-@pytest.fixture(scope="module")
-def zookeeper(tmp_path_factory):
-    jvm = (*JVM, "-Dzookeeper.extendedTypesEnabled=true")
-    with ZooKeeper(tmp_path_factory.mktemp("zookeeper"), 1, tick_ms=1_000, jvm=jvm) as started:
-        yield started
 
 
 ON_ZOOKEEPER = pytest.param("zookeeper", marks=[pytest.mark.thorough, pytest.mark.requires("zookeeper")])

@@ -10,55 +10,22 @@ import shlex
 import threading
 
 import pytest
-from click.testing import CliRunner
-from fastapi import FastAPI
-from starlette.testclient import TestClient
 
 import synod
 from _docs import example, page
 from _peers import JVM, ZooKeeper
+from framework.state.admin.commands_world import LINES, exported, interrupt, run, shop
 from framework.state.state_databases import server, sql, url
 from synod.base import NoNode
 from synod.framework.state import Row, _progress
 from synod.framework.state.admin import StateAdmin, _admin, parse_lines
 from synod.framework.state.cell import _cell_rows
 from synod.framework.state.location import _location, open_store, options_of
-from synod.framework.state.postgres import Database, _postgres_tables
-from synod.tools.cli._app import app
+from synod.framework.state.postgres import Database
 from synod.tools.cli.state import _command, _export
-
-LINES = '{"key":"/items/a","state":{"z":1,"a":"苹果\u2028\\"\\\\"}}\n{"key":"/items/b","state":{"stock":2}}\n'
 
 with_postgres = pytest.mark.requires("postgres")
 pytestmark = pytest.mark.slow
-
-
-def shop(state=True, **options):
-    api = FastAPI()
-
-    @api.post("/items/{sku}")
-    def change(sku: str):
-        item = synod.state()
-        item["stock"] = item.get("stock", 0) + 1
-        return item
-
-    return TestClient(synod.Service("shop", api, key="/items/{sku}", state=state, **options))
-
-
-@pytest.fixture
-def run(synod_cell):
-    """A function that runs the command, checks its exit code, and returns its result."""
-
-    def invoke(*words, stdin=None, code=0):
-        result = CliRunner().invoke(app, ["state", *words], input=stdin, catch_exceptions=False)
-        assert code in (None, result.exit_code), result.output
-        return result
-
-    return invoke
-
-
-def exported(run, *words):
-    return sorted(run("shop", "--export", *words).stdout.split("\n"))
 
 
 def test_it_lists_shows_and_reads_state(run, synod_cell):
@@ -208,24 +175,6 @@ async def start(state):
             return await store.read("/items/b")
         finally:
             await store.close()
-
-
-def interrupt(monkeypatch, step):
-    """Make a command fail after its change number `step`."""
-    steps = itertools.count()
-
-    def failing(method):
-        async def call(*given, **named):
-            await method(*given, **named)
-            if next(steps) == step:
-                raise synod.OutcomeUnknown("interrupted")
-
-        return call
-
-    for kind in (_cell_rows.CellRows, _postgres_tables.PostgresRows):
-        for name in ("put", "clear"):
-            monkeypatch.setattr(kind, name, failing(getattr(kind, name)))
-    monkeypatch.setattr(_location.Locator, "record", failing(_location.Locator.record))
 
 
 def test_no_instance_starts_on_half_an_import(run, monkeypatch):

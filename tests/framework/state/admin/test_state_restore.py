@@ -7,31 +7,20 @@ import contextlib
 import json
 
 import pytest
-from click.testing import CliRunner
 from starlette.testclient import TestClient
 
 import synod
-from _cells import Replica
 from _peers import JVM, ZooKeeper
+from framework.state.admin.backups_world import KEY, ROOT, back_up, cell, hosts
+from framework.state.state_commands import run
 from framework.state.state_databases import server, url
 from framework.state.state_world import once, shop
-from synod.client import BlockingCell, Unavailable
-from synod.formats.state import Layout
+from synod.client import Unavailable
 from synod.framework.state.admin import StateRestore
 from synod.framework.state.location import open_store, options_of
 from synod.tools.backup import _restore_online
-from synod.tools.cli._app import app
 
 pytestmark = pytest.mark.slow
-
-ROOT = "/state/shop"
-KEY = Layout("shop").key_path("/items/a")
-
-
-def run(*words, stdin=None, code=0):
-    result = CliRunner().invoke(app, words, input=stdin, catch_exceptions=False)
-    assert result.exit_code == code, result.output
-    return result
 
 
 def put(*words, name="shop", **stocks):
@@ -50,33 +39,6 @@ def start(state=True):
             await (await open_store(options_of(state, None), cell, "shop")).close()
 
     asyncio.run(open_and_close())
-
-
-@pytest.fixture
-def hosts(tmp_path, monkeypatch):
-    with Replica(tmp_path) as replica:
-        monkeypatch.setenv("SYNOD_CELL", replica.hosts)
-        yield replica.hosts
-
-
-@pytest.fixture
-def cell(hosts):
-    with BlockingCell(hosts) as client:
-        yield client
-
-
-@pytest.fixture
-def back_up(hosts, tmp_path_factory):
-    """A function that makes a backup, and returns a function that restores it."""
-
-    def make():
-        file = str(tmp_path_factory.mktemp("backup") / "cell.synod")
-        run("backup", file)
-        return lambda below=ROOT, code=0, into=hosts: run(
-            "restore", file, "--cell", into, "--below", below, "--force", "--json", code=code
-        )
-
-    return make
 
 
 @contextlib.contextmanager

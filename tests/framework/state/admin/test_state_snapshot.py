@@ -25,8 +25,8 @@ from starlette.testclient import TestClient
 import synod
 from _cells import PATIENCE_S, SYNOD, Replica, http, wait_for
 from _docs import example, page
-from framework.state.admin.test_state_call_commands import EXPORT, zookeeper
-from framework.state.admin.test_state_restore import run
+from framework.state.admin.exported_calls import EXPORT, zookeeper
+from framework.state.state_commands import run
 from framework.state.state_databases import server, sql, url
 from synod.client import BlockingCell, Unavailable
 from synod.core.tree import TTL, _snapshot, live_znodes

@@ -1,5 +1,7 @@
 """State in each kind of cell: replicated, with TLS, with a chroot, temporary, and Apache ZooKeeper."""
 
+# ruff: noqa: F401 -- imported fixtures
+
 import asyncio
 import signal
 import subprocess
@@ -16,21 +18,15 @@ from _cells import SETTINGS, RealCell, clean_environment, paused
 from _forks import started
 from _peers import JVM, ZooKeeper
 from client.client_systems import shared, unique_root, wait_until
+from framework.state.state_stores import few_shards
 from framework.state.state_world import once, problem, serving, shop
 from synod.base import Unimplemented
 from synod.formats.state import Layout
-from synod.framework.service.owned_keys.instance import _instance
-from synod.framework.shards import Ownership
 from synod.framework.state.cell import Quotas
 from synod.framework.state.cell._cell_store import CellStore
 
 SERVICE = shop()
 """Defined once, as an application's module does."""
-
-
-@pytest.fixture(autouse=True)
-def few_shards(monkeypatch):
-    monkeypatch.setattr(_instance, "Ownership", lambda *given, **named: Ownership(*given, **named | {"count": 8}))
 
 
 async def exercise(writer, reader):

@@ -3,11 +3,13 @@
 import asyncio
 import contextlib
 from dataclasses import dataclass
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
 import synod
+from _waiting import wait_until
 from framework.state.saving.simulated_world import _use_one_bucket
 from framework.state.simulated_service import repeatable_writes
 from synod.base import SECOND
@@ -44,6 +46,9 @@ def shop(hosts, ttl_s):
         synod.state()["number"] = number
 
     return app, put
+
+
+until = partial(wait_until, every_s=0.1)  # in virtual time
 
 
 class Site:
@@ -91,16 +96,9 @@ class Site:
             await asyncio.sleep(0.5)
         raise AssertionError(f"expected {number}, got {seen}")
 
-    async def until(self, condition):
-        for _ in range(600):
-            if condition():
-                return
-            await asyncio.sleep(0.1)
-        raise AssertionError("the condition did not become true in a minute")
-
     async def offline_for(self, seconds):
         cut(self.world, told=True)
-        await self.until(lambda: self.client.cell.age > seconds)
+        await until(lambda: self.client.cell.age > seconds)
 
     def restart_replica(self):
         site(self.world).kill(power_cut=False)
@@ -225,9 +223,9 @@ def test_the_age_covers_settings_that_lag():
                 prices._take = take_late
                 async with synod.Settings(Prices, "/prices", cell=cell) as published:
                     await published.change({"discount": 2})
-                await here.until(lambda: here.client.cell.age > 10)
+                await until(lambda: here.client.cell.age > 10)
                 resumed.set()
-                await here.until(lambda: here.client.cell.age < 3)
+                await until(lambda: here.client.cell.age < 3)
                 assert prices.now.discount == 2
                 await asyncio.sleep(10)
                 assert here.client.cell.age < 3
@@ -241,7 +239,7 @@ def test_reads_fail_clearly_beyond_the_limit_and_recover():
         async with here.reading():
             await here.shows(1)
             cut(here.world, told=True)
-            await here.until(lambda: here.client.cell.state != "connected")
+            await until(lambda: here.client.cell.state != "connected")
             reads = [here.read, here.listed, lambda: anext(here.app.states("/items/"))]
             for read in reads:
                 with pytest.raises(synod.Unavailable, match=r"\d+ s old.*stale_max_s"):
@@ -253,7 +251,7 @@ def test_reads_fail_clearly_beyond_the_limit_and_recover():
             assert here.world.now == began, "by now, no read waits"
             await here.put("tea", 2)
             mend(here.world)
-            await here.until(lambda: here.fed[TEA] == here.watched == 2)
+            await until(lambda: here.fed[TEA] == here.watched == 2)
             await here.shows(2)
 
     simulate(script)
@@ -340,7 +338,7 @@ def test_the_header_has_the_age_of_the_data_when_the_response_starts():
             respond = here.client.edge.with_age(sent.put)
             await asyncio.sleep(5)
             mend(here.world)
-            await here.until(lambda: here.client.cell.age < 3)
+            await until(lambda: here.client.cell.age < 3)
             await respond({"type": "http.response.start"})
             assert float(dict(sent.get_nowait()["headers"])[b"synod-age"]) > 15
 
@@ -373,11 +371,11 @@ def test_named_nodes_read_at_a_site(monkeypatch):
                 with pytest.raises(synod.Unavailable, match="can only read"):
                     await attempt()
             mend(here.world)
-            await here.until(lambda: system._connection.store is not None and system.age < 3)
+            await until(lambda: system._connection.store is not None and system.age < 3)
             assert await system.process_request(Request("write", "tea", 4))
             assert await read() == 4
             cut(here.world, told=True)
-            await here.until(lambda: system.age > 6)
+            await until(lambda: system.age > 6)
             with pytest.raises(synod.Unavailable, match="can only read"):
                 await system.process_request(Request("write", "tea", 5))
             assert await read() == 4

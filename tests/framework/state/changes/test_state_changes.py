@@ -13,7 +13,7 @@ import synod
 from _docs import example, page
 from _peers import JVM, ZooKeeper
 from client.client_systems import unique_root, wait_until
-from framework.state.changes.test_state_watch import STORES, shop, step, store, time_out
+from framework.state.changes.changes_world import STORES, shop, step, store, time_out
 from framework.state.postgres.state_pgbouncer import pgbouncer
 from framework.state.state_databases import server, sql, url
 from synod.client._watches import WatchTable

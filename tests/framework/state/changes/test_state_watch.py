@@ -1,6 +1,6 @@
 """`Service.watch` yields the current state first and the latest state last, in every store."""
 
-# ruff: noqa: F401 -- pytest collects the imported fixtures
+# ruff: noqa: F401, F811 -- pytest collects the imported fixtures
 
 import asyncio
 import contextlib
@@ -10,8 +10,8 @@ import pytest
 
 import synod
 from _cells import RealCell, paused
-from client.client_systems import PATIENCE_S, shared, unique_root, wait_until
-from framework.state.postgres.state_pgbouncer import pgbouncer
+from client.client_systems import wait_until
+from framework.state.changes.changes_world import STORES, shop, step, store, time_out
 from framework.state.state_databases import server, sql, url
 from synod.base import QuotaExceeded
 from synod.client import Unavailable
@@ -23,52 +23,12 @@ from synod.framework.state.postgres import Database
 pytestmark = pytest.mark.usefixtures("synod_cell")
 
 KEY = "/items/1"
-STORES = [
-    "cell",
-    pytest.param("postgres", marks=[pytest.mark.requires("postgres"), pytest.mark.slow]),
-    pytest.param("pgbouncer", marks=[pytest.mark.requires("postgres", "pgbouncer"), pytest.mark.slow]),
-    pytest.param("zookeeper", marks=[pytest.mark.requires("zookeeper"), pytest.mark.thorough]),
-]
 
 
 @pytest.fixture(autouse=True)
 def no_periodic_read(monkeypatch):
     """The periodic read would hide a lost signal."""
     monkeypatch.setattr(_watchers, "CHECK_S", 3600)
-
-
-@pytest.fixture(params=STORES)
-def store(request, tmp_path):
-    if request.param == "zookeeper":
-        with shared("zookeeper", tmp_path) as hosts:
-            yield {"cell": hosts + unique_root()}
-    elif request.param == "pgbouncer":
-        request.getfixturevalue("url")
-        with pgbouncer(request.getfixturevalue("server"), pool_mode="transaction") as port:
-            yield {"state": f"postgresql://postgres@127.0.0.1:{port}/postgres"}
-    else:
-        yield {"state": request.param == "cell" or request.getfixturevalue("url")}
-
-
-def shop(**options):
-    app = synod.Service("shop", session_timeout_ms=20_000, **{"state": True} | options)
-
-    @app.writes(key="/items/{sku:int}")
-    async def put(stock, sku: int = 1):
-        synod.state().clear()
-        if stock is not None:
-            synod.state()["stock"] = stock
-
-    return app, put
-
-
-async def step(states):
-    return await asyncio.wait_for(anext(states, "ended"), PATIENCE_S / 2)
-
-
-async def time_out(states):
-    with pytest.raises(TimeoutError):
-        await asyncio.wait_for(anext(states), 0.15)
 
 
 class Reads:

@@ -27,7 +27,7 @@ from _cells import clean_environment
 from _docs import example, page
 from _forks import started
 from client.client_systems import PATIENCE_S, wait_until
-from framework.state.test_state_frameworks import urls
+from framework.django_urls import urls
 from synod.base import QuotaExceeded
 from synod.framework.state.changes import _watchers
 

@@ -8,8 +8,8 @@ from fastapi import FastAPI
 from starlette.testclient import TestClient
 
 import synod
-from framework.state.location.test_state_key_types import ID, called
-from framework.state.location.test_state_keys import add_one, command, imported
+from framework.state.location.keys_world import ID, add_one, called, imported
+from framework.state.state_commands import run as command
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("synod_cell")]
 

@@ -15,14 +15,14 @@ from pydantic import AfterValidator
 from starlette.testclient import TestClient
 
 import synod
-from framework.state.location.test_state_keys import add_one, command, imported, posted
+from framework.state.location.keys_world import ID, add_one, called, imported, posted
+from framework.state.state_commands import run as command
 from framework.state.state_databases import server, url  # noqa: F401 -- fixtures
 from synod.framework.state.location import _location
 from synod.framework.state.postgres import _postgres_tables
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("synod_cell")]
 
-ID = UUID("6f9619ff-8b86-4011-b42d-00c04fc964ff")
 Lower = Annotated[str, AfterValidator(str.lower)]
 Title = Annotated[str, AfterValidator(str.title)]
 
@@ -40,11 +40,6 @@ def release(kind=str, *, key="/items/{sku}", function=None, argument=str):
     client = TestClient(synod.Service("shop", api, key=key, state=True))
     client.add = function and client.app.writes(key=function)(add)
     return client
-
-
-def called(client, value):
-    with client:
-        return client.portal.call(client.add.__call__, value)
 
 
 def import_again(monkeypatch, client, edit=str):

@@ -2,22 +2,20 @@
 
 # ruff: noqa: F401 -- imported fixtures
 
-import json
 import os
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 from fastapi import FastAPI
 from starlette.testclient import TestClient
 
 import synod
 from _docs import example, page
+from framework.state.location.keys_world import add_one, imported, posted
 from framework.state.state_databases import server, url
 from synod.framework.state.location import _location, pattern_of
-from synod.tools.cli._app import app
 
 pytestmark = pytest.mark.slow
 
@@ -36,28 +34,6 @@ def release(*keys, function=None, state=True):
     if function:
         service.writes(key=function)(add)
     return TestClient(service)
-
-
-def add_one():
-    item = synod.state()
-    item["stock"] = item.get("stock", 0) + 1
-    return item["stock"]
-
-
-def posted(client, path):
-    with client:
-        return client.post(path).json()
-
-
-def command(*words, stdin=None, code=0):
-    result = CliRunner().invoke(app, words, input=stdin, catch_exceptions=False)
-    assert result.exit_code == code, result.output
-    return result
-
-
-def imported(*keys, name="shop", code=0):
-    lines = "".join(json.dumps({"key": key, "state": {"stock": 7}}) + "\n" for key in keys)
-    return command("state", name, "--import", "-", stdin=lines, code=code).stderr
 
 
 @pytest.mark.sampled(every=2)

@@ -8,6 +8,8 @@ from pathlib import Path
 
 from bench.peers import free_ports
 
+from framework.state.state_databases import emptied
+
 
 @contextlib.contextmanager
 def pgbouncer(server, **settings):
@@ -37,3 +39,17 @@ def pgbouncer(server, **settings):
     finally:
         process.kill()
         process.wait()
+
+
+MODES = {
+    "transaction": {"pool_mode": "transaction"},
+    "session": {"pool_mode": "session"},
+    "lenient": {"pool_mode": "transaction", "ignore_startup_parameters": "statement_timeout,search_path"},
+}
+
+
+@contextlib.contextmanager
+def empty_database(server, mode):
+    """Yield the URL of an empty database behind PgBouncer in one of `MODES`."""
+    with pgbouncer(server, **MODES[mode]) as port:
+        yield emptied(f"postgresql://postgres@127.0.0.1:{port}/postgres")

@@ -7,45 +7,17 @@ import contextlib
 import sys
 import traceback
 
-import psycopg
 import pytest
 
 import synod
+from framework.state.postgres.postgres_world import HUNDRED, ONE, REQUEST, TWO, Unaware, opened, put
 from framework.state.state_databases import server, sql, url
-from synod.framework.state import EMPTY, RequestId
-from synod.framework.state.location import open_store, options_of
+from synod.framework.state import EMPTY
+from synod.framework.state.location import options_of
 from synod.framework.state.postgres import _postgres_pool, _postgres_store
 from synod.stores import include_name
 
 pytestmark = [pytest.mark.requires("postgres"), pytest.mark.slow]
-
-ONE, TWO, HUNDRED = b'{"n":1}', b'{"n":2}', b'{"n":100}'
-REQUEST = RequestId("one")
-
-
-class Unaware:
-    """A holder that never learns that it has lost its key, like a paused process."""
-
-    def fence(self):
-        return "/"
-
-
-@pytest.fixture
-async def opened(url, synod_cell):
-    """A function that opens a store with a client of its own."""
-    async with contextlib.AsyncExitStack() as stack:
-
-        async def open_one(name="shop", *, at=url, ttl_s=None, chroot=""):
-            cell = await stack.enter_async_context(synod.connect(synod_cell.hosts + chroot))
-            store = await open_store(options_of(at, ttl_s), cell, name)
-            stack.push_async_callback(store.close)
-            return store
-
-        yield open_one
-
-
-async def put(store, key, state, request=None, response=None):
-    await (await store.load(key, Unaware(), request)).save(state, response)
 
 
 @pytest.mark.parametrize(
@@ -70,34 +42,6 @@ async def test_a_stale_owner_saves_neither_state_nor_response(opened, before, me
         await stale.save(late, b"response")
     entry = await old.load("k", Unaware(), REQUEST)
     assert (entry.state, entry.response) == (meanwhile[-1], None)
-
-
-async def test_two_attempts_of_a_request_are_not_both_applied(opened):
-    """Even if the key is absent again, as the slow attempt has loaded it."""
-    store = await opened()
-    slow = await store.load("k", Unaware(), REQUEST)
-    await put(store, "k", ONE, REQUEST, b"first")
-    await put(store, "k", EMPTY)
-    with pytest.raises(synod.NotApplied):
-        await slow.save(ONE, b"second")
-    entry = await store.load("k", Unaware(), REQUEST)
-    assert (entry.state, entry.response) == (EMPTY, b"first")
-
-
-async def test_instances_that_start_together_lose_no_update(opened):
-    """They also race to create the tables."""
-
-    async def add(store):
-        for _ in range(10):
-            while True:
-                entry = await store.load("k", Unaware(), None)
-                with contextlib.suppress(synod.NotApplied):
-                    await entry.save(b'{"n":%d}' % (int(entry.state[5:-1] or 0) + 1), None)
-                    break
-
-    stores = await asyncio.gather(*(opened() for _ in range(4)))
-    await asyncio.gather(*map(add, stores))
-    assert await stores[0].read("k") == b'{"n":40}'
 
 
 async def test_keys_and_states_come_back_unchanged(opened, url):
@@ -194,30 +138,6 @@ async def test_it_reconnects_after_an_outage(proxy, opened, url):
     assert await store.read("0") == TWO
 
 
-async def test_a_locked_row_fails_a_save_instead_of_blocking_it(opened, url, monkeypatch):
-    await put(await opened(), "k", ONE)
-    monkeypatch.setattr(_postgres_pool, "STATEMENT_S", 1.0)
-    monkeypatch.setattr(_postgres_pool, "_RESPONSE_MARGIN_S", 60.0)
-    store = await opened()
-    with psycopg.connect(url) as other:
-        other.execute("SELECT FROM synod_state FOR UPDATE")
-        with pytest.raises(synod.NotApplied, match="statement timeout"):
-            await put(store, "k", TWO)
-    assert await store.read("k") == ONE
-
-
-async def test_a_closed_state_stops_an_instance_that_the_cell_cannot_reach(opened, url):
-    """A move closes it. Otherwise such an instance would acknowledge a write that the copy has missed."""
-    store = await opened()
-    entry = await store.load("k", Unaware(), None)
-    await store.store.rows.set_open(is_open=False)
-    with pytest.raises(synod.NotApplied):
-        await entry.save(ONE, None)
-    with pytest.raises(synod.UserError, match="was moved or deleted"):
-        await store.read("k")
-    assert sql(url, "SELECT * FROM synod_state") == []
-
-
 @pytest.mark.parametrize(
     ("given", "why"),
     [
@@ -256,3 +176,28 @@ async def test_an_instance_with_another_store_is_refused(opened, url):
     sql(url, "DROP SCHEMA public CASCADE; CREATE SCHEMA public")
     with pytest.raises(synod.UserError, match="does not have it"):
         await opened("b")
+
+
+def test_the_functions_of_a_system_keep_their_state_in_the_database(synod_cell, url):
+    def add(request):
+        item = synod.state()
+        item["count"] = item.get("count", 0) + 1
+        return item["count"]
+
+    for count in (1, 2):
+        with synod.DistributedSystem([add], synod_cell.hosts, state=url) as system:
+            assert system.process_request(synod.Request("write", 17)).value == count
+
+
+def test_the_handlers_of_a_distributed_system_share_their_state(url, synod_cell):
+    def count(request):
+        state = synod.state()
+        if request.type == "write":
+            state["count"] = state.get("count", 0) + 1
+        return state["count"]
+
+    for expected in (1, 2):
+        with synod.DistributedSystem([count, count], synod_cell.hosts, state=url) as system:
+            assert system.process_request(synod.Request("write", b"\0\xff")).value == expected
+            assert system.process_request(synod.Request("read", b"\0\xff")).value == expected
+    assert sql(url, "SELECT name, value->>'count' FROM synod_state") == [("system:default", "2")]

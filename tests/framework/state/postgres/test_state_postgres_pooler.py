@@ -1,6 +1,6 @@
 """Behind PgBouncer, state keeps its guarantees and time limits, and leaves nothing on the shared connections."""
 
-# ruff: noqa: F401, F811 -- pytest collects the imported tests and fixtures
+# ruff: noqa: F401, F811 -- imported fixtures
 
 import asyncio
 import contextlib
@@ -9,25 +9,12 @@ import asyncpg
 import pytest
 
 import synod
-from framework.state.admin.test_state_command import LINES, exported, run, shop
-from framework.state.postgres.state_pgbouncer import pgbouncer
-from framework.state.postgres.test_state_postgres import (
-    opened,
-    test_a_closed_state_stops_an_instance_that_the_cell_cannot_reach,
-    test_a_locked_row_fails_a_save_instead_of_blocking_it,
-    test_instances_that_start_together_lose_no_update,
-    test_two_attempts_of_a_request_are_not_both_applied,
-)
+from framework.state.admin.commands_world import LINES, exported, run, shop
+from framework.state.postgres.state_pgbouncer import MODES, empty_database, pgbouncer
 from framework.state.state_databases import server, sql
 from synod.framework.state.postgres import Database
 
 pytestmark = [pytest.mark.requires("postgres", "pgbouncer"), pytest.mark.slow]
-
-MODES = {
-    "transaction": {"pool_mode": "transaction"},
-    "session": {"pool_mode": "session"},
-    "lenient": {"pool_mode": "transaction", "ignore_startup_parameters": "statement_timeout,search_path"},
-}
 
 
 def only(mode):
@@ -36,9 +23,7 @@ def only(mode):
 
 @pytest.fixture(params=MODES)
 def url(request, server):
-    with pgbouncer(server, **MODES[request.param]) as port:
-        url = f"postgresql://postgres@127.0.0.1:{port}/postgres"
-        sql(url, "DROP SCHEMA public CASCADE; CREATE SCHEMA public")
+    with empty_database(server, request.param) as url:
         yield url
 
 

@@ -15,8 +15,9 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 
 import synod
+from framework.service.shop_world import until
 from framework.state.saving.simulated_world import _use_one_bucket
-from framework.state.simulated_service import repeatable_writes, until
+from framework.state.simulated_service import repeatable_writes
 from synod.base import SECOND
 from synod.framework.service.owned_keys.instance import _instance
 from synod.framework.service.owned_keys.instance._internal_port import InternalPort

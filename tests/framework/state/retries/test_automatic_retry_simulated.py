@@ -10,8 +10,9 @@ import httpx2
 import pytest
 
 import synod
+from framework.service.shop_world import until
 from framework.state.saving.simulated_world import CALM_CELL, SESSION_MS, _use_one_bucket
-from framework.state.simulated_service import Instances, repeatable_writes, until
+from framework.state.simulated_service import Instances, repeatable_writes
 from synod.framework.service.peers import Broken, PeerClient
 from synod.sim import run
 

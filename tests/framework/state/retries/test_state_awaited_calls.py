@@ -17,9 +17,9 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 import synod
+from framework.django_urls import urls
 from framework.state.state_databases import server, url
 from framework.state.state_world import once, problem, serving, shop
-from framework.state.test_state_frameworks import urls
 from synod.formats.state import BACKOFF_S_MAX, Layout
 from synod.framework.service.peers import BODY_BYTES_MAX
 from synod.framework.state.cell import Quotas, _reaper

@@ -4,15 +4,9 @@ import asyncio
 import contextlib
 
 import synod
-from client.client_systems import PATIENCE_S
+from _waiting import wait_until
 from framework.state.state_world import once, problem, serving, shop_api
 from synod.framework.state._pipeline import Pipeline, Pipelines
-
-
-async def until(condition):
-    async with asyncio.timeout(PATIENCE_S):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.002)
 
 
 class Commits:
@@ -51,7 +45,7 @@ class Commits:
         for write in writes:
             before = self.added
             self.start(write)
-            await until(lambda: self.added > before or self.tasks[-1].done())  # noqa: B023
+            await wait_until(lambda: self.added > before or self.tasks[-1].done())  # noqa: B023
             await asyncio.sleep(0)
         assert not any(task.done() for task in self.tasks)
 
@@ -78,7 +72,7 @@ class Shop(Commits):
                 yield
             finally:
                 await self.release()
-            await until(lambda: not self.stateful._pipelines.active)
+            await wait_until(lambda: not self.stateful._pipelines.active)
 
     def post(self, rest="", key=None):
         return self.client.post(f"/items/a{rest}", headers=None if key is None else once(str(key)))

@@ -41,6 +41,7 @@ from dataclasses import replace
 import pytest
 
 import synod
+from framework.service.shop_world import disturb
 from framework.state.saving.state_history import Attempt, Execution, Request, violation_in
 from framework.state.simulated_service import (
     print_failures,
@@ -270,14 +271,7 @@ class StatefulShop:
             number, seconds = rng.randrange(INSTANCES), rng.uniform(0.2, 4.0)
             process = self._instances[number]
             self.seen[kind] += 1
-            if kind == "kill":
-                process.kill()
-            if kind in ("cut", "partition"):
-                process.cut(seconds)
-            if kind in ("isolate", "partition"):
-                process.isolate(seconds)
-            if kind == "pause":
-                process.pause(seconds)
+            disturb(process, kind, seconds)
             if kind == "suspect":
                 self.suspect(number, seconds)
             if kind == "restart":

@@ -8,11 +8,11 @@ import pytest
 from pydantic import BaseModel
 
 import synod
-from framework.state.cell.test_state_cells import few_shards
-from framework.state.saving.pipeline_world import Shop, outcomes, until
+from _waiting import wait_until
+from framework.state.saving.pipeline_world import Shop, outcomes
 from framework.state.state_databases import server, url
+from framework.state.state_stores import few_shards, options, zookeeper
 from framework.state.state_world import serving, shop, shop_api
-from framework.state.stored_calls.test_calls_stores import options, zookeeper
 from synod.base import QuotaExceeded
 from synod.framework.service.owned_keys.saving import _pipelining_hint
 from synod.framework.shards import Run, shard_of
@@ -57,7 +57,7 @@ async def test_duplicates_are_replayed(options, monkeypatch, order):
         await world.hold(*(world.post(key=n) for n in range(3)))
         ids = list(map(int, order))
         world.start(*(world.post(key=n) for n in ids))
-        await until(lambda: world.added >= 5)
+        await wait_until(lambda: world.added >= 5)
         await world.stock()
         assert [response.json() for response in await world.release()] == [{"stock": n + 1} for n in [0, 1, 2, *ids]]
         assert world.sizes[1] >= 3
@@ -90,7 +90,7 @@ async def test_a_handler_that_is_running_when_a_group_fails_saves_nothing(world)
     async with world.running():
         await world.hold(world.post())
         world.start(world.post("/slow"))
-        await until(lambda: world.log)
+        await wait_until(lambda: world.log)
         assert (outcomes(await world.release(synod.NotApplied("no"))), await world.stock()) == ([NO, NO], 0)
 
 

@@ -5,11 +5,10 @@
 import pytest
 
 import synod
-from framework.state.cell.test_state_cells import few_shards
 from framework.state.saving.pipeline_world import Commits, outcomes
 from framework.state.state_databases import server, url
+from framework.state.state_stores import few_shards, in_znodes, options, zookeeper
 from framework.state.stored_calls.calls_world import LATER_S, World
-from framework.state.stored_calls.test_calls_stores import in_znodes, options, zookeeper
 
 
 @pytest.fixture

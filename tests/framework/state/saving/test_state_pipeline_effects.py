@@ -11,8 +11,9 @@ from fastapi import BackgroundTasks, Depends, HTTPException
 from fastapi.responses import StreamingResponse
 
 import synod
-from framework.state.cell.test_state_cells import few_shards  # noqa: F401
-from framework.state.saving.pipeline_world import Shop, outcomes, until
+from _waiting import wait_until
+from framework.state.saving.pipeline_world import Shop, outcomes
+from framework.state.state_stores import few_shards  # noqa: F401
 from framework.state.state_world import once, serving, shop, shop_api
 
 NO = (503, "no")
@@ -147,7 +148,7 @@ async def test_a_blocking_fenced_block_on_the_event_loop_fails_without_load():
 async def test_teardown_holds_the_key_but_does_not_delay_the_response(world):
     async def dependency():
         yield
-        await until(lambda: synod.current_run().has_responded)
+        await wait_until(lambda: synod.current_run().has_responded)
         world.log.append("teardown")
 
     @world.api.post("/items/{sku}/go", dependencies=[Depends(dependency)])

@@ -15,8 +15,9 @@ from collections import Counter
 from collections.abc import Callable
 
 import synod
+from framework.service.shop_world import disturb, until
 from framework.state.saving.simulated_world import FAULTS_S, INSTANCES, START_S
-from framework.state.stored_calls.simulated_bank import ACCOUNTS, Bank, run_bank, until
+from framework.state.stored_calls.simulated_bank import ACCOUNTS, Bank, run_bank
 from synod.base import SECOND
 from synod.framework.service.peers import PeerClient
 from synod.framework.state.cell._cell_store import CellStore
@@ -68,14 +69,7 @@ async def _disturb_instances(bank: Bank) -> None:
         number, seconds = rng.randrange(INSTANCES), rng.uniform(0.2, 4.0)
         process = bank.instances[number]
         bank.seen[kind] += 1
-        if kind == "kill":
-            process.kill()
-        if kind in ("cut", "partition"):
-            process.cut(seconds)
-        if kind in ("isolate", "partition"):
-            process.isolate(seconds)
-        if kind == "pause":
-            process.pause(seconds)
+        disturb(process, kind, seconds)
         if kind == "restart":
             bank.must_restart.add(number)
         if kind == "clock step":

@@ -1,12 +1,11 @@
 """Shared by the tests of stored calls: a service whose function `count` adds one to a key."""
 
-import asyncio
 import contextlib
 
 from fastapi import FastAPI, HTTPException
 
 import synod
-from client.client_systems import PATIENCE_S
+from _waiting import wait_until
 from framework.state.state_world import serving
 
 LATER_S = 1000
@@ -56,6 +55,7 @@ class World:
         return (await self.app.state_of(f"/k/{k}")).get("n", 0)
 
     async def wait_for(self, k, n=1):
-        async with asyncio.timeout(PATIENCE_S):
-            while await self.applied(k) < n:  # noqa: ASYNC110
-                await asyncio.sleep(0.02)
+        async def is_applied():
+            return await self.applied(k) >= n
+
+        await wait_until(is_applied, f"{n} calls of {k}", every_s=0.02)

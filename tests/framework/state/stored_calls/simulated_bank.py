@@ -23,12 +23,9 @@ from collections.abc import Callable
 import pytest
 
 import synod
-from framework.service.shop_world import SHARDS
+from framework.service.shop_world import SHARDS, until
 from framework.state.saving.simulated_world import FAULTS_S, INSTANCES, SESSION_MS, _use_one_bucket
-from framework.state.simulated_service import (
-    repeatable_writes,
-    until,
-)
+from framework.state.simulated_service import repeatable_writes
 from framework.state.stored_calls.bank_audit import Transfer, violation_in
 from synod.base import STATE_BUCKETS
 from synod.formats.state import _layout, _usage

@@ -11,7 +11,7 @@ from typing import Literal
 import pydantic
 import pytest
 
-from framework.state.cell.test_state_cells import few_shards
+from framework.state.state_stores import few_shards
 from framework.state.stored_calls.calls_world import World
 from synod.service import CallFailed
 

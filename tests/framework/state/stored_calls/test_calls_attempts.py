@@ -8,10 +8,9 @@ import threading
 import pytest
 
 import synod
-from framework.state.cell.test_state_cells import few_shards
 from framework.state.state_databases import server, url
+from framework.state.state_stores import few_shards, needing, options
 from framework.state.stored_calls.calls_world import LATER_S, World
-from framework.state.stored_calls.test_calls_stores import needing, options
 from synod.formats.state import UNFINISHED_ERROR, AttemptCounts
 from synod.framework.service.owned_keys.stored_calls import _attempts
 from synod.framework.shards import KeyBusy, Stalls

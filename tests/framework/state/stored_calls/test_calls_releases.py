@@ -13,11 +13,11 @@ import pytest
 from pydantic import BaseModel, Field, SecretStr, create_model, field_validator
 
 import synod
+from _waiting import wait_until
 from client.client_systems import PATIENCE_S
-from framework.state.cell.test_state_cells import few_shards
 from framework.state.state_databases import server, url
+from framework.state.state_stores import few_shards, needing, options
 from framework.state.stored_calls.calls_world import LATER_S, World
-from framework.state.stored_calls.test_calls_stores import needing, options
 from synod.formats.state import CallFields, FunctionRecord, Layout, describe_call, shown_call
 from synod.framework.service.owned_keys.stored_calls import _release_check
 from synod.framework.state import read_functions
@@ -80,10 +80,11 @@ async def record_of(world):
     return (await read_functions(world.app.cell, "calls"))[0]
 
 
-async def until(world, holds):
-    async with asyncio.timeout(PATIENCE_S):
-        while not holds(await record_of(world)):  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
+async def wait_for_record(world, holds):
+    async def is_recorded():
+        return holds(await record_of(world))
+
+    await wait_until(is_recorded, every_s=0.02)
 
 
 async def leave_call(*, is_recorded=True, **options):
@@ -157,9 +158,9 @@ async def test_a_call_sent_during_the_rollout_is_reported_until_it_is_dropped(op
             await new.count("other")
             [placeholder] = await new.pending()
             await old.outbox.calls.replace(placeholder.name, call)
-        await until(new, lambda record: record.misfits)
+        await wait_for_record(new, lambda record: record.misfits)
         await drop_call(new.outbox.calls, call.id)
-        await until(new, lambda record: not record.misfits and not record.suspects)
+        await wait_for_record(new, lambda record: not record.misfits and not record.suspects)
 
 
 @pytest.mark.parametrize("atomic", [False, True])

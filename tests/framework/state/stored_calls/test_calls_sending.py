@@ -23,10 +23,10 @@ from starlette.routing import Route
 from starlette.testclient import TestClient
 
 import synod
-from framework.state.cell.test_state_cells import few_shards
+from framework.django_urls import urls
+from framework.state.state_stores import few_shards
 from framework.state.state_world import once
 from framework.state.stored_calls.calls_world import LATER_S, World
-from framework.state.test_state_frameworks import urls
 from synod.formats.state import CallFields, StoredCall
 from synod.framework.service.owned_keys.stored_calls import _call_queue, _run_calls
 from synod.service import CallFailed

@@ -7,41 +7,10 @@ import asyncio
 import pytest
 
 import synod
-from _peers import JVM, ZooKeeper
-from client.client_systems import unique_root
-from framework.state.cell.test_state_cells import few_shards
-from framework.state.postgres.state_pgbouncer import pgbouncer
 from framework.state.state_databases import server, sql, url
+from framework.state.state_stores import few_shards, in_znodes, options, zookeeper
 from framework.state.state_world import once, problem
 from framework.state.stored_calls.calls_world import LATER_S, World
-
-
-def needing(name, *programs):
-    return pytest.param(name, marks=[pytest.mark.requires(name, *programs), pytest.mark.slow])
-
-
-@pytest.fixture(scope="module")
-def zookeeper(tmp_path_factory):
-    jvm = (*JVM, "-Dzookeeper.enforceQuota=true")
-    with ZooKeeper(tmp_path_factory.mktemp("zookeeper"), 1, tick_ms=1_000, jvm=jvm) as ensemble:
-        yield ensemble.hosts
-
-
-@pytest.fixture(params=["cell", needing("zookeeper"), needing("postgres"), needing("pgbouncer", "postgres")])
-def options(request, synod_cell):
-    if request.param == "cell":
-        yield {}
-    elif request.param == "zookeeper":
-        yield {"cell": request.getfixturevalue("zookeeper") + unique_root()}
-    elif request.param == "postgres":
-        yield {"state": request.getfixturevalue("url")}
-    else:
-        request.getfixturevalue("url")
-        with pgbouncer(request.getfixturevalue("server"), pool_mode="transaction") as port:
-            yield {"state": f"postgresql://postgres@127.0.0.1:{port}/postgres"}
-
-
-in_znodes = pytest.mark.parametrize("options", ["cell", needing("zookeeper")], indirect=True)
 
 
 async def test_a_call_is_stored_with_its_write_and_concurrent_deliveries_run_it_once(options):

@@ -1,5 +1,7 @@
 """Transactions work in each web framework and from each kind of caller, and a restart leaks nothing."""
 
+# ruff: noqa: F401, F811 -- imported fixtures
+
 import asyncio
 import contextlib
 import gc
@@ -10,18 +12,15 @@ import threading
 from collections import Counter
 from contextvars import Context
 from functools import partial
-from types import ModuleType, SimpleNamespace
+from types import SimpleNamespace
 
-import django
 import flask
 import pytest
-from django.conf import settings
 from django.core import signals
 from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
 from django.db import connections
 from django.http import HttpResponse
-from django.test import override_settings
 from django.urls import path
 from fastapi import FastAPI
 
@@ -29,6 +28,7 @@ import synod
 from client.client_systems import PATIENCE_S, shared, unique_root, wait_until
 from framework.state.state_world import once, problem, serving, shop
 from framework.state.transactions import transactions_apps as apps
+from framework.state.transactions.transactions_apps import urls
 from framework.state.transactions.transactions_world import bump, running
 from releases.processes import Site
 from synod.base import hook
@@ -39,16 +39,6 @@ from synod.service import CallFailed
 pytestmark = pytest.mark.usefixtures("synod_cell")
 
 FRAMEWORKS = ["fastapi", "fastapi_with_middleware", "starlette", "litestar", "flask", "django_asgi", "django_wsgi"]
-
-
-@pytest.fixture
-def urls():
-    if not settings.configured:
-        settings.configure(LOGGING_CONFIG=None)
-        django.setup()
-    urls, middleware = ModuleType("urls"), ["django.middleware.common.CommonMiddleware"]
-    with override_settings(ROOT_URLCONF=urls, MIDDLEWARE=middleware, ALLOWED_HOSTS=["test"]):
-        yield urls
 
 
 class Items:

@@ -14,7 +14,7 @@ import pytest
 import synod
 from _peers import JVM, ZooKeeper
 from framework.state.state_databases import server, sql, url
-from framework.state.stored_calls.test_calls_stores import needing, options
+from framework.state.state_stores import needing, options
 from synod.base import ConnectionLoss, NotApplied, OutcomeUnknown, QuotaExceeded
 from synod.formats.state import StoredCall
 from synod.framework.shards import creation_key

@@ -19,9 +19,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 
 import synod
+from framework.service.shop_world import until
 from framework.state.saving.simulated_world import CALM_CELL, INSTANCES, SESSION_MS
 from framework.state.saving.state_history import Request
-from framework.state.simulated_service import print_failures, until
+from framework.state.simulated_service import print_failures
 from framework.state.transactions.simulated_transactions import END, MIDWAY, AtomicBank, run_atomic_bank
 from synod.framework.service.peers import PeerClient
 from synod.sim import Outcome, Plan

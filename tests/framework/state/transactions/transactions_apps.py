@@ -12,6 +12,7 @@ import django.http
 import fastapi
 import flask
 import litestar
+import pytest
 import sqlalchemy
 from asgiref.sync import async_to_sync
 from django.urls import path
@@ -28,6 +29,8 @@ from starlette.middleware.gzip import GZipMiddleware
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 from werkzeug.exceptions import NotFound
+
+from framework.django_urls import urlconf
 
 UPLOAD = b"note" * 300_000  # large enough for a temporary file
 
@@ -215,3 +218,10 @@ def django_urls(shop, *, is_wsgi):
 
     shop.not_found = django.http.Http404()
     return [path("items/<sku>/async", view), path("items/<sku>/def", blocking)]
+
+
+@pytest.fixture
+def urls():
+    """The URLconf of a Django project with the usual middleware."""
+    with urlconf(MIDDLEWARE=["django.middleware.common.CommonMiddleware"], ALLOWED_HOSTS=["test"]) as module:
+        yield module

@@ -8,6 +8,7 @@ import httpx2
 from fastapi import BackgroundTasks, FastAPI, Request
 
 import synod
+from _waiting import wait_until
 from client.client_systems import PATIENCE_S
 
 
@@ -128,6 +129,5 @@ async def running(**options):
     world = World(**options)
     async with contextlib.AsyncExitStack() as stack, world.http, asyncio.timeout(2 * PATIENCE_S):
         await asyncio.gather(*(stack.enter_async_context(node.app) for node in world.nodes))  # so no keys must move
-        while not world.is_balanced:  # noqa: ASYNC110 -- nothing signals it
-            await asyncio.sleep(0.02)
+        await wait_until(lambda: world.is_balanced, patience_s=2 * PATIENCE_S, every_s=0.02)
         yield world

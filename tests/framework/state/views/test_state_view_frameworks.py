@@ -23,8 +23,8 @@ from starlette.testclient import TestClient
 
 import synod
 from _docs import example, page
+from framework.django_urls import urls
 from framework.state.state_world import serving
-from framework.state.test_state_frameworks import urls
 from synod.framework.state.views import SqliteViews
 
 pytestmark = pytest.mark.usefixtures("synod_cell")

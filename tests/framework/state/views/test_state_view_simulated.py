@@ -9,9 +9,9 @@ from types import SimpleNamespace
 import pytest
 
 import synod
-from framework.service.shop_world import FAULTY_CELL
+from framework.service.shop_world import FAULTY_CELL, until
 from framework.state.saving.simulated_world import _use_one_bucket
-from framework.state.simulated_service import repeatable_writes, until
+from framework.state.simulated_service import repeatable_writes
 from synod.framework.state.changes import _feed_marks
 from synod.sim import Plan, run
 

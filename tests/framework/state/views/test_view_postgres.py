@@ -14,10 +14,11 @@ import psycopg
 import pytest
 
 import synod
+from _waiting import wait_until
+from framework.state.postgres.postgres_world import opened, put
 from framework.state.postgres.state_pgbouncer import pgbouncer
-from framework.state.postgres.test_state_postgres import opened, put
 from framework.state.state_databases import server, sql, url
-from framework.state.views.test_view_properties import UNPARSABLE, VALID
+from framework.state.views.view_values import UNPARSABLE, VALID
 from synod.framework.state._encoding import to_text
 from synod.framework.state.postgres import Database, _postgres_store
 from synod.framework.state.postgres._view_postgres_indexes import drop_unused
@@ -90,12 +91,6 @@ def indexes(url, *, is_valid=True):
         is_valid,
     )
     return {name for [name] in found}
-
-
-async def until(condition):
-    async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110 -- PostgreSQL sends no signal
-            await asyncio.sleep(0.02)
 
 
 def a_day_passes(url):
@@ -193,12 +188,12 @@ async def test_writes_and_queries_continue_during_a_build_which_survives_an_inte
         writer.execute("LOCK TABLE synod_state IN ROW EXCLUSIVE MODE")
         new = await start(waits=False)
         building = "FROM pg_stat_activity WHERE query ^@ 'CREATE INDEX' AND wait_event_type = 'Lock'"
-        await until(lambda: sql(url, f"SELECT 1 {building}"))
+        await wait_until(lambda: sql(url, f"SELECT 1 {building}"))
         await put(old.store, "/items/a", b'{"stock":1}')
         assert await new.keys(stock=1) == ["/items/a"]
         sql(url, f"SELECT pg_terminate_backend(pid, 30000) {building}")
         assert indexes(url, is_valid=False) == new.indexes - old.indexes
-    await until(lambda: indexes(url) == new.indexes)
+    await wait_until(lambda: indexes(url) == new.indexes)
 
 
 async def test_instances_and_services_that_start_together_build_everything_without_an_error(opened, url, caplog):
@@ -223,7 +218,7 @@ async def test_only_indexes_that_the_service_has_not_used_for_a_day_are_dropped(
     await drop_unused(database, "shop")
     assert indexes(url) == old.indexes | new.indexes | other.indexes  # ready for a rollback
     a_day_passes(url)
-    await until(lambda: sql(url, "SELECT 1 FROM synod_state_views WHERE used_at > now() - interval '1 hour'"))
+    await wait_until(lambda: sql(url, "SELECT 1 FROM synod_state_views WHERE used_at > now() - interval '1 hour'"))
     await drop_unused(database, "shop")
     assert indexes(url) == new.indexes | other.indexes
     await new.stop()
@@ -237,7 +232,7 @@ async def test_a_release_without_views_drops_their_indexes(start, opened, url, m
     a_day_passes(url)
     monkeypatch.setattr(_postgres_store, "CLEANUP_S", 0.01)
     await opened()
-    await until(lambda: not indexes(url))
+    await wait_until(lambda: not indexes(url))
 
 
 @pytest.fixture

@@ -1,0 +1,38 @@
+"""Shared by the tests of state in PostgreSQL: stores without a service."""
+
+import contextlib
+
+import pytest
+
+import synod
+from synod.framework.state import RequestId
+from synod.framework.state.location import open_store, options_of
+
+ONE, TWO, HUNDRED = b'{"n":1}', b'{"n":2}', b'{"n":100}'
+
+REQUEST = RequestId("one")
+
+
+class Unaware:
+    """A holder that never learns that it has lost its key, like a paused process."""
+
+    def fence(self):
+        return "/"
+
+
+@pytest.fixture
+async def opened(url, synod_cell):
+    """A function that opens a store with a client of its own."""
+    async with contextlib.AsyncExitStack() as stack:
+
+        async def open_one(name="shop", *, at=url, ttl_s=None, chroot=""):
+            cell = await stack.enter_async_context(synod.connect(synod_cell.hosts + chroot))
+            store = await open_store(options_of(at, ttl_s), cell, name)
+            stack.push_async_callback(store.close)
+            return store
+
+        yield open_one
+
+
+async def put(store, key, state, request=None, response=None):
+    await (await store.load(key, Unaware(), request)).save(state, response)
