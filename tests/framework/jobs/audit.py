@@ -1,6 +1,6 @@
 """The audit: processes that run jobs are killed and stopped at random, and a ledger shows what they have done.
 
-`python tests/framework/jobs/audit.py SECONDS [SEED]` does that for as long as you like, and prints what is missing or double.
+`cd tests; python -m framework.jobs.audit SECONDS [SEED]` does that for as long as you like, and prints what is missing or double.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import synod
+from _waiting import wait_for
 
 HERE = Path(__file__).parent
 PATIENCE_S = 90.0
@@ -73,13 +74,14 @@ def environment(hosts: str, ledger: Path) -> dict[str, str]:
     return {**os.environ, "SHOP_CELL": hosts, "SHOP_LEDGER": str(ledger), "PYTHONPATH": paths}
 
 
-def wait_for(ledger: Path, count: int) -> list[Row]:
+def wait_for_runs(ledger: Path, count: int) -> list[Row]:
     """Wait until the ledger has this number of finished runs."""
-    until = time.monotonic() + PATIENCE_S
-    while len(done := [row for row in rows_of(ledger) if row.ended]) < count:
-        assert time.monotonic() < until, f"{len(done)} runs instead of {count}"
-        time.sleep(0.05)
-    return done
+
+    def finished() -> list[Row]:
+        done = [row for row in rows_of(ledger) if row.ended]
+        return done if len(done) >= count else []
+
+    return wait_for(finished, f"{count} runs", PATIENCE_S)
 
 
 def audit(hosts: str, directory: Path, *, seconds: float, seed: int = 1) -> tuple[list[Row], list[str]]:
@@ -95,7 +97,7 @@ def audit(hosts: str, directory: Path, *, seconds: float, seed: int = 1) -> tupl
 
     copies = [start() for _ in range(3)]
     try:
-        owner = wait_for(ledger, 4)[-1].pid
+        owner = wait_for_runs(ledger, 4)[-1].pid
         victim = [copy.pid for copy in copies].index(owner)
         is_killed = True
         until = time.monotonic() + seconds
@@ -108,7 +110,7 @@ def audit(hosts: str, directory: Path, *, seconds: float, seed: int = 1) -> tupl
                 copies[victim].send_signal(signal.SIGSTOP)
                 time.sleep(rng.choice((0.5, 3.0, 5.0)))
                 copies[victim].send_signal(signal.SIGCONT)
-            wait_for(ledger, len([row for row in rows_of(ledger) if row.ended]) + 4)
+            wait_for_runs(ledger, len([row for row in rows_of(ledger) if row.ended]) + 4)
             victim, is_killed = rng.randrange(len(copies)), rng.random() < 0.5
     finally:
         for copy in copies:

@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from framework.jobs.audit import audit, environment, mistakes_in, rows_of, wait_for
+from framework.jobs.audit import audit, environment, mistakes_in, rows_of, wait_for_runs
 
 SERVERS = {
     "uvicorn": ("uvicorn", "--workers", "3", "--port", "0", "jobs.shop:app"),
@@ -35,9 +35,9 @@ def test_workers_of_a_server_share_the_jobs(server, hosts, tmp_path):
     ledger = tmp_path / "ledger.sqlite"
     process = subprocess.Popen([sys.executable, "-m", *SERVERS[server]], env=environment(hosts, ledger))
     try:
-        rows = wait_for(ledger, 4)
+        rows = wait_for_runs(ledger, 4)
         os.kill(rows[-1].pid, signal.SIGKILL)
-        wait_for(ledger, 12)
+        wait_for_runs(ledger, 12)
     finally:
         process.terminate()
         process.wait()
@@ -50,7 +50,7 @@ def test_workers_of_a_server_share_the_jobs(server, hosts, tmp_path):
 def test_the_audit_finds_no_mistake(hosts, tmp_path):
     """Processes are killed and stopped: no tick twice, none missing, none at the same time. It can run for minutes.
 
-    `python tests/framework/jobs/audit.py 600`.
+    `cd tests; python -m framework.jobs.audit 600`.
     """
     rows, mistakes = audit(hosts, tmp_path, seconds=8)
     assert mistakes == []
