@@ -155,6 +155,20 @@ def test_the_core_reads_no_set_in_its_own_order() -> None:
                 assert not {alias.name for alias in node.names} & {"locale", "random", "time"}
 
 
+def test_no_test_module_is_imported() -> None:
+    """What several test modules share is in a helper module, so that each of them can change or move alone."""
+    paths = sorted((ROOT / "tests").rglob("*.py"))
+    test_modules = {path.stem for path in paths if path.stem.startswith("test_")}
+    statement = re.compile(r"^ *(?:from [\w.]+ import (?:\([^)]*|.*)|import .*)", re.MULTILINE)  # also in scripts' text
+    imported = [
+        f"{path.relative_to(ROOT)} imports {name}"
+        for path in paths
+        for name in re.findall(r"\w+", " ".join(statement.findall(path.read_text())))
+        if name in test_modules
+    ]
+    assert imported == [], "move what is shared into a helper module beside the tests"
+
+
 def test_the_modules_that_the_docs_name_exist() -> None:
     """A path such as `client/_lease` in a document follows its module when that is renamed."""
     present = [str(path.with_suffix("")) for top in ("src", "tests", "bench") for path in (ROOT / top).rglob("*.py")]
