@@ -21,7 +21,6 @@ from fastapi import FastAPI
 from fastapi.responses import JSONResponse
 
 import synod
-from synod.framework.state.cell import _cell_store
 
 RESPONSE_KEPT_S: Final = "SYNOD_BENCH_RESPONSE_KEPT_S"
 """An environment variable that shortens the lifetime of stored responses, so that a short run includes their deletion."""
@@ -82,6 +81,8 @@ async def state(setup: Setup, **options: bool) -> object:
     """`synod.state()`: on PostgreSQL if there is a store, otherwise in the cell."""
     padding = "x" * int(os.environ.get(PADDING_BYTES, "0"))
     if RESPONSE_KEPT_S in os.environ:
+        from synod.framework.state.cell import _cell_store  # a frozen release, which also runs this module, lacks it
+
         assert _cell_store.RESPONSE_KEPT_S, "the constant that this replaces must exist"
         _cell_store.RESPONSE_KEPT_S = float(os.environ[RESPONSE_KEPT_S])
 
