@@ -128,6 +128,32 @@ def test_no_folder_of_the_framework_has_more_than_25_files() -> None:
     assert {package: size for package, size in sizes.items() if size > 25} == {}
 
 
+def branches_of(function: ast.AST) -> int:
+    """The number of paths through a function, counting boolean operators."""
+    count = 1
+    for node in ast.walk(function):
+        if isinstance(node, ast.BoolOp):
+            count += len(node.values) - 1
+        elif isinstance(node, ast.comprehension):
+            count += 1 + len(node.ifs)
+        else:
+            count += isinstance(
+                node, ast.If | ast.IfExp | ast.For | ast.AsyncFor | ast.While | ast.ExceptHandler | ast.match_case
+            )
+    return count
+
+
+def test_no_function_of_the_service_has_more_than_25_branches() -> None:
+    """A mode of a write is a loop around its steps, not another flag in one function."""
+    counts = {
+        f"{path.relative_to(SOURCE)}:{node.lineno}": branches_of(node)
+        for path in (SOURCE / "framework" / "service").rglob("*.py")
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+    }
+    assert 15 < max(counts.values()) <= 25, {place: count for place, count in counts.items() if count > 25}
+
+
 def test_importing_the_client_loads_no_other_layer() -> None:
     """`import synod` is cheap: a client process never loads a replica or the framework."""
     script = (

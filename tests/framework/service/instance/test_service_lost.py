@@ -40,7 +40,7 @@ async def test_a_call_whose_answer_breaks_off_has_an_unknown_outcome():
     class Caller:
         name = "orders"
 
-        async def request(self, _scope, _receive, _send) -> None:
+        async def call(self, _new_write, _send) -> None:
             raise Broken("the connection was lost", is_begun=True)
 
     async def pay(order: str) -> None: ...

@@ -14,7 +14,9 @@ import pytest
 
 from framework.service.peers.peer_world import SECRET
 from synod.framework.service.asgi import Problem, Upload
+from synod.framework.service.owned_keys.kinds import Write
 from synod.framework.service.owned_keys.writes._forwarder import Forwarder
+from synod.framework.service.owned_keys.writes._wait import KeyWait
 from synod.framework.service.peers import LINK_VERSION, Broken, Links, LinkServer, PeerClient, _link_sender
 from synod.framework.service.peers._link import FRAME
 from synod.framework.service.routes import Keyed
@@ -94,11 +96,13 @@ class Sender:
         """Make one attempt, or all attempts of a fenced write with an `Idempotency-Key`, and return the outcome."""
         upload, keyed = Upload(caller.receive), Keyed(wait_s=4.0, run_s=600.0)
         await upload.read(1.0, None, caller.scope, None)
-        ids = SimpleNamespace(chain=(), idempotency_key="1") if is_repeatable else NO_IDS
-        until = self.loop.time() + (keyed.wait_s if is_repeatable else 3600)
-        forwarder = Forwarder(
-            self, caller.scope, upload, caller.send, "/key", keyed, ids, until, latest=0.0, is_internal=False
+        write = Write("request", caller.scope["path"], caller.scope["headers"], upload, caller.scope)
+        write.key, write.keyed, write.ids = (
+            "/key",
+            keyed,
+            NO_IDS._replace(idempotency_key="1" if is_repeatable else None),
         )
+        forwarder = Forwarder(self, write, caller.send, KeyWait(self.loop, keyed.wait_s if is_repeatable else 3600))
         try:
             while not await forwarder.forward(owner, None):
                 if not is_repeatable:

@@ -22,7 +22,6 @@ import pytest
 import synod
 from framework.service.shop_world import repeatable, until
 from synod.base import SECOND, Change
-from synod.framework.service.asgi import internal_scope
 from synod.framework.service.peers import Broken
 from synod.sim import Plan, Process, Simulation, World
 from synod.tools.sim import _app_sockets, _loop
@@ -201,7 +200,8 @@ class EdgeWorld:
         on_message: Callable[[dict], Awaitable[None]] | None = None,
     ) -> Response:
         """Serve a POST at the site. `key` is an `Idempotency-Key`."""
-        scope = internal_scope(path, [(b"idempotency-key", key.encode())] * bool(key), ())
+        headers = [(b"idempotency-key", key.encode())] * bool(key)
+        scope = {"type": "http", "method": "POST", "path": path, "query_string": b"", "headers": headers}
         response, unread, began = Response(), [body], self.simulation.now
 
         async def receive() -> dict:

@@ -12,7 +12,7 @@ from fastapi import FastAPI
 from fastapi.responses import PlainTextResponse
 
 import synod
-from synod.framework.service.asgi import Effects, counting_effects
+from synod.framework.service.asgi import Effects
 from synod.framework.service.owned_keys.adapters import adapt
 from synod.framework.service.owned_keys.hosting import SiteCalls, as_asgi
 from synod.framework.service.owned_keys.instance import EdgeLink
@@ -47,7 +47,7 @@ def post(app, *, has_failed: bool = True, applied: int = 0) -> httpx.Response:
             Effects.current().note()
         await calls.serve(app, *request)
 
-    transport = httpx.ASGITransport(lambda *request: counting_effects(serve, *request), raise_app_exceptions=False)
+    transport = httpx.ASGITransport(lambda *request: Effects().count(serve(*request)), raise_app_exceptions=False)
     return asyncio.run(httpx.AsyncClient(transport=transport).post("http://till/"))
 
 
@@ -78,6 +78,6 @@ def test_the_outage_of_a_read_does_not_deny_its_earlier_write(writes: int, appli
         link = Mock(why_unserved=lambda: "its replica is restarting")
         await PlainTextResponse("error", 500)(scope, receive, EdgeLink.explaining_outage(link, send))
 
-    transport = httpx.ASGITransport(lambda *request: counting_effects(serve, *request))
+    transport = httpx.ASGITransport(lambda *request: Effects().count(serve(*request)))
     response = asyncio.run(httpx.AsyncClient(transport=transport).get("http://till/"))
     assert (response.status_code, response.json()["applied"]) == (503, applied)

@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from synod.framework.service.asgi._upload import Upload
+from synod.framework.service.owned_keys.kinds import Write
 from synod.framework.service.owned_keys.retries._idempotency import ids_of
 from synod.framework.shards import RunIds
 
@@ -27,7 +28,7 @@ class Sent(Upload):
 def ids(body: bytes, *, kind: str = "text/plain", key: str = "1", size: int = 1 << 16) -> RunIds:
     headers = [(b"idempotency-key", key.encode()), (b"content-type", kind.encode())]
     scope = {"method": "POST", "path": "/photos/1", "query_string": b"", "headers": headers}
-    return ids_of(scope, Sent(body, size), ())
+    return ids_of(Write("request", "/photos/1", headers, Sent(body, size), scope))
 
 
 def form(boundary: str, photo: bytes, *, quote: str = "", size: int = 1 << 16) -> RunIds:

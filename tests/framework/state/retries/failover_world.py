@@ -21,6 +21,7 @@ from framework.state.simulated_service import repeatable_writes
 from synod.base import SECOND
 from synod.framework.service.owned_keys.instance import _instance
 from synod.framework.service.owned_keys.instance._internal_port import InternalPort
+from synod.framework.service.owned_keys.retries import request_id
 from synod.framework.service.peers import PeerClient
 from synod.framework.shards import _planner
 from synod.sim import Plan, Simulation, run
@@ -124,16 +125,16 @@ class Outage:
     def _watch_writes(self, stateful, machine: int) -> None:
         serve = stateful.write
 
-        async def watched(app, scope, receive, send) -> None:
-            write = self.writes[int(scope["query_string"])]
+        async def watched(served, handler, send, **options) -> None:
+            write = self.writes[int(served.query)]
             if key := synod.current_run().idempotency_key:
-                write.kept_s = stateful._request_id(key, scope).retry_window_s
+                write.kept_s = request_id(key, served, stateful._session_timeout_s).retry_window_s
 
             async def send_later(message) -> None:
                 await self._reach("after the commit", machine, write)
                 await send(message)
 
-            await serve(app, scope, receive, send_later)
+            await serve(served, handler, send_later, **options)
 
         stateful.write = watched
 

@@ -9,9 +9,8 @@ import pytest
 
 import synod
 from framework.state.transactions.transactions_world import bump, running
-from synod.framework.service.owned_keys.retries import OPTIONS_IN_SCOPE, AutomaticKeys, _automatic_keys
-from synod.framework.service.peers import RESENT
-from synod.framework.service.routes import Keyed
+from synod.framework.service.owned_keys.kinds import Write
+from synod.framework.service.owned_keys.retries import AutomaticKeys, _automatic_keys
 from synod.framework.shards import GENERATED_KEY_PREFIX
 
 BYTES_MAX = 1 << 20
@@ -73,16 +72,17 @@ class Sender:
         self.now, self.instances = 0.0, instances
         self.keys = AutomaticKeys("bank", 4.0, lambda: self.now)
 
-    def fill(self, body_bytes, headers=()):
+    def fill(self, body_bytes, is_resent=False):
         """Forward writes until one gets no key, and return how many have got one."""
         for count in range(10_000):
-            scope = {"path": "/k/a", "headers": [*headers], OPTIONS_IN_SCOPE: Keyed()}
-            key = self.keys.take(scope, lambda _: None, self.instances)
+            write = Write("request", "/k/a", [], None)
+            write.key, write.is_resent = "/k/a", is_resent
+            key = self.keys.take(write, lambda _: None, self.instances)
             if key is None:
                 return count
             key.send({"type": "http.response.start", "status": 200, "headers": []})
             key.send({"type": "http.response.body", "body": bytes(body_bytes)})
-            self.keys.settle(key, scope)
+            self.keys.settle(key, write)
         pytest.fail("the records have no bound")
 
 
@@ -92,11 +92,11 @@ def test_the_records_of_all_instances_stay_within_their_bound(monkeypatch, insta
     assert BYTES_MAX / 2 < Sender(instances).fill(4000) * 4000 * instances <= BYTES_MAX
 
 
-@pytest.mark.parametrize(("headers", "kept_s"), [((), 154), ((RESENT,), 600)], ids=["sent once", "resent"])
-def test_space_returns_when_the_records_expire(monkeypatch, headers, kept_s):
+@pytest.mark.parametrize(("is_resent", "kept_s"), [(False, 154), (True, 600)], ids=["sent once", "resent"])
+def test_space_returns_when_the_records_expire(monkeypatch, is_resent, kept_s):
     monkeypatch.setattr(_automatic_keys, "AUTOMATIC_BYTES_MAX", BYTES_MAX)
     sender = Sender()
-    count = sender.fill(100, headers)
+    count = sender.fill(100, is_resent)
     sender.now = kept_s - 1
     assert sender.fill(100) == 0
     sender.now = kept_s

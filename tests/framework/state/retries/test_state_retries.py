@@ -288,7 +288,7 @@ async def test_this_version_and_0_3_0_read_the_records_of_each_other():
     scope, start, sent = {"headers": [(b"cookie", b"a")]}, {"status": 201, "headers": []}, asyncio.Queue()
     before, now = (
         old["fingerprint_of"]("hash", scope),
-        stored.Fingerprint(stored.fingerprint_of("hash", scope), "hash", "k"),
+        stored.Fingerprint(stored.fingerprint_of("hash", scope["headers"]), "hash", "k"),
     )
     await old["replay"](stored.record_of(now, start, b"body", 100), before, sent.put)
     record = stored.Record.of(old["record_of"](before, start, b"body"), "k")

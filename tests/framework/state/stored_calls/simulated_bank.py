@@ -279,7 +279,7 @@ def _use_one_bucket_per_shard(patch: pytest.MonkeyPatch) -> None:
 
 def _imitate_old_release(patch: pytest.MonkeyPatch, banks: list[Bank]) -> None:
     """Release 0.3.0 delivers no calls, ignores their header, and takes `.sent` for the name of an unknown function."""
-    serve, start = Dispatcher.serve, _outbox.Outbox.start
+    serve, start = Dispatcher.internal, _outbox.Outbox.start
 
     def serve_as_released(dispatcher, scope, *arguments, **options):
         if banks[0].is_old():
@@ -288,7 +288,7 @@ def _imitate_old_release(patch: pytest.MonkeyPatch, banks: list[Bank]) -> None:
             scope = {**scope, "headers": headers, "path": scope["path"].replace("/.sent/", "/unknown/")}
         return serve(dispatcher, scope, *arguments, **options)
 
-    patch.setattr(Dispatcher, "serve", serve_as_released)
+    patch.setattr(Dispatcher, "internal", serve_as_released)
     patch.setattr(_outbox.Outbox, "start", lambda outbox: None if banks[0].is_old() else start(outbox))
 
 

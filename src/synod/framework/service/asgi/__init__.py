@@ -12,7 +12,7 @@
 from __future__ import annotations
 
 from ._body_limit import checked_limit
-from ._effects import Effects, counting_effects
+from ._effects import Effects
 from ._fencing_token import PAUSE_S, TOKEN_HEADER, run_with_token
 from ._layers import (
     OWN_KEYS,
@@ -27,7 +27,7 @@ from ._layers import (
 )
 from ._lazy_timeout import DONE, awaited, finish_within, lazy_timeout
 from ._load import LOAD_HEADER, LoadMeter, LoadReports, format_report, parse_report
-from ._problems import APPLIED_HEADER, UNAPPLIED, Problem, without_applied_header
+from ._problems import APPLIED_HEADER, TOO_LARGE, UNAPPLIED, Problem, without_applied_header
 from ._types import (
     SAFE_METHODS,
     App,
@@ -35,10 +35,9 @@ from ._types import (
     Receive,
     Scope,
     Send,
-    internal_scope,
     writes_by_method,
 )
-from ._upload import LEFT, STALLED, TOO_LARGE, UPLOAD_S, BodyRejected, Upload
+from ._upload import LEFT, STALLED, UPLOAD_S, BodyRejected, Upload
 
 __all__ = [
     "APPLIED_HEADER",
@@ -68,10 +67,8 @@ __all__ = [
     "awaited",
     "check_application",
     "checked_limit",
-    "counting_effects",
     "finish_within",
     "format_report",
-    "internal_scope",
     "is_django",
     "is_wsgi",
     "layer_with",

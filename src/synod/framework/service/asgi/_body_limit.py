@@ -14,7 +14,6 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Iterable, Mapping
-from functools import partial
 from typing import Any, Final
 
 from synod.base import UserError
@@ -47,8 +46,6 @@ def body_limit(app: object, scope: Mapping[str, Any], configured: int | None) ->
         scope: the request.
         configured: the service's `max_body_bytes`.
     """
-    while isinstance(app, partial) and app.args:  # a service with state passes its application to a wrapper
-        app = app.args[0]
     path, root = scope["path"], scope.get("root_path", "")
     own = _limit_of_route(app, scope["method"], path.removeprefix(root) if path.startswith(f"{root}/") else path)
     return min((limit for limit in (own, configured) if limit is not None), default=BODY_BYTES_MAX)

@@ -6,11 +6,12 @@ writes that inherit the request's context count. The handler's other effects are
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
 from contextvars import ContextVar
 from typing import Final
 
 from ._problems import Problem
-from ._types import App, Receive, Scope, Send
+from ._types import Scope
 
 _IN_SCOPE: Final = "synod.effects"  # services that wrap each other share the count
 
@@ -53,11 +54,10 @@ class Effects:
         detail = f"{problem.detail.rstrip('.')}. However, an earlier part of the request may have been applied."
         return Problem(problem.status, detail, applied=True, retry_after_s=problem.retry_after_s, more=problem.more)
 
-
-async def counting_effects(app: App, scope: Scope, receive: Receive, send: Send) -> None:
-    """Run an application, and count its writes in the `Effects` of its request."""
-    before = _CURRENT.set(Effects.of(scope))
-    try:
-        await app(scope, receive, send)
-    finally:
-        _CURRENT.reset(before)
+    async def count(self, work: Awaitable[None]) -> None:
+        """Await what serves the request, and count its writes."""
+        before = _CURRENT.set(self)
+        try:
+            await work
+        finally:
+            _CURRENT.reset(before)

@@ -44,7 +44,8 @@ from http import HTTPStatus
 from typing import Final
 
 from ._types import Message, Send
-from ._upload import TOO_LARGE
+
+TOO_LARGE: Final = 413
 
 APPLIED_HEADER: Final = b"synod-applied"
 UNAPPLIED: Final = (APPLIED_HEADER, b"no")

@@ -17,20 +17,3 @@ SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})  # RFC 9110
 def writes_by_method(scope: Scope) -> bool:
     """Whether the request's method may change something."""
     return scope["method"] not in SAFE_METHODS
-
-
-def internal_scope(path: str, headers: list[tuple[bytes, bytes]], chain: tuple[str, ...]) -> Scope:
-    """Return the scope of a write that starts in this process. Its callers hold the keys in `chain`."""
-    return {
-        "type": "http",
-        "http_version": "1.1",
-        "method": "POST",
-        "scheme": "http",
-        "path": path,
-        "query_string": b"",
-        "root_path": "",
-        "headers": headers,
-        "client": None,
-        "server": None,
-        "synod.chain": chain,
-    }

@@ -24,8 +24,6 @@ _passed_on: Final[ContextVar[Sequence[str]]] = ContextVar("synod_chain", default
 
 def chain_of(scope: Scope) -> tuple[str, ...]:
     """Return the chain of an incoming request. The header has already been stripped from external requests."""
-    if "synod.chain" in scope:
-        return tuple(scope["synod.chain"])
     for name, value in scope["headers"]:
         if name == CHAIN_HEADER:
             return tuple(unquote(part) for part in value.decode("latin-1").split(","))

@@ -31,7 +31,6 @@ from synod.framework.service.asgi import (
     SERVES_WSGI,
     UPLOAD_S,
     App,
-    BodyRejected,
     Message,
     Problem,
     Receive,
@@ -126,8 +125,6 @@ class WsgiAdapter:
             try:
                 await upload.read(UPLOAD_S, self, scope, self._max_body_bytes)
                 await self._serve(scope, upload, send)
-            except BodyRejected as refused:
-                raise Problem(refused.status, f"{refused}. The request was not applied.") from refused.__cause__
             finally:
                 upload.close()
 

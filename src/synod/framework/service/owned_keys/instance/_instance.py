@@ -23,11 +23,12 @@ from synod.client import Cell, SessionInfo, State, clock_here, find_credentials,
 from synod.client._internal import check_environment, connect_or_local, is_at_edge, is_cell_named, is_hosted_here
 from synod.formats.state import StoredCall
 from synod.framework._job_context import current_job
-from synod.framework.service.asgi import App
+from synod.framework.service.asgi import App, Send
 from synod.framework.service.owned_keys.hosting import probe, report_sibling_workers, server_of_worker, supervisor
+from synod.framework.service.owned_keys.kinds import Write
 from synod.framework.service.owned_keys.saving import StatefulApp
 from synod.framework.service.owned_keys.stored_calls import CallLimits, Outbox, Receiver, ReleaseCheck
-from synod.framework.service.owned_keys.transactions import Borrower
+from synod.framework.service.owned_keys.transactions import Borrower, Hold
 from synod.framework.service.peers import LINK_VERSION, Links, PeerClient, caller_hash
 from synod.framework.service.routes import KeyTable
 from synod.framework.shards import Instance, KeyRules, Ownership, Stalls
@@ -86,7 +87,7 @@ class LocalInstance:
         state: where the state of its keys is kept; None if they have none.
         key_table: its keys, which are checked against the stored state.
         deliver: runs a stored call through an instance.
-        serve: serves a request that starts in this process, `through` an instance.
+        borrow: serves a loan that an instance asks for.
         version: of the application, for operators.
         traffic: counts the requests without a key.
         views: what `Service.view` has declared.
@@ -110,7 +111,7 @@ class LocalInstance:
         state: StateOptions | None = None,
         key_table: KeyTable,
         deliver: Callable[[LocalInstance, StoredCall], Awaitable[None]],
-        serve: Callable[..., Awaitable[None]],
+        borrow: Callable[[LocalInstance, Write, Hold, Send], Awaitable[None]],
         version: str = "",
         traffic: Traffic | None = None,
         views: Sequence[ViewSpec] = (),
@@ -130,7 +131,8 @@ class LocalInstance:
         self._state_options = state
         self._key_table = key_table
         self._deliver = deliver
-        self._serve = serve
+        self._borrow = borrow
+        self.is_atomic = state is not None and state.is_atomic
         self._version = version
         self._traffic = traffic or Traffic()
         self._pid = os.getpid()
@@ -173,7 +175,7 @@ class LocalInstance:
     @cached_property
     def borrower(self) -> Borrower:
         """Borrows keys for the transactions that run here."""
-        return Borrower(self.ownership, self._key_table, partial(self._serve, through=self))
+        return Borrower(self.ownership, self._key_table, partial(self._borrow, self))
 
     @property
     def cell(self) -> Cell:
@@ -372,7 +374,7 @@ class LocalInstance:
             public_address=address_text(public),
             started_ms=clock_here().wall_ms(),
             is_replaceable=self._fenced and state is not None and state.url is None,
-            is_atomic=state is not None and state.is_atomic,
+            is_atomic=self.is_atomic,
         )
 
     async def _open_state(self, cell: Cell) -> None:

@@ -5,26 +5,23 @@ from __future__ import annotations
 from ._automatic_keys import AutomaticKey, AutomaticKeys, hide_automatic_key, is_repeatable
 from ._call_ids import CHANGED, CURRENT_CALLS, CallId, CallIds, current_calls
 from ._idempotency import idempotency_key_of, ids_of
-from ._lifetime import OPTIONS_IN_SCOPE, Lifetime, request_id
-from ._read_results import ReadsFirst
+from ._lifetime import request_id
 from ._refusal import UNDONE
+from ._retry_record import RetryRecord
 from ._separate_commits import UNKEYED_CHANGES, SeparateCommits, changed_keys, note_changed_keys, reporting_keys
 from ._stored_response import (
     BODY_BYTES_MAX,
     RESULT_BYTES_MAX,
     Fingerprint,
     Record,
-    fingerprint_of,
     record_of,
     without_response,
 )
-from ._stored_result import earlier_result, renew, with_later_changes
 
 __all__ = [
     "BODY_BYTES_MAX",
     "CHANGED",
     "CURRENT_CALLS",
-    "OPTIONS_IN_SCOPE",
     "RESULT_BYTES_MAX",
     "UNDONE",
     "UNKEYED_CHANGES",
@@ -33,23 +30,18 @@ __all__ = [
     "CallId",
     "CallIds",
     "Fingerprint",
-    "Lifetime",
-    "ReadsFirst",
     "Record",
+    "RetryRecord",
     "SeparateCommits",
     "changed_keys",
     "current_calls",
-    "earlier_result",
-    "fingerprint_of",
     "hide_automatic_key",
     "idempotency_key_of",
     "ids_of",
     "is_repeatable",
     "note_changed_keys",
     "record_of",
-    "renew",
     "reporting_keys",
     "request_id",
-    "with_later_changes",
     "without_response",
 ]

@@ -18,8 +18,8 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from synod.framework.service.asgi import Message, Scope, Send
-from synod.framework.service.routes import Keyed
-from synod.framework.shards import AUTOMATIC_KEY_PREFIX, is_creation_key
+from synod.framework.service.owned_keys.kinds import Write
+from synod.framework.shards import AUTOMATIC_KEY_PREFIX, RunIds, is_creation_key
 
 from ._lifetime import request_id
 from ._stored_response import RECORD_BYTES_MAX
@@ -48,8 +48,8 @@ class AutomaticKeys:
         self._seconds: list[int] = []  # a heap of those seconds
         self._quiet_until = -math.inf
 
-    def take(self, scope: Scope, send: Send, instances: int) -> AutomaticKey | None:
-        """Add a key to the headers of a write, unless there is no space for its record. Always `settle` the result."""
+    def take(self, write: Write, send: Send, instances: int) -> AutomaticKey | None:
+        """Give a write a key, unless there is no space for its record. Always `settle` the result."""
         now = self._now()
         while self._seconds and self._seconds[0] <= now:
             self._used_bytes -= self._expiring.pop(heapq.heappop(self._seconds))
@@ -58,12 +58,13 @@ class AutomaticKeys:
             return None
         self._used_bytes += _RESERVED_BYTES
         key = AutomaticKey(AUTOMATIC_KEY_PREFIX + secrets.token_hex(16), send)
-        scope["headers"] = [*scope["headers"], (b"idempotency-key", key.text.encode())]
+        write.headers = [*write.headers, (b"idempotency-key", key.text.encode())]
+        write.ids = RunIds(key.text, None, write.chain)
         return key
 
-    def settle(self, key: AutomaticKey, scope: Scope) -> None:
+    def settle(self, key: AutomaticKey, write: Write) -> None:
         """Replace the reservation of a write that has ended by the size of its record."""
-        kept_s = request_id(key.text, scope, self._session_timeout_s).retry_window_s
+        kept_s = request_id(key.text, write, self._session_timeout_s).retry_window_s
         assert kept_s is not None
         size, second = _ENTRY_BYTES + key.record_bytes, math.ceil(self._now() + kept_s)
         if second not in self._expiring:
@@ -104,13 +105,13 @@ class AutomaticKey:
         return self._send(message)
 
 
-def is_repeatable(key: str, keyed: Keyed) -> bool:
+def is_repeatable(write: Write) -> bool:
     """Return whether a transaction may get an automatic key.
 
     A creation may not, and neither may a write without a key: its sender has drawn its key at random, whereas its receiver would
     derive one from the header, so the retry would not find the record. With `busy="replace"`, a retry would cancel a newer request.
     """
-    return keyed.busy in ("wait", "refuse") and not is_creation_key(key)
+    return write.keyed.busy in ("wait", "refuse") and not is_creation_key(write.key)
 
 
 def hide_automatic_key(scope: Scope) -> None:

@@ -22,8 +22,9 @@ from contextvars import ContextVar
 from functools import cache
 from typing import Final, NamedTuple
 
-from synod.framework.service.asgi import App, Message, Problem, Receive, Scope, Send
-from synod.framework.service.peers import FUNCTIONS_PREFIX
+from synod.framework.service.asgi import Message, Problem, Receive, Send
+from synod.framework.service.owned_keys.kinds import Handler, Write
+from synod.framework.service.peers import FUNCTIONS_PREFIX, Headers
 from synod.framework.shards import GENERATED_KEY_PREFIX, Run, run_if_any
 
 from ._lifetime import Lifetime
@@ -87,9 +88,9 @@ class CallId(NamedTuple):
     sender: str
 
     @classmethod
-    def of(cls, scope: Scope) -> CallId | None:
+    def of(cls, write: Write) -> CallId | None:
         """Return the id in the headers of a call, if there is one."""
-        headers = dict(scope["headers"])
+        headers = dict(write.headers)
         series, _, position = headers.get(b"idempotency-key", b"").decode("latin-1").rpartition(".")
         arguments, _, sender = headers.get(_FINGERPRINT, b"").decode("latin-1").partition(".")
         return cls(series, int(position), arguments, sender) if sender and position.isdecimal() else None
@@ -124,14 +125,14 @@ class CallIds:
         is_over: whether the request has ended. A task that outlives the request makes ordinary calls.
     """
 
-    def __init__(self, idempotency_key: str, scope: Scope, run: Run | None, own: CallId | None = None) -> None:
+    def __init__(self, idempotency_key: str, write: Write, run: Run | None, own: CallId | None = None) -> None:
         self.own = own
-        self.own_order = CallOrder.of(dict(scope["headers"])) if own else _NO_ORDER
+        self.own_order = CallOrder.of(dict(write.headers)) if own else _NO_ORDER
         self.run = run
         self.has_changed = False
         self.is_over = False
         self._idempotency_key = idempotency_key
-        self._scope = {**scope}  # routers and middleware change it
+        self._write = write
         self._body_hash = ""
         self._counts: dict[object, int] = {}
         self._failed: dict[object, list[CallId]] = {}
@@ -142,7 +143,7 @@ class CallIds:
         self._refusal: Problem | None = None
         self._reads: dict[str, UnstoredReads] = {}  # by service
         self.carried: tuple[ReadResult, ...] = ()
-        if own and run and (header := dict(scope["headers"]).get(READS)):
+        if own and run and (header := dict(write.headers).get(READS)):
             reads = self._reads[run.service] = UnstoredReads(header)  # a nested call may make the first change
             self.carried = tuple(sorted(reads.results))
 
@@ -153,10 +154,10 @@ class CallIds:
             if failed := self._failed.get((function, path, arguments)):
                 return failed.pop(0)
             position, repeats = self._count(function, path), self._count(function, path, arguments)
-        scope, run = self._scope, self.run
-        sender = self.own.sender if self.own else fingerprint_of(self._body_hash, scope)
+        write, run = self._write, self.run
+        sender = self.own.sender if self.own else fingerprint_of(self._body_hash, write.headers)
         if run is None:  # no stored response keeps other users out, so equal arguments must not be enough
-            request, arguments = _hash(scope["method"], scope["path"], scope["query_string"]), arguments + sender
+            request, arguments = _hash(write.method, write.path, write.query), arguments + sender
         else:
             request = _hash(run.service, run.key, "" if self.own else run.fingerprint)
         prefix = GENERATED_KEY_PREFIX if self._idempotency_key.startswith(GENERATED_KEY_PREFIX) else "synod-"
@@ -176,18 +177,18 @@ class CallIds:
     def headers_for(self, service: str, call: CallId) -> list[tuple[bytes, bytes]]:
         """Return the headers of a call that the current task makes now."""
         reads = self._reads[service].headers() if service in self._reads else []
-        return [*call.headers(), self._order().header(), Lifetime.of(self._scope).header(), *reads]
+        return [*call.headers(), self._order().header(), Lifetime.of(self._write).header(), *reads]
 
     def note_response(
-        self, service: str, call: CallId, scope: Scope, status: int, headers: Mapping[bytes, bytes], body: bytes
+        self, service: str, call: CallId, sent: Headers, status: int, headers: Mapping[bytes, bytes], body: bytes
     ) -> None:
-        """Record the response to a call. `scope` is that of the call."""
+        """Record the response to a call. `sent` are the call's own headers."""
         if is_change := CHANGED in headers.items():
             self._note_change(call, headers)
         with _mutex:
             reads = self._reads.setdefault(service, UnstoredReads())
             if is_change:
-                if reads.note_stored(dict(scope["headers"]).get(READS, b"[]")):
+                if reads.note_stored(dict(sent).get(READS, b"[]")):
                     _warn_of_large_reads(service)
             elif status == 200 and KEYS in headers and len(body) == int(headers[b"content-length"]):
                 key = json.loads(headers[KEYS])[0]
@@ -207,7 +208,7 @@ class CallIds:
         """Return False, and log why, if this attempt has used a stored result and skipped a later change of its key."""
         if self._expected <= self._made:
             return True
-        _log.error("%s %s: %s", self._scope["method"], self._scope["path"], UNDONE)
+        _log.error("%s %s: %s", self._write.method, self._write.path, UNDONE)
         self._refusal = Problem(409, UNDONE, applied=True)
         return False
 
@@ -215,8 +216,8 @@ class CallIds:
         self._counts[what] = self._counts.get(what, -1) + 1
         return self._counts[what]
 
-    async def serve(self, app: App, scope: Scope, receive: Receive, send: Send) -> None:
-        """Run the application, whose calls then get their ids from this object.
+    async def serve(self, handler: Handler, send: Send) -> None:
+        """Run a handler, whose calls then get their ids from this object.
 
         Raises:
             Problem: the request is a retry that cannot succeed.
@@ -235,13 +236,14 @@ class CallIds:
 
         before = CURRENT_CALLS.set(self)
         try:
-            await app(scope, receive if self.run else self._hashing(receive), send_unless_refused)
+            await handler(send_unless_refused)
         except Exception as error:
             refusal = refusal if is_begun else self._refusal_for(500)
             if refusal is None:
                 raise
             if not isinstance(error, Problem):
-                _log.warning("%s %s: a retry gets %d", scope["method"], scope["path"], refusal.status, exc_info=True)
+                what = self._write.method, self._write.path, refusal.status
+                _log.warning("%s %s: a retry gets %d", *what, exc_info=True)
         finally:
             self.is_over = True
             CURRENT_CALLS.reset(before)
@@ -255,9 +257,9 @@ class CallIds:
         self._has_responded = True
         return self._refusal if self._expected and not self.may_succeed() else None
 
-    def _hashing(self, receive: Receive) -> Receive:
+    def hashing(self, receive: Receive) -> Receive:
         """Hash the body of a request without a key as the application reads it, since that body is not buffered."""
-        if dict(self._scope["headers"]).get(b"content-type", b"").lower().startswith(b"multipart/"):
+        if dict(self._write.headers).get(b"content-type", b"").lower().startswith(b"multipart/"):
             return receive  # each attempt has another boundary
         digest = hashlib.sha256()
         self._body_hash = digest.hexdigest()

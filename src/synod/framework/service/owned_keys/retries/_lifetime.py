@@ -21,15 +21,10 @@ import math
 from typing import Final, NamedTuple
 
 from synod.formats.state import BACKOFF_S_MAX
-from synod.framework.service.asgi import Scope
-from synod.framework.service.peers import FUNCTIONS_PREFIX, RESENT
-from synod.framework.service.routes import Keyed
+from synod.framework.service.owned_keys.kinds import Write
 from synod.framework.service.transport import ATTEMPTS_MAX
 from synod.framework.shards import EXTENSION_S, GENERATED_KEY_PREFIX, DefaultWait
 from synod.framework.state import RESPONSE_KEPT_S, RequestId
-
-OPTIONS_IN_SCOPE: Final = "synod.keyed"
-"""Where a keyed write has the options of its route."""
 
 RETRY_S: Final = 30.0
 """How long after a failed instance's session has expired a retry may still arrive."""
@@ -50,11 +45,11 @@ class Lifetime(NamedTuple):
     is_renewed: bool
 
     @classmethod
-    def of(cls, scope: Scope) -> Lifetime:
+    def of(cls, write: Write) -> Lifetime:
         """Return the lifetime for a request. A call passes on that of its caller, unless its own is longer."""
-        own_s = ATTEMPTS_MAX * _attempt_s(scope)
-        headers = dict(scope["headers"]) if scope["path"].startswith(FUNCTIONS_PREFIX) else {}
-        if b"stored-call" in headers:
+        own_s = ATTEMPTS_MAX * _attempt_s(write)
+        headers = dict(write.headers) if write.kind == "call" else {}
+        if write.kind == "stored call":
             return cls(own_s + BACKOFF_S_MAX, is_renewed=True)
         seconds, mark, _ = headers.get(_HEADER, b"").partition(b"!")
         return cls(max(own_s, int(seconds) if seconds.isdigit() else 0), bool(mark))
@@ -64,22 +59,22 @@ class Lifetime(NamedTuple):
         return _HEADER, b"%d%s" % (self.seconds, b"!" * self.is_renewed)
 
 
-def request_id(idempotency_key: str, scope: Scope, session_timeout_s: float, *, is_call: bool = False) -> RequestId:
+def request_id(idempotency_key: str, write: Write, session_timeout_s: float, *, is_call: bool = False) -> RequestId:
     """Return the name and the lifetime of a request's record."""
-    if scope["path"].endswith("/") and not is_call:
+    if write.path.endswith("/") and not is_call:
         idempotency_key += "\n/"  # routers redirect to add or remove a slash, and a retry must get that, not 422
-    kept_s = session_timeout_s + RETRY_S + (Lifetime.of(scope).seconds if is_call else _attempt_s(scope))
+    kept_s = session_timeout_s + RETRY_S + (Lifetime.of(write).seconds if is_call else _attempt_s(write))
     if idempotency_key.startswith(GENERATED_KEY_PREFIX):
-        if RESENT in scope["headers"]:
+        if write.is_resent:
             kept_s = max(kept_s, RESENT_KEPT_S)
         return RequestId(idempotency_key, kept_s, is_call)
     return RequestId(idempotency_key, None, is_call, kept_s if kept_s > RESPONSE_KEPT_S else None)
 
 
-def _attempt_s(scope: Scope) -> int:
+def _attempt_s(write: Write) -> int:
     """Return how long one attempt may wait and run. synod does not retry a write without a key."""
-    keyed: Keyed | None = scope.get(OPTIONS_IN_SCOPE)
-    if keyed is None:
+    if not write.key:
         return 0
+    keyed = write.keyed
     extension_s = EXTENSION_S if type(keyed.wait_s) is DefaultWait else 0.0
     return math.ceil(min(keyed.wait_s + extension_s + keyed.run_s, _ATTEMPT_S_MAX))

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Final
 
-from synod.framework.service.asgi import Message, Scope, Send
+from synod.framework.service.asgi import Message, Send
 from synod.framework.shards import Run, run_if_any
 from synod.framework.state import KeyState
 
@@ -57,7 +57,7 @@ class SeparateCommits:
         self._service = service
         self._may_warn = True
 
-    def check(self, scope: Scope, changes: Mapping[str, set[str]]) -> None:
+    def check(self, method: str, path: str, changes: Mapping[str, set[str]]) -> None:
         """Warn if a request has changed two keys of this service."""
         if self._may_warn and len(keys := changes.get(self._service, ())) > 1:
             self._may_warn = False
@@ -65,7 +65,7 @@ class SeparateCommits:
                 "%s: %s %s changed %s and %s in separate commits, so a failure can leave only one of the changes. Pass "
                 "atomic=True to synod.Service to commit them together. This warning appears only once.",
                 self._service,
-                scope["method"],
-                scope["path"],
+                method,
+                path,
                 *sorted(keys)[:2],
             )

@@ -17,9 +17,10 @@ from __future__ import annotations
 
 import hashlib
 import json
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from synod.framework.service.asgi import Message, Problem, Scope, Send
+from synod.framework.service.asgi import Message, Problem, Send
 
 from ._sealing import sealed, unsealed
 
@@ -44,9 +45,9 @@ _CREDENTIALS: Final = frozenset({b"authorization", b"cookie", b"x-api-key"})
 _to_json: Final = json.JSONEncoder(separators=(",", ":")).encode
 
 
-def fingerprint_of(request_hash: str, scope: Scope) -> str:
+def fingerprint_of(request_hash: str, headers: Iterable[tuple[bytes, bytes]]) -> str:
     """Return a hash of a request and its credentials. A replay skips the application, and with it the login."""
-    credentials = sorted([b"%s: %s\n" % (name, value) for name, value in scope["headers"] if name in _CREDENTIALS])
+    credentials = sorted([b"%s: %s\n" % (name, value) for name, value in headers if name in _CREDENTIALS])
     return hashlib.blake2b(b"".join([request_hash.encode(), *credentials]), digest_size=12).hexdigest()
 
 

@@ -54,7 +54,7 @@ class SavingResponse:
     """Wraps the server's `send`. Its properties are the `Facts` of the decision.
 
     Args:
-        app: produces the response.
+        app: produces the response; None for a function.
         state: of the request.
         send: receives the response.
         run: the request's hold on its key; None for a read, for which saving only checks that nothing has changed.
@@ -87,7 +87,7 @@ class SavingResponse:
 
     def __init__(
         self,
-        app: App,
+        app: App | None,
         state: KeyState,
         send: Send,
         run: Run | None = None,
@@ -146,9 +146,9 @@ class SavingResponse:
 
     @property
     def has_applied(self) -> bool:
-        """Whether the request has saved state, or may have written to a database or through a keyed function."""
+        """Whether the request has saved state, or may have written to a database or through a keyed function or `Transport`."""
         run = run_if_any()  # a request with `busy="share"` has one too
-        has_effects = run is not None and (run.has_effects or (self.transaction is not None and run.has_sent_write))
+        has_effects = run is not None and (run.has_effects or run.has_sent_write)
         return self.state.is_saved or has_effects or (self.run is None and Effects.current().may_be_applied)
 
     def note_raised(self, error: BaseException, status: int | None, route: object, *, has_begun: bool) -> None:
@@ -217,29 +217,18 @@ class SavingResponse:
                 return
         if status == 500:
             self.note_unhandled(sys.exception())
-        elif self.status >= 400 and transaction and is_whole and (transaction.has_read or self.state.is_used):
-            self.is_transaction_result = sum([len(part.get("body", b"")) for part in held]) <= BODY_BYTES_MAX
+        elif self.status >= 400 and is_whole:
+            self._note_rejection(held)
         if self.pipelined is not None and is_whole:
             self.pipelined.defer()
         match decision := decide(status, self, has_idempotency_key=self._fingerprint is not None):
             case Decision.SAVE | Decision.SAVE_AND_STORE:
-                if self._calls and not self._calls.may_succeed():
-                    self.state.failure = OutcomeUnknown(UNDONE)  # the save raises it
-                if decision is Decision.SAVE:
-                    self._fingerprint = None  # the end of a stream stores nothing either
-                record = self._record_of(held if is_whole else None) if self._fingerprint else None
-                await self.state.save(record, is_forced=transaction is not None and transaction.must_commit)
-                self.is_saved = is_whole and self.run is not None
-                if transaction is not None:
-                    transaction.close(is_committed=True)
+                await self._commit(held if is_whole else None, is_stored=decision is Decision.SAVE_AND_STORE)
             case Decision.DISCARD:
                 await self._roll_back()
             case Decision.DISCARD_AND_STORE:
                 await self._roll_back()
-                whole = held if is_whole else None
-                if status < 400 and (stored := storable(whole)) is not whole:
-                    whole = None if self.has_applied else stored
-                await self._store_error(whole)
+                await self._store_error(held if is_whole else None, looks_successful=status < 400)
             case Decision.REPLACE:
                 self._abort()
                 return
@@ -249,6 +238,23 @@ class SavingResponse:
         self.is_begun = True
         for message in held:
             await self._send(message)
+
+    def _note_rejection(self, whole: list[Message]) -> None:
+        if self.transaction is not None and (self.transaction.has_read or self.state.is_used):
+            self.is_transaction_result = sum([len(part.get("body", b"")) for part in whole]) <= BODY_BYTES_MAX
+
+    async def _commit(self, whole: list[Message] | None, *, is_stored: bool) -> None:
+        """Save the changes of a successful response. `whole` is None for a stream."""
+        transaction = self.transaction
+        if self._calls and not self._calls.may_succeed():
+            self.state.failure = OutcomeUnknown(UNDONE)  # the save raises it
+        if not is_stored:
+            self._fingerprint = None  # the end of a stream stores nothing either
+        record = self._record_of(whole) if self._fingerprint else None
+        await self.state.save(record, is_forced=transaction is not None and transaction.must_commit)
+        self.is_saved = whole is not None and self.run is not None
+        if transaction is not None:
+            transaction.close(is_committed=True)
 
     async def _begin(self, held: list[Message]) -> None:
         self.is_begun = True
@@ -280,8 +286,10 @@ class SavingResponse:
                 self.state.failure = self.state.failure or error
                 raise
 
-    async def _store_error(self, whole: list[Message] | None) -> None:
+    async def _store_error(self, whole: list[Message] | None, *, looks_successful: bool) -> None:
         """Store an error response, so that a retry gets it too. Changes that are not saved yet are discarded."""
+        if looks_successful and (stored := storable(whole)) is not whole:
+            whole = None if self.has_applied else stored
         try:
             await self.state.save(self._record_of(whole), with_changes=False)
         except SynodError as error:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ._attempts import CALL_HEADER, ERROR_IN_SCOPE, RETRY_HEADER, Attempt
+from ._attempts import Attempt
 from ._failure_log import FailureLog
 from ._limits import CONCURRENCY, CallLimits
 from ._outbox import Outbox
@@ -10,10 +10,7 @@ from ._release_check import Receiver, ReleaseCheck
 from ._run_calls import run_calls
 
 __all__ = [
-    "CALL_HEADER",
     "CONCURRENCY",
-    "ERROR_IN_SCOPE",
-    "RETRY_HEADER",
     "Attempt",
     "CallLimits",
     "FailureLog",

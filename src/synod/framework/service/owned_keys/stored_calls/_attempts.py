@@ -29,8 +29,9 @@ from typing import Final
 from synod.base import LockLost, NotApplied, OutcomeUnknown, QuotaExceeded, SynodError, UserError
 from synod.client import Cell, clock_here
 from synod.formats.state import UNFINISHED_ERROR, AttemptCounts, StoredCall
-from synod.framework.service.asgi import App, Message, Problem, Receive, Scope, Send
-from synod.framework.service.owned_keys.transactions import OwnKey
+from synod.framework.service.asgi import Message, Problem, Send
+from synod.framework.service.owned_keys.kinds import Handler, Write
+from synod.framework.service.owned_keys.transactions import OwnKey, StatefulHandler, Transaction
 from synod.framework.shards import KeyTooLong, Run, RunCancelled, Stalls, call_after, current_run
 from synod.framework.state import CallTable
 
@@ -39,14 +40,6 @@ from ._limits import CONCURRENCY, CallLimits, Slots
 from ._release_check import Receiver
 
 _log = logging.getLogger("synod.state")
-
-CALL_HEADER: Final = b"stored-call"
-"""Carries the fields of a `Delivery`."""
-
-RETRY_HEADER: Final = (b"stored-call-retry", b"yes")
-"""Says that the call has failed before."""
-
-ERROR_IN_SCOPE: Final = "synod.function_error"
 
 UNFINISHED_MAX: Final = 3
 
@@ -122,29 +115,33 @@ class Attempt:
 
     Args:
         shared: of the instance.
-        function: the name of the function.
-        functions: runs the function.
+        write: the stored call.
+        function: runs the function.
         with_state: is `StatefulApp.deliver`.
     """
 
     def __init__(
-        self, shared: Attempts, function: str, functions: App, with_state: Callable[..., Awaitable[None]]
+        self,
+        shared: Attempts,
+        write: Write,
+        function: Handler,
+        with_state: Callable[[Write, Handler, Send, Transaction | None], Awaitable[None]],
     ) -> None:
+        assert write.delivery is not None
         self._shared = shared
-        self._functions = functions
+        self._write = write
+        self._function = function
         self._with_state = with_state
-        self._slots = shared.slots_of(function)
-        self._attempts_max = shared.limits_of(function).attempts
-        self._name = ""
+        self._slots = shared.slots_of(write.function)
+        self._attempts_max = shared.limits_of(write.function).attempts
+        self._name = write.delivery.name
         self._has_slot = self._is_isolated = self._has_lost_key = False
         self._suspect: StoredCall | None = None  # the record, if this attempt is counted beforehand
         self._started_at: int | None = None
         self._error: BaseException | None = None
 
-    async def serve(
-        self, write: Callable[[App, Scope, Receive, Send], Awaitable[None]], scope: Scope, receive: Receive, send: Send
-    ) -> None:
-        """Run the call through `write`, which acquires its key. Record a failure before the deliverer learns of it."""
+    async def serve(self, with_key: Callable[[StatefulHandler, Send], Awaitable[None]], send: Send) -> None:
+        """Run the call through `with_key`, which acquires its key. Record a failure before the deliverer learns of it."""
         failure: list[Message] = []
 
         async def hold_failure(message: Message) -> None:
@@ -154,7 +151,7 @@ class Attempt:
                 await send(message)
 
         try:
-            await self._write_with_slot(write, scope, receive, hold_failure)
+            await self._write_with_slot(with_key, hold_failure)
             if failure:
                 await self._record_failure(failure[0]["status"], "the function has failed")
         except Problem as problem:
@@ -168,47 +165,33 @@ class Attempt:
         for message in failure:
             await send(message)
 
-    async def _write_with_slot(
-        self, write: Callable[[App, Scope, Receive, Send], Awaitable[None]], scope: Scope, receive: Receive, send: Send
-    ) -> None:
+    async def _write_with_slot(self, with_key: Callable[[StatefulHandler, Send], Awaitable[None]], send: Send) -> None:
         """Hold no slot while waiting for the key, and no key while waiting for a slot."""
-        received: list[Message] = []
-        unread: list[Message] = []
         until = asyncio.get_running_loop().time() + _SLOT_WAIT_S
-
-        async def replay() -> Message:
-            if unread:
-                return unread.pop(0)
-            received.append(message := await receive())
-            return message
-
         while True:
             try:
-                return await write(self._with_key, {**scope}, replay, send)
+                return await with_key(self._with_key, send)
             except _NoSlot as full:
                 await _wait_for(full.slots, until)
-                unread[:] = received
 
-    async def _with_key(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _with_key(self, send: Send, transaction: Transaction | None = None) -> None:
         run = current_run()
         try:
             if self._started_at is None:  # a restarted transaction first waits for its other keys
-                await self._admit(scope)
-            await self._with_state(self._run_function, scope, receive, send)
+                await self._admit()
+            await self._with_state(self._write, self._run_function, send, transaction)
         finally:
             self._release_slot(run)
 
-    async def _admit(self, scope: Scope) -> None:
+    async def _admit(self) -> None:
         shared = self._shared
         self._has_slot = self._slots.take()
         if not self._has_slot:
             raise _NoSlot(self._slots)
-        headers = dict(scope["headers"])
-        name = self._name = headers.get(CALL_HEADER, b"").decode("latin-1").partition(" ")[0]
-        if StoredCall.is_name(name) and (RETRY_HEADER[0] in headers or StoredCall(name).due_ms < shared.acquired_ms):
+        if self._write.has_failed_before or StoredCall(self._name).due_ms < shared.acquired_ms:
             try:
                 await shared.calls.catch_up()
-                for call in await shared.calls.read([name]):
+                for call in await shared.calls.read([self._name]):
                     await self._count_beforehand(call)
             except SynodError as error:
                 raise Problem(503, f"the attempt could not be recorded: {error}") from None
@@ -230,18 +213,18 @@ class Attempt:
         with contextlib.suppress(QuotaExceeded):  # a full backlog must still drain
             await shared.calls.replace(call.name, self._suspect)
 
-    async def _run_function(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _run_function(self, send: Send) -> None:
         run, until = current_run(), asyncio.get_running_loop().time() + _SLOT_WAIT_S
         while not (self._has_slot or self._slots.take()):
             await _wait_for(self._slots, until)
         self._has_slot, self._started_at = True, self._shared.cell.now()
         watcher = asyncio.create_task(self._end_isolation_on_overrun(run)) if self._is_isolated else None
         try:
-            await self._functions(scope, receive, send)
+            await self._function(send)
         finally:
             if watcher is not None:
                 watcher.cancel()
-            self._error = scope.pop(ERROR_IN_SCOPE, None)
+            self._error, self._write.error = self._write.error, None
             self._has_lost_key = run.is_key_lost or (run.lost and not run.loss)
             self._release_slot(run)
 

@@ -1,20 +1,25 @@
-"""Asks the owner of a key for a loan, through the usual path of a write. `_lending` is the owner's side."""
+"""Asks the owner of a key for a loan, which is a write of its own. `_lending` is the owner's side."""
 
 from __future__ import annotations
 
 import asyncio
 import json
+from collections.abc import Awaitable, Callable
 from contextvars import Context
 from typing import Any
 
 from synod.base import NotApplied
-from synod.framework.service.asgi import App, Message, internal_scope
-from synod.framework.service.peers import ADOPTER, SETTLED, Call
+from synod.framework.service.asgi import Message, Problem, Send, Upload
+from synod.framework.service.owned_keys.kinds import LEND_PATH, LOAN_HEADER, LoanRequest, Write
+from synod.framework.service.peers import Call
 from synod.framework.service.routes import Keyed, KeyTable
 from synod.framework.shards import DefaultWait, Ownership
 from synod.framework.state import Loan
 
-from ._lending import LEND_PATH, LOAN_HEADER, LoanRequest
+from ._lending import Hold
+
+Serve = Callable[[Write, Hold, Send], Awaitable[None]]
+"""Takes a loan to the owner of its key: `writes.local_loan`."""
 
 
 class LenderLost(NotApplied):
@@ -22,9 +27,9 @@ class LenderLost(NotApplied):
 
 
 class Borrower:
-    """An instance as a borrower of keys. `serve` serves a request of this process."""
+    """An instance as a borrower of keys."""
 
-    def __init__(self, ownership: Ownership, table: KeyTable, serve: App) -> None:
+    def __init__(self, ownership: Ownership, table: KeyTable, serve: Serve) -> None:
         self.table = table
         self.loop = asyncio.get_running_loop()
         self._ownership = ownership
@@ -48,35 +53,46 @@ class Borrowing:
         self.granted: asyncio.Future[Loan] = loop.create_future()
         self._ended: asyncio.Future[Message] = loop.create_future()
         self._key = request.key
-        self._is_body_read = False
         self._head: list[Any] | None = None
         self._body = b""
         self._call: Call | None = None
-        self._scope = internal_scope(LEND_PATH, [(LOAN_HEADER, json.dumps(request).encode())], chain)
+        ended = self._ended
+        write = self._write = Write("loan", LEND_PATH, [], Upload(lambda: ended, b""))
+        write.key, write.keyed, write.loan, write.chain = request.key, request.keyed, request, chain
 
     def give_back(self, *, is_settled: bool) -> None:
         """End the loan. `is_settled` promises that no commit with it can be applied from now on."""
-        self._scope[SETTLED] = is_settled
+        self._write.is_settled = is_settled
         if self._call is not None:
             self._call.abandon(is_settled=is_settled)
         elif not self._ended.done():
-            self._ended.set_result({"type": "http.disconnect", SETTLED: is_settled})
+            self._ended.set_result({"type": "http.disconnect"})
 
-    async def request(self, serve: App, ownership: Ownership) -> None:
-        """Send the request, and keep it open until the loan ends or `_adopt` takes it over."""
+    async def request(self, serve: Serve, ownership: Ownership) -> None:
+        """Serve the write, until the loan ends or `_adopt` takes it over."""
         error: NotApplied | None = None
         cause = ""
-        self._scope[ADOPTER] = self._adopt
+        self._write.adopt = self._adopt
         try:
-            await serve(self._scope, self._receive, self._send)
-            if self._head is None and (problem := json.loads(self._body)).get("applied") == "no":
+            await serve(self._write, self._hold, self._send)
+            if self._head is None and self._body and (problem := json.loads(self._body)).get("applied") == "no":
                 error = self._refusal(problem["detail"], ownership)
+        except Problem as refusal:
+            error = None if refusal.applied else self._refusal(refusal.detail, ownership)
         except Exception as failure:  # noqa: BLE001 -- after the grant, the commit finds out whether the loan still holds
             cause = f": {failure!r}"
         finally:
-            del self._scope[ADOPTER]  # a reference cycle
+            self._write.adopt = None  # a reference cycle
+            self._write.upload.close()
             if not self.granted.done():
                 self.granted.set_exception(error or LenderLost(f"the owner of {self._key} was lost{cause}."))
+
+    async def _hold(self, loan: Loan) -> bool:
+        """Take a loan from this instance itself."""
+        if not self.granted.done():
+            self.granted.set_result(loan)
+        await self._ended
+        return self._write.is_settled
 
     def _adopt(self, call: Call) -> bool:
         """Take over a call whose loan has arrived whole. A refusal, or a slow or large loan, goes through `_send`."""
@@ -93,12 +109,6 @@ class Borrowing:
         if owner is not None and owner.synod[:4] in ("", "0.3.", "0.4."):
             detail = "its owner runs a version of synod before 0.5.0. Upgrade all instances before you set atomic=True."
         return NotApplied(f"{self._key} could not join the transaction: {detail}")
-
-    async def _receive(self) -> Message:
-        if self._is_body_read:
-            return await self._ended
-        self._is_body_read = True
-        return {"type": "http.request", "body": b"", "more_body": False}
 
     async def _send(self, message: Message) -> None:
         if message["type"] == "http.response.start":

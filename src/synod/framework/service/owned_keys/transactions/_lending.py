@@ -1,4 +1,6 @@
-"""Lends a key to a transaction. A loan is an internal write whose response stays open for as long as the key is lent.
+"""Lends a key to a transaction. A loan is a write that holds the key until its borrower is done.
+
+For a borrower in another instance, its response stays open for that long.
 
 the borrower                    the owner of the key
 ------------------------------  ---------------------------------------------------------------------------
@@ -13,65 +15,24 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable
 from contextvars import Context
-from typing import Final, NamedTuple
+from functools import partial
+from typing import Final
 
 from synod.base import NotApplied, SynodError
-from synod.framework.service.asgi import Problem, Receive, Scope, Send
-from synod.framework.service.peers import FUNCTIONS_PREFIX, SETTLED, InstanceMonitor
-from synod.framework.service.routes import Keyed
-from synod.framework.shards import WAIT_S, Busy, Holder, Ownership, Run, current_run, shard_of
+from synod.framework.service.asgi import Problem, Receive, Send
+from synod.framework.service.owned_keys.kinds import LEND_PATH, LOAN_HEADER
+from synod.framework.service.peers import SETTLED, InstanceMonitor
+from synod.framework.shards import Holder, Ownership, Run, current_run, shard_of
 from synod.framework.state import Loan, Store, cause_of
 
-LEND_PATH: Final = FUNCTIONS_PREFIX + ".lend"
-"""0.4.0 rejects this path as an unknown function."""
-
-LOAN_HEADER: Final = b"loan"
+Hold = Callable[[Loan], Awaitable[bool]]
+"""Passes a loan to its borrower, and returns at its end whether the borrower has settled it."""
 
 _RETRY_S: Final = 0.1
 
 
-class LoanRequest(NamedTuple):
-    """What a borrower asks for.
-
-    Attributes:
-        key: the key.
-        borrower: the name of the borrowing instance.
-        busy: what to do if the key is in use.
-        wait_s: the longest wait for the key; None for the default, which is extended while the queue moves.
-        hold_s: after this time, the lender revokes the loan.
-    """
-
-    key: str
-    borrower: str
-    busy: Busy
-    wait_s: float | None
-    hold_s: float
-
-    @classmethod
-    def of(cls, scope: Scope) -> LoanRequest:
-        """Read the header of a request, or raise `Problem`. Later versions may append fields."""
-        try:
-            return cls(*json.loads(dict(scope["headers"])[LOAN_HEADER])[: len(cls._fields)])
-        except (KeyError, TypeError, ValueError):
-            raise Problem(400, "the request does not name a key to borrow") from None
-
-    @property
-    def keyed(self) -> Keyed:
-        """The options of the write that holds the key for the borrower."""
-        return Keyed("", self.busy, WAIT_S if self.wait_s is None else self.wait_s, self.hold_s, read_only=True)
-
-
-async def lend(
-    ownership: Ownership,
-    store: Store,
-    load: Callable[[Run], Awaitable[Loan]],
-    borrower: str,
-    receive: Receive,
-    _scope: Scope,
-    _buffered_receive: Receive,
-    send: Send,
-) -> None:
-    """Lend the key that the current run holds. `receive` is the server's own, because the buffered one costs a task."""
+async def lend(ownership: Ownership, store: Store, load: Callable[[Run], Awaitable[Loan]], hold: Hold) -> None:
+    """Lend the key that the current run holds."""
     run = current_run()
     try:
         loan = await load(run)
@@ -81,17 +42,38 @@ async def lend(
     turn, is_settled = run.turn, False
     assert turn is not None
     turn.is_answered = True  # the borrower responds before the loan ends, which must not cause a 409 with busy="refuse"
-    # A borrower that was replaced cannot commit, because it loses the fence of its own key.
-    monitor = InstanceMonitor(ownership.directory, borrower, lambda: turn.cancel(f"{borrower} has left"), lambda: True)
     try:
-        head = json.dumps([len(loan.state), loan.token, loan.terms]).encode()
-        await send({"type": "http.response.start", "status": 200, "headers": [(LOAN_HEADER, head)]})
-        await send({"type": "http.response.body", "body": loan.state, "more_body": True})
-        is_settled = (await receive()).get(SETTLED, False)
+        is_settled = await hold(loan)
     finally:
-        monitor.stop()
         if not is_settled:
             _revoke(ownership, store, run, loan)
+
+
+async def lend_to_peer(
+    ownership: Ownership,
+    store: Store,
+    load: Callable[[Run], Awaitable[Loan]],
+    borrower: str,
+    receive: Receive,
+    send: Send,
+) -> None:
+    """Lend to another instance. `receive` is the server's own, because the buffered one costs a task."""
+    turn = current_run().turn
+    assert turn is not None
+    cancel = partial(turn.cancel, f"{borrower} has left")
+
+    async def hold(loan: Loan) -> bool:
+        # A borrower that was replaced cannot commit, because it loses the fence of its own key.
+        monitor = InstanceMonitor(ownership.directory, borrower, cancel, lambda: True)
+        try:
+            head = json.dumps([len(loan.state), loan.token, loan.terms]).encode()
+            await send({"type": "http.response.start", "status": 200, "headers": [(LOAN_HEADER, head)]})
+            await send({"type": "http.response.body", "body": loan.state, "more_body": True})
+            return bool((await receive()).get(SETTLED))
+        finally:
+            monitor.stop()
+
+    await lend(ownership, store, load, hold)
     await send({"type": "http.response.body", "body": b""})
 
 

@@ -17,12 +17,13 @@ import asyncio
 import hashlib
 import threading
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from contextvars import Token
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, Protocol
 
 from synod.base import NotApplied, UserError, measure
 from synod.formats.state import StoredCall
+from synod.framework.service.asgi import Send
 from synod.framework.service.routes import Keyed
 from synod.framework.shards import Run, is_creation_key
 from synod.framework.state import (
@@ -44,8 +45,6 @@ from ._held_keys import HeldKeys, MustNotWait
 from ._restart import Reason, Restart, forced_restarts
 from ._savepoint import CURRENT, Savepoint
 
-TRANSACTION_IN_SCOPE: Final = "synod.transaction"
-
 KEYS_MAX: Final = 32
 CHANGED_BYTES_MAX: Final = 512 << 10
 """With the paths, the response and the calls, a commit stays below the cell's limit of 1 MB."""
@@ -57,6 +56,12 @@ _CONFLICT_PAUSE_S: Final = 0.05
 """Gives a lost key's next owner time to appear."""
 
 _creating: Final = threading.Lock()  # a request's threads may call functions too
+
+
+class StatefulHandler(Protocol):
+    """A `Handler` that loads and saves state, and can do that as a part of a transaction."""
+
+    def __call__(self, send: Send, transaction: Transaction | None = None) -> Awaitable[None]: ...
 
 
 class Transaction:

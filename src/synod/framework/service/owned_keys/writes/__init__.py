@@ -1,10 +1,20 @@
-"""Takes a write to the owner of its key, and runs it there. Start with `_keyed_write`."""
+"""Takes a write to the owner of its key, and runs it there. Start with `_loops`, then `_steps`."""
 
 from __future__ import annotations
 
-from ._edge_write import edge_write
-from ._keyed_write import keyed_write
+from ._failures import FAILURES, respond_to_failure
+from ._loops import keyed_write, local_loan, peer_loan, stored_call_write
 from ._response_guard import with_connection_close
 from ._unprotected import UnprotectedWrites, run_without_key
 
-__all__ = ["UnprotectedWrites", "edge_write", "keyed_write", "run_without_key", "with_connection_close"]
+__all__ = [
+    "FAILURES",
+    "UnprotectedWrites",
+    "keyed_write",
+    "local_loan",
+    "peer_loan",
+    "respond_to_failure",
+    "run_without_key",
+    "stored_call_write",
+    "with_connection_close",
+]

@@ -17,30 +17,17 @@ Start with `edge_write`.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from typing import Final
 
-from synod.framework.service.asgi import (
-    UNAPPLIED,
-    UPLOAD_S,
-    App,
-    BodyRejected,
-    Effects,
-    Message,
-    Problem,
-    Receive,
-    Scope,
-    Send,
-    Upload,
-)
+from synod.framework.service.asgi import UNAPPLIED, Effects, Message, Problem, Send
 from synod.framework.service.owned_keys.hosting import RETRY_AFTER_S, ResponseFinalizer, SiteCalls, expected
 from synod.framework.service.owned_keys.instance import EdgeLink, LocalInstance
-from synod.framework.service.owned_keys.retries import OPTIONS_IN_SCOPE, ids_of, is_repeatable
-from synod.framework.service.peers import Broken, chain_of
-from synod.framework.service.routes import Keyed
-from synod.framework.shards import EXTENSION_S, DefaultWait, Directory, Instance, RunIds
+from synod.framework.service.owned_keys.kinds import Write
+from synod.framework.service.peers import Broken
+from synod.framework.shards import Directory, Instance
 
 from ._forwarder import Forwarder
+from ._steps import Steps
 
 _SHARES_MIN: Final = 16
 """A site's instance takes at most one of this many shares of the space for automatic retries. Nobody counts the sites."""
@@ -48,17 +35,8 @@ _SHARES_MIN: Final = 16
 _OFFLINE: Final = "this edge site cannot reach its cell"
 
 
-async def edge_write(
-    instance: LocalInstance,
-    app: App,
-    scope: Scope,
-    receive: Receive,
-    send: Send,
-    key: str,
-    keyed: Keyed,
-    max_body_bytes: int | None,
-) -> None:
-    """Forward a write of an instance at an edge site. `keyed_write` describes the arguments; `app` only limits the body.
+async def edge_write(instance: LocalInstance, loop: asyncio.AbstractEventLoop, write: Write, send: Send) -> None:
+    """Forward a write of an instance at an edge site.
 
     Raises:
         Problem: the write did not run, or its outcome is unknown.
@@ -66,9 +44,10 @@ async def edge_write(
     """
     assert instance.edge is not None
     effects, response = Effects.current(), _HeldResponse(instance.edge, send)
+    steps = Steps(instance, loop, write, response.send)
     effects.note()
     try:
-        await _write(instance, app, scope, receive, response, key, keyed, max_body_bytes)
+        await _write(steps, write, instance.edge, instance.ownership.directory, response)
     except (Problem, Broken) as failure:
         SiteCalls.current().has_failed = True
         if isinstance(failure, Problem) and not failure.applied:
@@ -78,54 +57,25 @@ async def edge_write(
         effects.retract()
 
 
-async def _write(
-    instance: LocalInstance,
-    app: App,
-    scope: Scope,
-    receive: Receive,
-    response: _HeldResponse,
-    key: str,
-    keyed: Keyed,
-    max_body_bytes: int | None,
-) -> None:
-    link, directory, stateful = instance.edge, instance.ownership.directory, instance.stateful
-    assert link is not None
+async def _write(steps: Steps, write: Write, link: EdgeLink, directory: Directory, response: _HeldResponse) -> None:
     if not await link.is_online():
         raise _not_sent()
-    scope[OPTIONS_IN_SCOPE] = keyed
-    upload = Upload(receive)
-    with contextlib.ExitStack() as stack:
-        stack.callback(upload.close)
-        try:
-            await upload.read(UPLOAD_S, app, scope, max_body_bytes)
-        except BodyRejected as refused:
-            raise Problem(refused.status, f"{refused}. The request was not applied.") from refused.__cause__
-        ids, respond = ids_of(scope, upload, chain_of(scope)), response.send
-        if stateful is not None and ids.idempotency_key is None and _is_repeatable(directory, key, keyed):
-            automatic = stateful.automatic_keys.take(scope, respond, max(len(directory.instances), _SHARES_MIN))
-            if automatic is not None:
-                stack.callback(stateful.automatic_keys.settle, automatic, scope)
-                ids, respond = RunIds(automatic.text, None, ids.chain), automatic.send  # type: ignore[assignment]  # also a `Send`
-        until = asyncio.get_running_loop().time() + keyed.wait_s
-        latest = until + EXTENSION_S if type(keyed.wait_s) is DefaultWait else 0.0
-        forwarder = Forwarder(instance, scope, upload, respond, key, keyed, ids, until, latest, is_internal=False)
-        try:
-            await _forward_while_online(link, forwarder, directory, key)
-            await response.finish()
-        except (Problem, Broken) as failure:
-            finalizer = ResponseFinalizer.of(scope)
-            finalizer.is_broken_off = response.is_begun
-            if response.is_begun:
-                raise expected(Broken(str(failure), is_begun=True)) from None
-            finalizer.headers = []
-            problem = failure if isinstance(failure, Problem) else Problem(502, str(failure), applied=True)
-            raise forwarder.after_attempts(problem) from None
-
-
-def _is_repeatable(directory: Directory, key: str, keyed: Keyed) -> bool:
-    """Return whether a write gets an automatic idempotency key, as it would from an instance in the cell."""
-    is_atomic = {each.is_atomic for each in directory.instances.values()} == {True}
-    return is_atomic and is_repeatable(key, keyed)
+    await steps.read_body()
+    if {each.is_atomic for each in directory.instances.values()} == {True}:
+        steps.add_automatic_key(max(len(directory.instances), _SHARES_MIN))
+    try:
+        await _forward_while_online(link, steps.forwarder, directory, write.key)
+        await response.finish()
+    except (Problem, Broken) as failure:
+        finalizer = ResponseFinalizer.of(write.scope)
+        finalizer.is_broken_off = response.is_begun
+        if response.is_begun:
+            raise expected(Broken(str(failure), is_begun=True)) from None
+        finalizer.headers = []
+        problem = failure if isinstance(failure, Problem) else Problem(502, str(failure), applied=True)
+        raise steps.after_attempts(problem) from None
+    finally:
+        steps.settle_automatic_key()
 
 
 def _not_sent() -> Problem:

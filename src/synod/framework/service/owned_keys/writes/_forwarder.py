@@ -34,19 +34,18 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from synod.framework.service.asgi import APPLIED_HEADER, Message, Problem, Scope, Send, Upload
+from synod.framework.service.asgi import APPLIED_HEADER, Message, Problem, Scope, Send
 from synod.framework.service.owned_keys.hosting import FINALIZER_IN_SCOPE, ResponseFinalizer, expected, unreachable
 from synod.framework.service.owned_keys.instance import LocalInstance
+from synod.framework.service.owned_keys.kinds import Write, scope_for_owner
 from synod.framework.service.peers import (
-    ADOPTER,
     BODY_BYTES_MAX,
     FORWARD_HEADER,
-    FUNCTIONS_PREFIX,
     GONE_S,
     LINK_VERSION,
     RESENT,
-    SETTLED,
     Broken,
+    Headers,
     InstanceMonitor,
     Link,
     Misdirected,
@@ -58,9 +57,10 @@ from synod.framework.service.peers import (
     peer_of,
     prove_write_access,
 )
-from synod.framework.service.routes import Keyed
 from synod.framework.service.transport import ATTEMPTS_MAX
-from synod.framework.shards import AUTOMATIC_KEY_PREFIX, EXTENSION_S, Elsewhere, Instance, RunElsewhere, RunIds
+from synod.framework.shards import AUTOMATIC_KEY_PREFIX, EXTENSION_S, Elsewhere, Instance, RunElsewhere
+
+from ._wait import KeyWait
 
 _log = logging.getLogger("synod.service._write")
 
@@ -72,59 +72,34 @@ _QUEUED_S: Final = 1.0
 
 
 class Forwarder:
-    """The attempts to forward one write. `keyed_write` describes the arguments.
-
-    `until` is the end of the wait for the key. A default wait can be extended up to `latest`, which is otherwise 0.
-    """
+    """The attempts to forward one write. `send` receives the response, and `wait` limits the attempts."""
 
     __slots__ = (
-        "_ids",
+        "_has_id",
         "_instance",
         "_is_automatic",
         "_is_begun",
-        "_is_internal",
-        "_key",
-        "_keyed",
-        "_latest",
         "_lost",
         "_maybe_applied",
         "_refusal",
-        "_scope",
         "_send",
-        "_until",
-        "_upload",
+        "_wait",
+        "_write",
         "follows_run",
         "sent_on",
     )
 
-    def __init__(
-        self,
-        instance: LocalInstance,
-        scope: Scope,
-        upload: Upload,
-        send: Send,
-        key: str,
-        keyed: Keyed,
-        ids: RunIds,
-        until: float,
-        latest: float,
-        is_internal: bool,
-    ) -> None:
+    def __init__(self, instance: LocalInstance, write: Write, send: Send, wait: KeyWait) -> None:
         self.follows_run = True
         """Whether the write may go to a former owner that still runs a request for the key. This is tried once."""
         self.sent_on: Link | PeerResponse | None = None
         """Where the current attempt is in flight; None until it is sent, and between attempts."""
         self._instance = instance
-        self._scope = scope
-        self._upload = upload
+        self._write = write
         self._send = send
-        self._key = key
-        self._keyed = keyed
-        self._ids = ids
-        self._until = until
-        self._latest = latest
-        self._is_internal = is_internal
-        self._is_automatic = (ids.idempotency_key or "").startswith(AUTOMATIC_KEY_PREFIX)
+        self._wait = wait
+        self._has_id = write.ids.idempotency_key is not None
+        self._is_automatic = (write.ids.idempotency_key or "").startswith(AUTOMATIC_KEY_PREFIX)
         self._lost: list[str] = []
         """The owner of each attempt that may have been applied."""
         self._maybe_applied = ""
@@ -143,50 +118,27 @@ class Forwarder:
             Problem: no further attempt is allowed.
             Broken: the response was cut short.
         """
+        write, instance = self._write, self._instance
         if isinstance(elsewhere, RunElsewhere):  # only the owner knows of that run, so it always forwards
             self.follows_run = False
-        elif self._is_internal and FORWARD_HEADER not in dict(self._scope["headers"]):
-            raise Problem(421, str(Elsewhere(self._key, owner)))  # the sender retries, so requests cannot circle
+        elif not write.may_forward:
+            raise Problem(421, str(Elsewhere(write.key, owner)))
         if elsewhere is not None:
-            self._renew_wait()
+            self._wait.extend()
         if self._lost:
             self.check_survivor(owner.name)
-        scope, instance, body = self._scope, self._instance, self._upload.whole
-        if body is None and self._upload.left <= BODY_BYTES_MAX:  # it has arrived in several parts
-            body = b"".join(self._upload.parts())
-        more_headers = [chain_header(self._ids.chain)] if self._ids.chain else []
-        if RESENT in scope["headers"]:
-            more_headers.append(RESENT)
-        is_function = scope["path"].startswith(FUNCTIONS_PREFIX)  # a call is often cancelled early
-        if is_function and not owner.caller_hash and instance.stateful is None and not self._maybe_applied:
-            # With an idempotency key, an owner of 0.3.0 would reject a function's second block of `synod.fenced`.
-            scope = {**scope, "headers": [pair for pair in scope["headers"] if pair[0] != b"idempotency-key"]}
-            self._scope, self._ids = scope, self._ids._replace(idempotency_key=None)
-        if (edge := instance.edge) is not None:  # its release may have other keys, and its table may be old
-            more_headers.append((FORWARD_HEADER, b"yes"))
+        scope, more_headers = self._request_for(owner)
         try:
-            if is_function:
-                prove = prove_write_access if edge is None else edge.prove_write_access
+            if write.kind != "request":
+                prove = prove_write_access if instance.edge is None else instance.edge.prove_write_access
                 more_headers.append(await prove(instance.ownership.directory))
+            if (body := write.upload.whole) is None and write.upload.left <= BODY_BYTES_MAX:  # it has several parts
+                body = b"".join(write.upload.parts())
             has_link = owner.link == LINK_VERSION and instance.loop is asyncio.get_running_loop()
             if has_link and body is not None and (head := encode_request(scope, body, more_headers)) is not None:
-                link = instance.links.writable.get(owner.name) or await self._open(owner)
-                call, adopt, is_adopted = link.call(head, body), scope.get(ADOPTER), False
-                self.sent_on = link
-                try:
-                    if not is_function or adopt:
-                        await call.pending
-                    if adopt and (is_adopted := adopt(call)):
-                        return True
-                    if call.is_complete and not self._maybe_applied and FINALIZER_IN_SCOPE not in scope:
-                        await call.pass_back(self._send)
-                        return True
-                    await self._supervise(owner, partial(call.follow, self._upload, self._send_noted))
-                finally:
-                    if not call.is_complete and not is_adopted:
-                        call.abandon(is_settled=scope.get(SETTLED, False))
+                await self._by_link(owner, head, body)
             else:
-                await self._supervise(owner, partial(self._by_http, owner, more_headers, is_function=is_function))
+                await self._supervise(owner, partial(self._by_http, owner, scope, more_headers))
         except (Misdirected, NotSent) as failure:
             self.sent_on = None
             self._check_time(owner, failure)
@@ -209,27 +161,61 @@ class Forwarder:
 
     async def _open(self, owner: Instance) -> Link:
         """Wait for a link until the key moves. Its new owner may then need a session timeout to get the lock."""
-        owner_now = partial(self._instance.ownership.directory.owner_of, self._key)
+        owner_now = partial(self._instance.ownership.directory.owner_of, self._write.key)
         before = owner_now()
         try:
             return await self._instance.links.open(owner, lambda: owner_now() != before)
         finally:
             if owner_now() != before:
-                self._renew_wait()
+                self._wait.extend()
 
-    async def _by_http(self, owner: Instance, more_headers: list[tuple[bytes, bytes]], *, is_function: bool) -> None:
+    def _request_for(self, owner: Instance) -> tuple[Scope, Headers]:
+        """Return the write as an HTTP request, and the headers that only the internal port trusts."""
+        write, scope = self._write, scope_for_owner(self._write)
+        is_old = write.kind != "request" and not owner.caller_hash
+        if is_old and self._instance.stateful is None and not self._maybe_applied:
+            self._has_id = False  # with one, an owner of 0.3.0 would reject a function's second block of `synod.fenced`
+        if write.ids.idempotency_key is not None and not self._has_id:
+            scope = {**scope, "headers": [pair for pair in scope["headers"] if pair[0] != b"idempotency-key"]}
+        more_headers = [chain_header(write.chain)] if write.chain else []
+        if write.is_resent:
+            more_headers.append(RESENT)
+        if self._instance.edge is not None:  # its release may have other keys, and its table may be old
+            more_headers.append((FORWARD_HEADER, b"yes"))
+        return scope, more_headers
+
+    async def _by_link(self, owner: Instance, head: bytes, body: bytes) -> None:
+        write = self._write
+        link = self.sent_on = self._instance.links.writable.get(owner.name) or await self._open(owner)
+        call, is_adopted = link.call(head, body), False
+        try:
+            if (
+                write.kind == "request" or write.adopt
+            ):  # a call is often canceled early, so it watches its caller at once
+                await call.pending
+            if write.adopt and (is_adopted := write.adopt(call)):
+                return
+            if call.is_complete and not self._maybe_applied and FINALIZER_IN_SCOPE not in write.scope:
+                await call.pass_back(self._send)
+            else:
+                await self._supervise(owner, partial(call.follow, write.upload, self._send_noted))
+        finally:
+            if not call.is_complete and not is_adopted:
+                call.abandon(is_settled=write.is_settled)
+
+    async def _by_http(self, owner: Instance, scope: Scope, more_headers: Headers) -> None:
         if not owner.address:
             raise NotSent(f"{owner.name} does not accept requests")
         await forward(
             self._instance.peer_client,
             peer_of(owner),
-            self._scope,
-            self._upload.receive,
+            scope,
+            self._write.upload.receive,
             self._send_noted,
             more_headers=more_headers,
-            size=self._upload.left,
+            size=self._write.upload.left,
             connect_s=self._instance.links.connect_s,
-            watch_from_start=is_function,
+            watch_from_start=self._write.kind != "request",
             on_sent=self._note_sent,
         )
 
@@ -249,10 +235,15 @@ class Forwarder:
         directory = self._instance.ownership.directory
         monitor = InstanceMonitor(directory, owner.name, lambda: timeout.reschedule(0.0), self._may_go_to_successor)
         loop = asyncio.get_running_loop()
-        started, limit_s = loop.time(), self._keyed.wait_s + self._keyed.run_s + GONE_S
+        started, limit_s = loop.time(), self._write.keyed.wait_s + self._write.keyed.run_s + GONE_S
 
         def extend() -> None:  # an owner that still answers pings may have extended the write's wait
-            if self._latest and self._instance.links.is_heard(owner.name) and timeout.when() and not timeout.expired():
+            if (
+                self._wait.latest
+                and self._instance.links.is_heard(owner.name)
+                and timeout.when()
+                and not timeout.expired()
+            ):
                 timeout.reschedule(started + limit_s + EXTENSION_S)
 
         extension = loop.call_later(limit_s - GONE_S, extend)
@@ -261,7 +252,7 @@ class Forwarder:
                 await attempt()
         except Misdirected:
             if loop.time() - started > _QUEUED_S:
-                self._renew_wait()
+                self._wait.extend()
             raise
         except TimeoutError:
             raise Broken(f"{owner.name} stopped responding", is_begun=self._is_begun) from None
@@ -271,12 +262,8 @@ class Forwarder:
 
     def _may_go_to_successor(self) -> bool:
         """Return whether a takeover ends this attempt. It does so only once, because the handler may be what stalls its owners."""
-        is_loan = ADOPTER in self._scope  # its borrower asks again
-        return (is_loan or self._ids.idempotency_key is not None) and not self._is_begun and not self._lost
-
-    def _renew_wait(self) -> None:
-        """Start a default wait again, because the key has moved while the write was in its queue."""
-        self._until = max(self._until, min(asyncio.get_running_loop().time() + self._keyed.wait_s, self._latest))
+        is_loan = self._write.adopt is not None  # its borrower asks again
+        return (is_loan or self._has_id) and not self._is_begun and not self._lost
 
     async def _send_noted(self, message: Message) -> None:
         """Pass a response on, unless it is a rejection that `after_attempts` must correct."""
@@ -286,49 +273,50 @@ class Forwarder:
             return
         self._is_begun = True
         if message["type"] == "http.response.start":
-            ResponseFinalizer.of(self._scope).headers = list(message["headers"])
+            ResponseFinalizer.of(self._write.scope).headers = list(message["headers"])
         await self._send(message)
 
     def _note_loss(self, owner: Instance, broken: Broken) -> None:
         """Return only if a write that may have been applied can be sent again."""
         instance = self._instance
         if self._is_begun:
-            ResponseFinalizer.of(self._scope).is_broken_off = True
+            ResponseFinalizer.of(self._write.scope).is_broken_off = True
             _log.info(
                 "%s: the response to a write to %s was cut short: %s. The log of the key's owner gives the reason.",
                 instance.service,
-                self._key,
+                self._write.key,
                 broken,
             )
             raise expected(broken) from None  # the owner logs the cause
         self._maybe_applied = str(broken)
         self._refusal.clear()
         self._lost.append(owner.name)
-        attempts_max = (1 if self._is_internal else 2) if self._is_automatic else ATTEMPTS_MAX
-        is_repeatable = instance.ownership.settings.fenced and self._ids.idempotency_key is not None
+        attempts_max = (1 if self._write.is_internal else 2) if self._is_automatic else ATTEMPTS_MAX
+        is_repeatable = instance.ownership.settings.fenced and self._has_id
         if not is_repeatable or len(self._lost) >= attempts_max:
             raise Problem(502, f"the owner of the key was lost: {broken}", applied=True) from None
-        self._scope["headers"] = [*self._scope["headers"], RESENT]  # in the scope, because the write may run here next
-        self._until = asyncio.get_running_loop().time() + self._keyed.wait_s  # the lost attempt may have used it up
+        self._write.is_resent = True
+        self._wait.restart()  # the lost attempt may have used it up
 
     def _check_time(self, owner: Instance, failure: Exception) -> None:
         if not self._instance.has_cell:
             what = "this instance has shut down, and cannot forward the request. The request was not applied."
             raise Problem(503, what, retry_after_s=1) from None
-        if asyncio.get_running_loop().time() > self._until:
+        if self._wait.is_over:
             if (edge := self._instance.edge) is not None and isinstance(failure.__cause__, OSError):
                 edge.warn_of_closed_port(owner.address, failure.__cause__)
             why = unreachable(owner, failure, is_cell_connected=self._instance.cell.state == "connected")
-            what = f"the owner of {self._key} could not be reached in time: {why}. The request was not applied."
+            what = f"the owner of {self._write.key} could not be reached in time: {why}. The request was not applied."
             raise Problem(503, what, retry_after_s=1) from None
 
     async def pause(self) -> float:
         """Wait until the instances or their shards change, for at most `_RETRY_S`. Return the rest of the wait for the key."""
-        self._upload.rewind()
+        self._write.upload.rewind()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_RETRY_S):
                 await self._instance.ownership.directory.changed()
-        return max(self._until - asyncio.get_running_loop().time(), 0.0)
+        self._wait.count_down()
+        return self._wait.left_s
 
     def after_attempts(self, problem: Problem) -> Problem:
         """Return the response for a write that ends with a problem. After an uncertain attempt, it is never "not applied".

@@ -87,11 +87,11 @@ class ResponseGuard:
         if kind == "http.response.start":
             self.outer_state.update(self.state)
             status = self.status = message.get("status", 0)
-            headers = [*message.get("headers", ())]
-            names = {*map(bytes.lower, dict(headers))}
-            has_length = b"content-length" in names
-            if APPLIED_HEADER in names:
-                headers = [pair for pair in headers if pair[0].lower() != APPLIED_HEADER]
+            headers, has_length = [], False
+            for pair in message.get("headers", ()):
+                if (name := pair[0].lower()) != APPLIED_HEADER:
+                    has_length |= name == b"content-length"
+                    headers.append(pair)
             headers.append((_TOKEN_NAME, b"%d" % self._run.token))
             message = {**message, "headers": headers}
             self._is_stream = not has_length and status != 500 and not self._turn.why
@@ -118,6 +118,12 @@ class ResponseGuard:
                 await finish_within(PAUSE_S, steps, waits_for)
             except TimeoutError:
                 raise ConnectionError(f"the client read nothing of its response for {PAUSE_S:g} s") from None
+
+    @property
+    def is_unchecked(self) -> bool:
+        """Whether the run has ended by itself, and nothing that it did has checked its fencing token."""
+        run = self._run
+        return not (run.has_used_state or run.blocks or run.calls or self._turn.why)
 
     async def _release(self) -> None:
         """Send what was held back."""

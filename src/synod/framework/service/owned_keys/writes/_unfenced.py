@@ -13,10 +13,10 @@ import re
 import weakref
 from typing import Final
 
-from synod.framework.service.asgi import Scope, writes_by_method
+from synod.framework.service.asgi import SAFE_METHODS
 from synod.framework.service.owned_keys.instance import LocalInstance
+from synod.framework.service.owned_keys.kinds import Write
 from synod.framework.service.owned_keys.saving import REPEAT_ELSEWHERE
-from synod.framework.service.routes import Keyed
 
 _log = logging.getLogger("synod.service._unfenced")
 
@@ -38,20 +38,17 @@ _WITH_DIGIT: Final = re.compile(r"[^/]*\d[^/]*")
 _warned: Final[weakref.WeakKeyDictionary[LocalInstance, set[object]]] = weakref.WeakKeyDictionary()
 
 
-def warn_if_unfenced(
-    instance: LocalInstance, scope: Scope, key: str, keyed: Keyed, status: int, *, is_atomic: bool
-) -> None:
-    """Log, once for each route, a request that ended without a block although it must be assumed to have written."""
-    if status >= 400 or status in REPEAT_ELSEWHERE or keyed.read_only or not writes_by_method(scope):
+def warn_if_unfenced(instance: LocalInstance, write: Write, status: int) -> None:
+    """Log, once for each route, a write that ended without a block although it must be assumed to have written."""
+    if status >= 400 or status in REPEAT_ELSEWHERE or write.keyed.read_only or write.method in SAFE_METHODS:
         return
     # Starlette and FastAPI name the handler in the scope, Litestar the route. For others, leave the ids out of the path.
-    handler = scope.get("endpoint")
-    route = getattr(handler, "__code__", None) or scope.get("path_template")
+    route = getattr(write.scope.get("endpoint"), "__code__", None) or write.scope.get("path_template")
     if route is None:
-        path = scope["path"]
-        route = _WITH_DIGIT.sub("*", path.replace(key, key.rpartition("/")[0] + "/*", 1))
+        route = _WITH_DIGIT.sub("*", write.path.replace(write.key, write.key.rpartition("/")[0] + "/*", 1))
     warned = _warned.setdefault(instance, set())
-    if (scope["method"], route) in warned or len(warned) >= ROUTES_MAX:
+    if (write.method, route) in warned or len(warned) >= ROUTES_MAX:
         return
-    warned.add((scope["method"], route))
-    _log.warning("%s: %s %s %s", instance.service, scope["method"], scope["path"], _ATOMIC if is_atomic else _FENCED)
+    warned.add((write.method, route))
+    cause = _ATOMIC if instance.is_atomic and write.keyed.busy != "share" else _FENCED
+    _log.warning("%s: %s %s %s", instance.service, write.method, write.path, cause)

@@ -9,10 +9,12 @@ from __future__ import annotations
 import logging
 import re
 from contextlib import nullcontext
+from functools import partial
 from typing import Final
 
-from synod.framework.service.asgi import App, Message, Problem, Receive, Scope, Send, writes_by_method
+from synod.framework.service.asgi import App, Message, Problem, Receive, Scope, Send, Upload, writes_by_method
 from synod.framework.service.owned_keys.hosting import unkeyed_request
+from synod.framework.service.owned_keys.kinds import Write
 from synod.framework.service.owned_keys.retries import CURRENT_CALLS, CallIds, idempotency_key_of
 from synod.framework.service.peers import chain_of, propagating_chain
 from synod.framework.service.routes import Route
@@ -40,8 +42,9 @@ async def run_without_key(app: App, scope: Scope, receive: Receive, send: Send) 
     with nullcontext() if "synod" in scope else without_run(), propagating_chain(chain), unkeyed_request():
         if "synod" in scope:
             await app(scope, receive, send)
-        elif scope["type"] == "http" and (key := idempotency_key_of(scope)) and writes_by_method(scope):
-            await CallIds(key, scope, None).serve(app, scope, receive, send)
+        elif scope["type"] == "http" and (key := idempotency_key_of(scope["headers"])) and writes_by_method(scope):
+            calls = CallIds(key, Write("request", scope["path"], scope["headers"], Upload(receive), scope), None)
+            await calls.serve(partial(app, scope, calls.hashing(receive)), send)
         else:
             before = CURRENT_CALLS.set(None)
             try:
