@@ -16,6 +16,7 @@ import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
+from types import SimpleNamespace
 
 import duckdb
 import pytest
@@ -344,3 +345,19 @@ def test_the_commands_of_the_guide(cell, replica):
     for name in ("query", "parquet", "backup"):
         command, _, output = example(page("guide/sql"), name).partition("\n")
         assert run(*shlex.split(command)[2:]).stdout == output
+
+
+def test_a_signal_while_the_thread_of_a_query_starts_interrupts_the_query(monkeypatch):
+    began, interrupted, start = threading.Event(), threading.Event(), threading.Thread.start
+
+    def start_and_exit(thread):
+        start(thread)
+        assert began.wait(PATIENCE_S)
+        raise SystemExit(128 + signal.SIGTERM)
+
+    monkeypatch.setattr(threading.Thread, "start", start_and_exit)
+    with pytest.raises(SystemExit):
+        _sql._interruptibly(
+            SimpleNamespace(interrupt=interrupted.set), lambda: began.set() or interrupted.wait(PATIENCE_S)
+        )
+    assert interrupted.is_set()

@@ -17,6 +17,7 @@ import json
 import re
 import sys
 import tempfile
+import threading
 from collections.abc import Callable, Iterable, Iterator
 from concurrent import futures
 from pathlib import Path
@@ -92,14 +93,23 @@ def query(fill: Callable[[Snapshot], None], sql: str, *, as_json: bool) -> None:
 
 def _interruptibly(database: DuckDBPyConnection, work: Callable[[], _T]) -> _T:
     """Run a step of a query in a thread. In the main thread, DuckDB can replace or lose the exception of a signal."""
-    with futures.ThreadPoolExecutor(1) as pool:
-        step = pool.submit(work)
-        try:
-            return step.result()
-        finally:
-            while not step.done():  # an interrupt before the statement has begun is lost
-                database.interrupt()
-                futures.wait([step], _INTERRUPT_AGAIN_S)
+    step: futures.Future[_T] = futures.Future()  # it exists first, because a signal can arrive while the thread starts
+
+    def run() -> None:
+        if step.set_running_or_notify_cancel():
+            try:
+                step.set_result(work())
+            except BaseException as error:  # noqa: BLE001 -- `result` raises it again
+                step.set_exception(error)
+
+    try:
+        threading.Thread(target=run).start()
+        return step.result()
+    finally:
+        step.cancel()
+        while not step.done():  # an interrupt before the statement has begun is lost
+            database.interrupt()
+            futures.wait([step], _INTERRUPT_AGAIN_S)
 
 
 def _as_text(result: DuckDBPyRelation) -> Iterator[str]:
