@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from asyncio import get_running_loop
 from collections.abc import Callable
 from functools import partial
@@ -57,16 +58,15 @@ class Calls:
             instance = self._lifecycle.instance or await self._lifecycle.joined()
             require_write_access(instance.ownership.directory, scope)
             write = received(scope, receive)
-            if write.kind != "loan":
-                await self.serve(instance, write, send)
+            if write.kind == "loan":
+                with contextlib.closing(write.upload):
+                    await peer_loan(instance, write, receive, send)
                 return
-            try:
-                await peer_loan(instance, write, receive, send)
-            finally:
-                write.upload.close()
         except FAILURES as error:
             if not await respond_to_failure(error, scope, send):
                 raise
+        else:
+            await self.serve(instance, write, send)
 
     async def serve(self, instance: LocalInstance, write: Write, send: Send) -> None:
         """Find the key of a call or a stored call, and run it through an instance or a client."""
