@@ -14,6 +14,7 @@ from framework.service.shop_world import until
 from framework.state.saving.simulated_world import CALM_CELL, SESSION_MS, _use_one_bucket
 from framework.state.simulated_service import Instances, repeatable_writes
 from synod.framework.service.peers import Broken, PeerClient
+from synod.framework.service.transport._owned_service import OwnedService
 from synod.sim import run
 
 
@@ -41,9 +42,23 @@ class Shop:
 
         with repeatable_writes(0, worlds) as patch:
             _use_one_bucket(patch)
+            if sender == "detour":
+                patch.setattr(OwnedService, "_pick", self._pick_a_bystander(OwnedService._pick))
             outcome = run(start, seed=0, plan=CALM_CELL, seconds=0.1, patience=60)
         assert outcome.violation is None
         return results
+
+    def _pick_a_bystander(self, pick):
+        def avoiding_the_owner(service, key, tried, affinity):
+            if not self.runs:
+                return pick(service, key, tried, affinity)
+            names = {number: each._instance.name for number, each in self._instances.services.items()}
+            owner = service._directory.owner_of(key)
+            alive = sorted(name for number, name in names.items() if number not in self.runs)
+            chosen = next((name for name in alive if owner is None or name != owner.name), alive[0])
+            return pick(service, None, {*names.values()} - {chosen}, affinity)
+
+        return avoiding_the_owner
 
     async def crash(self):
         """Stop the instance that runs the write."""
@@ -90,7 +105,7 @@ class Shop:
         await until(lambda: len(directory.table.instances) == self._count)
         await asyncio.sleep(0.5)  # until they have their locks
         key = next(f"/k/{n}" for n in itertools.count() if directory.owner_of(f"/k/{n}").name != first.name)
-        if sender == "transport":
+        if sender in ("transport", "detour"):
             async with (
                 synod.connect(self.world.hosts) as cell,
                 httpx2.AsyncClient(transport=synod.Transport(cell), timeout=None) as http,
@@ -101,8 +116,9 @@ class Shop:
                 except httpx2.ReadError:
                     status, body = 502, b"{}"
         else:
-            headers = [(b"idempotency-key", b"mine")] if sender == "client" else []
-            status, body = await self._request(0, "POST", key, headers)
+            headers = [] if sender == "instance" else [(b"idempotency-key", b"mine")]
+            for _ in range(1 + (sender == "insisting client")):
+                status, body = await self._request(0, "POST", key, headers)
         survivor = min(set(range(self._count)) - set(self.runs), default=self.runs[-1])
         return status, json.loads(body), int((await self._request(survivor, "GET", key, []))[1])
 
@@ -151,7 +167,7 @@ def test_an_applied_write_without_a_stored_response_is_not_reported_as_rejected(
 
 
 @pytest.mark.parametrize("pipelined", [False, True])
-@pytest.mark.parametrize("sender", ["instance", "transport"])
+@pytest.mark.parametrize("sender", ["instance", "client", "transport"])
 def test_a_retry_does_not_repeat_a_write_through_transport(sender, pipelined):
     async def work(shop):
         await shop.charge()
@@ -161,6 +177,22 @@ def test_a_retry_does_not_repeat_a_write_through_transport(sender, pipelined):
     shop = Shop(3, work, pipelined=pipelined)
     status, _, saved = shop.run(sender)
     assert (status, saved, shop.charges) == (502, 0, 1)
+
+
+def test_a_client_can_still_retry_a_write_that_has_used_transport():
+    async def work(shop):
+        await shop.charge()
+        if len(shop.runs) == 1:
+            await shop.crash()
+
+    shop = Shop(4, work)
+    assert (shop.run("insisting client"), shop.charges) == ([200, {}, 1], 2)
+
+
+def test_a_retry_that_crashes_another_owner_behind_a_detour_is_the_last():
+    """`Transport` sends the retry to an instance that does not own the key, and that passes it on."""
+    shop = Shop(4, Shop.crash)
+    assert (shop.run("detour")[0], len(shop.runs)) == (502, 2)
 
 
 def test_a_write_that_has_used_transport_still_commits_and_stores_its_response():

@@ -13,6 +13,7 @@ from django.urls import path
 from fastapi import BackgroundTasks, Depends, FastAPI, HTTPException
 from fastapi.responses import PlainTextResponse, RedirectResponse, StreamingResponse
 from pydantic import BaseModel
+from starlette.background import BackgroundTask
 
 import synod
 from framework.state.saving import raising_apps as apps
@@ -241,6 +242,46 @@ async def test_a_view_that_middleware_cancels_saves_nothing():
     api.add_middleware(with_timeout)
     async with (bank := Bank(api)).serving() as client:
         assert ((await client.post("/items/a")).text, await bank.values("a")) == (HIDDEN, [0])
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+async def test_a_view_that_middleware_overtakes_saves_nothing(atomic, caplog):
+    """After a timeout around `call_next`, the view is not canceled. It has done only half of its work."""
+    api, halfway, answered = FastAPI(), asyncio.Event(), asyncio.Event()
+
+    @api.post("/items/{sku}")
+    async def pay():
+        bump(), halfway.set()
+        await answered.wait()
+
+    @api.middleware("http")
+    async def with_timeout(request, call_next):
+        waiting = asyncio.create_task(call_next(request))
+        await halfway.wait()
+        waiting.cancel()
+        return PlainTextResponse("too slow", background=BackgroundTask(finish))
+
+    async def finish():
+        answered.set()
+
+    async with (bank := Bank(api, atomic=atomic)).serving() as client:
+        assert ((await client.post("/items/a")).text, await bank.values("a")) == ("too slow", [0])
+    assert "answered by middleware while its view was running" in caplog.text
+
+
+@pytest.mark.parametrize("is_stream", [False, True])
+async def test_a_large_rejection_is_final_too(is_stream):
+    api, statuses = FastAPI(), [200, 402]
+
+    @api.post("/items/{sku}")
+    async def pay():
+        bump()
+        return (StreamingResponse if is_stream else PlainTextResponse)("x" * 5000, statuses.pop())
+
+    async with (bank := Bank(api, atomic=True)).serving() as client:
+        assert (await client.post("/items/a", headers=once())).status_code == 402
+        assert problem(await client.post("/items/a", headers=once())) == (402, "no")
+        assert await bank.values("a") == [0]
 
 
 @pytest.mark.parametrize(("changes_first", "saved"), [(False, 1), (True, 0)])

@@ -48,18 +48,26 @@ class Watch:
             status = (status_of or self._status_of)(error)
             self.response.note_raised(error, status, self._route, has_begun=self.has_begun)
 
+    def begin(self) -> None:
+        """Note that the view has begun its response."""
+        self.has_begun = True
+        if self.response is not None:
+            self.response.note_view_responds(self)
+
     def end(self) -> None:
         """Ignore later exceptions, such as those of background tasks, because the view's response is complete."""
         self._is_noting = False
 
     def __enter__(self) -> None:
         if self._is_noting and self.response is not None:
-            self.response.note_view_begins()
+            self.response.note_view_begins(self, self._route)
         self._before = _CURRENT.set(self)
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         if error is not None:
             self.note(error)
+        if self.response is not None:
+            self.response.note_view_responds(self)
         _CURRENT.reset(self._before)
 
 

@@ -8,6 +8,7 @@ from ._idempotency import idempotency_key_of, ids_of
 from ._lifetime import request_id
 from ._refusal import UNDONE
 from ._retry_record import RetryRecord
+from ._sent_writes import SentWrites
 from ._separate_commits import UNKEYED_CHANGES, SeparateCommits, changed_keys, note_changed_keys, reporting_keys
 from ._stored_response import (
     BODY_BYTES_MAX,
@@ -32,6 +33,7 @@ __all__ = [
     "Fingerprint",
     "Record",
     "RetryRecord",
+    "SentWrites",
     "SeparateCommits",
     "changed_keys",
     "current_calls",

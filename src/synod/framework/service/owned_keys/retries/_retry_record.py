@@ -5,7 +5,7 @@ from __future__ import annotations
 from synod.framework.service.asgi import Send
 from synod.framework.service.owned_keys.kinds import Write
 from synod.framework.service.routes import KeyTable
-from synod.framework.shards import GENERATED_KEY_PREFIX, Run
+from synod.framework.shards import Run
 from synod.framework.state import Entry, Stage, Store
 
 from ._call_ids import CURRENT_CALLS
@@ -35,44 +35,33 @@ class RetryRecord:
         self.request = request_id(run.idempotency_key, write, session_timeout_s, is_call=run.is_call)
         self.fingerprint = Fingerprint(fingerprint_of(content, write.headers), short, run.idempotency_key)
 
-    @property
-    def is_unasked(self) -> bool:
-        """Whether synod itself may retry the write, although its client has not asked for that."""
-        return not self._run.is_call and self.fingerprint.idempotency_key.startswith(GENERATED_KEY_PREFIX)
-
     def with_reads(self, entry: Entry) -> Entry:
         """Return an entry that first stores the results that the write carries, if there are any."""
         if self.calls is None or not self.calls.carried:
             return entry
         return ReadsFirst(entry, self._store, self._run, self.request, self.calls.carried)
 
-    async def replay(self, entry: Entry, table: KeyTable, send: Send) -> bool:
-        """Respond to a retry, which then leaves its pipeline. Return False if the write must run.
+    async def find(self, entry: Entry, table: KeyTable) -> Record | None:
+        """Return the record that answers a retry, or None if the write must run.
 
         Raises:
             Problem: the write can neither run nor get its response.
             SynodError: the store did not respond.
         """
         store, run, request = self._store, self._run, self.request
-        stage, is_new = entry if isinstance(entry, Stage) else None, False
-        try:
-            record = None if entry.response is None else Record.of(entry.response, self.fingerprint.idempotency_key)
-            if self.calls and (call := self.calls.own):
-                if stage and (call.position or record):  # the results of related calls are read below
-                    await stage.confirm()
-                record = await earlier_result(store, run, request, call, self.fingerprint, record)
-                if record is not None:
-                    record = await with_later_changes(store, run, request, call, table, record)
-            elif record:
+        record = None if entry.response is None else Record.of(entry.response, self.fingerprint.idempotency_key)
+        if self.calls is None or (call := self.calls.own) is None:
+            if record is not None:
                 record.check(self.fingerprint)
-            is_new = record is None
-        finally:
-            if stage is not None and not is_new:
-                stage.close()
-        if record is None:
-            return False
-        run.note_state_used()
-        if run.is_call and Lifetime.of(self._write).is_renewed:
-            await renew(store, run, request, record)
+            return record
+        if isinstance(entry, Stage) and (call.position or record):  # the results of related calls are read below
+            await entry.confirm()
+        record = await earlier_result(store, run, request, call, self.fingerprint, record)
+        return None if record is None else await with_later_changes(store, run, request, call, table, record)
+
+    async def replay(self, record: Record, send: Send) -> None:
+        """Respond with what `find` has returned. It raises the same errors."""
+        self._run.note_state_used()
+        if self._run.is_call and Lifetime.of(self._write).is_renewed:
+            await renew(self._store, self._run, self.request, record)
         await record.replay(send)
-        return True

@@ -9,7 +9,7 @@
     below 400, and the view has not raised              saved        the response *
     any other, after `Run.save`                         discarded    the response *
     4xx, after a keyed function's separate change **    discarded    the response *
-    4xx of a transaction that has read state **         discarded    the response, if it is small enough
+    4xx of a transaction that has read state **         discarded    the response, or a substitute for a large one
     any other                                           discarded    nothing
 
     *   For a stream, only that it began. A successful stream is saved again before its last byte.
@@ -78,7 +78,7 @@ class Facts(Protocol):
 
     @property
     def is_transaction_result(self) -> bool:
-        """Whether its response can be stored, and comes from a transaction that has read state."""
+        """Whether its response comes from a transaction that has read state."""
 
 
 def decide(status: int, facts: Facts, *, has_idempotency_key: bool) -> Decision:

@@ -70,6 +70,7 @@ class SavingResponse:
         "_held",
         "_is_sized",
         "_send",
+        "_silent_views",
         "app",
         "hides_changes",
         "is_aborted",
@@ -119,6 +120,7 @@ class SavingResponse:
         self._calls = calls
         self._held: list[Message] = []
         self._is_sized = False
+        self._silent_views: dict[object, object] = {}  # the route of each view that runs, and has not begun to respond
 
     @property
     def raised_status(self) -> int:
@@ -158,8 +160,13 @@ class SavingResponse:
         if self.view_failure is None and (is_of_function or not is_response):
             self.view_failure = ViewFailure.of(error, status, route, has_begun=has_begun)
 
-    def note_view_begins(self) -> None:
-        """Let middleware run a view again after a failure that has left no change behind."""
+    def note_view_responds(self, view: object) -> None:
+        """Note that a view has begun its response, or has ended."""
+        self._silent_views.pop(view, None)
+
+    def note_view_begins(self, view: object, route: object) -> None:
+        """Note a view that starts. Middleware may run one again after a failure that has left no change behind."""
+        self._silent_views[view] = route
         if self.view_failure is not None and not self.status and not self.has_changes:
             self.view_failure = None
 
@@ -208,6 +215,8 @@ class SavingResponse:
 
     async def _save_and_begin(self, held: list[Message], *, is_whole: bool) -> None:
         transaction, status = self.transaction, self.status
+        for route in [*self._silent_views.values()]:
+            self.view_failure = self.view_failure or ViewFailure.overtaken(route)
         if status < 400 and transaction is not None and self.view_failure is None:
             await transaction.seal()
         if status < 400 and (failure := self.view_failure) is not None:
@@ -217,8 +226,8 @@ class SavingResponse:
                 return
         if status == 500:
             self.note_unhandled(sys.exception())
-        elif self.status >= 400 and is_whole:
-            self._note_rejection(held)
+        elif self.status >= 400 and transaction is not None:
+            self.is_transaction_result = transaction.has_read or self.state.is_used
         if self.pipelined is not None and is_whole:
             self.pipelined.defer()
         match decision := decide(status, self, has_idempotency_key=self._fingerprint is not None):
@@ -228,7 +237,7 @@ class SavingResponse:
                 await self._roll_back()
             case Decision.DISCARD_AND_STORE:
                 await self._roll_back()
-                await self._store_error(held if is_whole else None, looks_successful=status < 400)
+                await self._store_error(held if is_whole else None, status)
             case Decision.REPLACE:
                 self._abort()
                 return
@@ -238,10 +247,6 @@ class SavingResponse:
         self.is_begun = True
         for message in held:
             await self._send(message)
-
-    def _note_rejection(self, whole: list[Message]) -> None:
-        if self.transaction is not None and (self.transaction.has_read or self.state.is_used):
-            self.is_transaction_result = sum([len(part.get("body", b"")) for part in whole]) <= BODY_BYTES_MAX
 
     async def _commit(self, whole: list[Message] | None, *, is_stored: bool) -> None:
         """Save the changes of a successful response. `whole` is None for a stream."""
@@ -286,10 +291,12 @@ class SavingResponse:
                 self.state.failure = self.state.failure or error
                 raise
 
-    async def _store_error(self, whole: list[Message] | None, *, looks_successful: bool) -> None:
+    async def _store_error(self, whole: list[Message] | None, status: int) -> None:
         """Store an error response, so that a retry gets it too. Changes that are not saved yet are discarded."""
-        if looks_successful and (stored := storable(whole)) is not whole:
-            whole = None if self.has_applied else stored
+        if not self.has_applied:
+            whole = storable(whole, status)
+        elif status < 400 and storable(whole, status) is not whole:
+            whole = None
         try:
             await self.state.save(self._record_of(whole), with_changes=False)
         except SynodError as error:

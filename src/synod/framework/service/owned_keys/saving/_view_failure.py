@@ -17,13 +17,13 @@ class ViewFailure(NamedTuple):
 
     Attributes:
         status: the error status that the exception stands for. It decides whether a retry runs again.
-        kind: the name of its class.
+        what: completes a sentence about the request.
         route: any object that is equal for the requests of one route.
         has_begun: whether the view's own response had begun, and is now broken.
     """
 
     status: int
-    kind: str
+    what: str
     route: object
     has_begun: bool
 
@@ -34,22 +34,28 @@ class ViewFailure(NamedTuple):
             status = 500
         elif status is None or status < 400:  # the application's own exception is taken for a rejection
             status = 400
-        return cls(status, type(error).__name__, route, has_begun)
+        return cls(status, f"raised {type(error).__name__}", route, has_begun)
+
+    @classmethod
+    def overtaken(cls, route: object) -> ViewFailure:
+        """Describe a view that is still running when middleware responds in its place, as after a timeout."""
+        return cls(500, "was answered by middleware while its view was running", route, has_begun=False)
 
 
-def storable(whole: list[Message] | None) -> list[Message]:
+def storable(whole: list[Message] | None, status: int) -> list[Message]:
     """Return the response to a discarded write, or a substitute if it is a stream or large.
 
-    Below status 400, the record of a response that does not fit would tell a retry that the request was applied.
+    The record of a response that does not fit would tell a retry that the request may have been applied.
     """
     if whole is not None:
         sizes = len(ascii(whole[0]["headers"])), sum([len(part.get("body", b"")) for part in whole])
         if max(sizes) <= BODY_BYTES_MAX:
             return whole
+    status = status if status >= 400 else 409
     body = Problem(
-        409,
+        status,
         "an earlier attempt of this request has failed, and saved nothing. Its response was not stored, because it was "
         "a stream or was too large. Send a new request, with another Idempotency-Key if it had one.",
     ).body
     headers = [(b"content-type", b"application/problem+json"), (b"content-length", b"%d" % len(body))]
-    return [{"status": 409, "headers": headers}, {"body": body}]
+    return [{"status": status, "headers": headers}, {"body": body}]

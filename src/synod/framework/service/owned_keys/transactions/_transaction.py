@@ -97,7 +97,6 @@ class Transaction:
     _is_settled = True
     _is_over_limit = False
     _ended: asyncio.Event | None = None
-    _begun: asyncio.Task[None] | None = None
 
     def __init__(self, borrower: Borrower, key: str, keyed: Keyed, chain: tuple[str, ...]) -> None:
         self.loop, self.table = borrower.loop, borrower.table
@@ -313,23 +312,6 @@ class Transaction:
                 self._outbox.add(root.calls)
             root.changes, root.calls = {}, ()
 
-    async def save_begun(self, record: bytes) -> None:
-        """Store a record for retries, once, without any change. A later save replaces it, and one in flight makes it needless.
-
-        Raises:
-            SynodError: it may not have been stored.
-        """
-        if self._begun is None:
-            if self.is_sealed or self._may_have_saved:
-                return
-            self.savepoint()
-            self._begun = self.loop.create_task(self._save_record(record))
-        await asyncio.shield(self._begun)
-
-    async def _save_record(self, record: bytes) -> None:
-        async with self._borrowing:  # which may replace the entry
-            await self._entry.save(None, record)
-
     def _check_limits(self, changed_bytes: int, calls: Sequence[StoredCall]) -> None:
         if self._is_over_limit:  # the handler has caught that error
             raise _too_many_keys()
@@ -347,12 +329,10 @@ class Transaction:
     async def _commit(
         self, state: bytes | None, response: bytes | None, calls: Sequence[StoredCall], borrowed: Borrowed
     ) -> None:
-        had_saved = self._may_have_saved
+        entry, had_saved = self._entry, self._may_have_saved
         self._may_have_saved, self._is_settled = True, False  # both remain after a cancellation or an unknown outcome
         try:
-            if self._begun is not None:
-                await asyncio.shield(self._begun)
-            if isinstance(entry := self._entry, Stage):
+            if isinstance(entry, Stage):
                 await entry.save(state, response, calls)
             else:
                 await entry.save(state, response, calls, borrowed=borrowed)

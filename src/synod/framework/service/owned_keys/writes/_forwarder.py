@@ -8,7 +8,8 @@
     the same, with `fenced=True` and Idempotency-Key   another attempt, because the database deduplicates the write
 
 The write itself may be what crashes its owners. So a write with an automatic key is sent again only once, and only by the instance
-that made the key. Neither that retry nor the third attempt of any other write goes to the last surviving instance.
+that made the key. Neither that retry nor the third attempt of any other write goes to the last surviving instance. A retry
+that has arrived from another sender is not sent again.
 
 A write that can be repeated does not wait for the session of an owner that the others have replaced (`InstanceMonitor`).
 
@@ -79,6 +80,7 @@ class Forwarder:
         "_instance",
         "_is_automatic",
         "_is_begun",
+        "_is_retry",
         "_lost",
         "_maybe_applied",
         "_refusal",
@@ -100,6 +102,7 @@ class Forwarder:
         self._wait = wait
         self._has_id = write.ids.idempotency_key is not None
         self._is_automatic = (write.ids.idempotency_key or "").startswith(AUTOMATIC_KEY_PREFIX)
+        self._is_retry = write.is_resent
         self._lost: list[str] = []
         """The owner of each attempt that may have been applied."""
         self._maybe_applied = ""
@@ -291,7 +294,9 @@ class Forwarder:
         self._maybe_applied = str(broken)
         self._refusal.clear()
         self._lost.append(owner.name)
-        attempts_max = (1 if self._write.is_internal else 2) if self._is_automatic else ATTEMPTS_MAX
+        attempts_max = 2 if self._is_automatic else ATTEMPTS_MAX
+        if self._write.is_internal and (self._is_automatic or self._is_retry):  # its sender counts the attempts
+            attempts_max = 1
         is_repeatable = instance.ownership.settings.fenced and self._has_id
         if not is_repeatable or len(self._lost) >= attempts_max:
             raise Problem(502, f"the owner of the key was lost: {broken}", applied=True) from None
