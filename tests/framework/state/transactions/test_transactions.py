@@ -431,3 +431,22 @@ def test_the_option_needs_state_and_gives_every_write_a_key():
     for strict, kind in [(False, "creates"), (True, "unprotected")]:
         routes, _ = Node([], strict=strict).app.route_keys()
         assert [route.kind for route in routes if route.path.startswith("/free")] == [kind]
+
+
+@pytest.mark.parametrize("pipelined", [False, True])
+async def test_a_forwarded_transaction_commits_after_it_has_written_through_transport(state, pipelined):
+    """The mark that stops its automatic retry is a separate save of the same key, also when the key exists."""
+
+    async def pay(node):
+        bump(), await node.add(borrowed)
+        async with httpx2.AsyncClient(transport=synod.Transport(node.app.cell), timeout=None) as http:
+            (await http.post(f"http://bank/k/{charged}/async/{world.plan(charge)}")).raise_for_status()
+
+    async def charge(_node):
+        bump()
+
+    async with running(state=state, pipelined=pipelined) as world:
+        own, borrowed, charged = world.key_at(1, "a"), world.key_at(0, "b"), world.key_at(0, "c")
+        responses = await asyncio.gather(*(world.post(own, pay, once=once) for once in (None, "mine", None)))
+        assert [response.status_code for response in responses] == [200] * 3
+        assert await world.values([own, borrowed, charged]) == [3, 3, 3]
