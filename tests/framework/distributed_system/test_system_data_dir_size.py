@@ -2,9 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
+
 import pytest
 
 from synod import DistributedSystem, Request
+
+SETTLED_BYTES = 24 << 20
+
+
+def size_of(directory):
+    size = 0
+    for file in directory.rglob("*"):
+        with contextlib.suppress(FileNotFoundError):  # a running replica deletes files
+            size += file.stat().st_size
+    return size
 
 
 @pytest.mark.parametrize(
@@ -20,4 +32,9 @@ def test_the_data_dir_stays_small(tmp_path, starts, writes):
             for write in range(writes):
                 value = [start, write, "x" * 300 * writes]
                 assert system.process_request(Request("write", "k", value))
-    assert sum(file.stat().st_size for file in tmp_path.rglob("*")) < 36 << 20
+            # Only later snapshots remove the log that was written during a snapshot, however long that took.
+            for _ in range(10 * writes):
+                if size_of(tmp_path) < SETTLED_BYTES:
+                    break
+                assert system.process_request(Request("write", "small", 0))
+    assert size_of(tmp_path) < 36 << 20
