@@ -45,7 +45,7 @@ class Commits:
         for write in writes:
             before = self.added
             self.start(write)
-            await wait_until(lambda: self.added > before or self.tasks[-1].done())  # noqa: B023
+            await wait_until(lambda: self.added > before or self.tasks[-1].done())  # noqa: B023 -- used at once
             await asyncio.sleep(0)
         assert not any(task.done() for task in self.tasks)
 

@@ -67,7 +67,7 @@ def hiding_asgi(app):
 
         try:
             await app(scope, receive, keep)
-        except Exception:  # noqa: BLE001
+        except Exception:  # noqa: BLE001 -- middleware that hides every error
             messages.clear()
         if not messages or messages[0]["status"] >= 400:
             await hide()(scope, receive, send)
@@ -82,7 +82,7 @@ def hiding_asgi(app):
 async def hiding_dispatch(request, call_next):
     try:
         response = await call_next(request)
-    except Exception:  # noqa: BLE001
+    except Exception:  # noqa: BLE001 -- middleware that hides every error
         return hide()
     return hide() if response.status_code >= 400 else response
 
@@ -195,7 +195,7 @@ def in_litestar(site, way):
 def flask_error(status):
     try:
         flask.abort(flask.redirect("/next", status) if status < 400 else flask.Response(status=status))
-    except Exception as error:  # noqa: BLE001
+    except Exception as error:  # noqa: BLE001 -- `abort` can only raise it
         return error
 
 

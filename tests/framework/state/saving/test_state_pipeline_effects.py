@@ -13,7 +13,7 @@ from fastapi.responses import StreamingResponse
 import synod
 from _waiting import wait_until
 from framework.state.saving.pipeline_world import Shop, outcomes
-from framework.state.state_stores import few_shards  # noqa: F401
+from framework.state.state_stores import few_shards  # noqa: F401 -- a fixture
 from framework.state.state_world import once, serving, shop, shop_api
 
 NO = (503, "no")

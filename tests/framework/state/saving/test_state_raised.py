@@ -20,7 +20,7 @@ from framework.state.saving import raising_apps as apps
 from framework.state.saving.pipeline_world import Shop, outcomes
 from framework.state.saving.raising_apps import HIDDEN, Closed, Site
 from framework.state.state_world import once, problem, serving, shop
-from framework.state.transactions.transactions_apps import urls  # noqa: F401
+from framework.state.transactions.transactions_apps import urls  # noqa: F401 -- a fixture
 from framework.state.transactions.transactions_world import bump
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
