@@ -1,0 +1,113 @@
+"""`must_await`: a forgotten `await` raises an error, instead of passing a check such as `if check_password(...)`.
+
+A coroutine is always true, and its type cannot be subclassed. So both the function and its coroutine are proxies. Their
+`__class__` is that of the original, because frameworks ask `inspect` whether to await a call or to run it in a thread.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable, Coroutine, Generator
+from types import CoroutineType, FunctionType, MethodType
+from typing import Any, Final, ParamSpec, TypeVar
+
+from synod.base import UserError
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_CURE: Final = (
+    "Put `await` before the call. In a thread or a plain `def` function, pass the call to asyncio.run(), or use "
+    "`table.blocking` for a table."
+)
+
+
+def must_await(function: Callable[P, Coroutine[Any, Any, R]]) -> Callable[P, Coroutine[Any, Any, R]]:
+    """Make an `async def` function or method raise `UserError` when the truth of a call is tested before it is awaited.
+
+    The error names the function. For a `__call__` method, it uses the `__name__` of the object.
+    """
+    return _CoroutineFunction(function)
+
+
+class _CoroutineFunction:
+    """An `async def` function that returns an `UnawaitedCall`."""
+
+    __slots__ = ("__dict__", "__weakref__", "_function", "_is_call_method", "_name")
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function, self._name = function, function.__qualname__
+        self._is_call_method = function.__name__ == "__call__"
+        functools.update_wrapper(self, function)
+
+    def __call__(self, /, *args: object, **kwargs: object) -> Any:  # noqa: ANN401 -- `must_await` restores the signature
+        coroutine = self._function(*args, **kwargs)
+        name = getattr(args[0], "__name__", self._name) if self._is_call_method else self._name
+        return UnawaitedCall(coroutine, name)
+
+    def __get__(self, instance: object, owner: type | None = None) -> Callable[..., Any]:
+        return self if instance is None else MethodType(self, instance)
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        return FunctionType
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._function, name)
+
+    def __reduce__(self) -> str:
+        return self._name  # like a function, it is pickled by name and never copied
+
+    def __repr__(self) -> str:
+        return repr(self._function)
+
+
+class UnawaitedCall:
+    """A coroutine without a truth value. Python's own errors, such as that for a `for` loop over it, show the class name.
+
+    It has no `__iter__` and no `__dict__`, so that a loop or a JSON encoder cannot take it for an empty result.
+    """
+
+    __slots__ = ("__weakref__", "_coroutine", "_is_refused", "_name")
+
+    def __init__(self, coroutine: CoroutineType[Any, Any, Any], name: str) -> None:
+        self._coroutine = coroutine
+        self._name = name
+        self._is_refused = False
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self._coroutine.__await__()
+
+    def send(self, value: object) -> object:
+        return self._coroutine.send(value)
+
+    def throw(self, *thrown: Any) -> object:  # noqa: ANN401 -- one or three arguments
+        try:
+            return self._coroutine.throw(*thrown)
+        finally:
+            del thrown  # its traceback has this frame
+
+    def close(self) -> None:
+        self._coroutine.close()
+
+    def __bool__(self) -> bool:
+        if not self._is_refused and inspect.getcoroutinestate(self._coroutine) != inspect.CORO_CREATED:
+            return True  # it was awaited, and a monitor may test the result of `Task.get_coro()`
+        self._is_refused = True
+        self._coroutine.close()  # which prevents Python's warning about the same mistake
+        raise UserError(f"{self._name}() was tested for truth without being awaited, and did not run. {_CURE}")
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        return CoroutineType
+
+    def __getattr__(self, name: str) -> object:
+        try:
+            return getattr(self._coroutine, name)
+        except AttributeError:
+            pass  # without closing the coroutine, because libraries probe awaitables with `hasattr`
+        raise AttributeError(f"{self._name}() was not awaited, so it has no attribute {name!r}. {_CURE}")
+
+    def __repr__(self) -> str:
+        return repr(self._coroutine)
