@@ -19,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import re
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final
@@ -63,6 +64,7 @@ class Feed:
 
     Attributes:
         known: the same after all batches that were yielded.
+        backlog: for each unfinished `extend`, the keys that are still to be read, or None before they are listed.
     """
 
     def __init__(
@@ -75,6 +77,7 @@ class Feed:
         known: Mapping[str, str],
     ) -> None:
         self.known = {key: etag for key, etag in known.items() if key.startswith(prefix)}
+        self.backlog: dict[re.Pattern[str], list[str] | None] = {}
         self._cell = cell
         self._prefix = prefix
         self._locator = Locator(cell, name)
@@ -153,6 +156,21 @@ class Feed:
         self._wakeup.set()
         await waiter
 
+    def extend(self, prefix: str, pattern: re.Pattern[str]) -> None:
+        """Follow another prefix in the cell, and report each key that fits the pattern, even if it is known.
+
+        Each round reads one page of these keys, so barriers pass meanwhile.
+        """
+        assert self._marks is not None
+        assert isinstance(self._prefix, tuple)
+        self._prefix = self._marks.prefix = (*self._prefix, prefix)
+        self.backlog[pattern] = None
+
+    async def extended(self, pattern: re.Pattern[str]) -> None:
+        """Wait until the consumer has handled the keys of an `extend`, if there was one. It raises like `barrier`."""
+        while pattern in self.backlog:
+            await self.barrier()
+
     def _ended(self) -> Unavailable:
         return Unavailable(f"this process has stopped following the state of {self._locator.name}. Try again later.")
 
@@ -165,7 +183,7 @@ class Feed:
     async def _wait(self, is_ready: Callable[[], bool], timeout_s: float) -> None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                while not is_ready() and all(waiter.done() for waiter in self._waiters):
+                while not is_ready() and not self.backlog and all(waiter.done() for waiter in self._waiters):
                     self._wakeup.clear()
                     await self._wakeup.wait()
 
@@ -184,6 +202,20 @@ class Feed:
         if self._clock() >= self._check_at:  # a move deletes none of these keys if there are none
             await self._located.check()
             self._check_at = self._clock() + CHECK_S
+        for pattern in list(self.backlog):
+            if (rest := self.backlog[pattern]) is None:
+                rest = self.backlog[pattern] = await self._list(pattern)
+            some = rest[-PAGE_ROWS:]
+            self.known.update((key, "") for key in some if key in self.known)
+            yield await self._marks.read(some)
+            del rest[-PAGE_ROWS:]  # only now, because a round can fail
+            if not rest:
+                del self.backlog[pattern]
+
+    async def _list(self, pattern: re.Pattern[str]) -> list[str]:
+        if not await self._located.check():
+            return []
+        return [key async for keys in self._located.store.keys("") for key in keys if pattern.fullmatch(key)]
 
     @property
     def _one_prefix(self) -> str:

@@ -43,7 +43,7 @@ class Marks:
     Args:
         store: on a client that nothing else uses.
         connect: creates another client of that cell.
-        prefix: of the keys.
+        prefix: of the keys. The feed may extend this attribute.
         known: the keys of the copy, which the feed keeps current.
         wake: called when there is news, and again when the keys fill a page.
     """
@@ -60,7 +60,7 @@ class Marks:
         self._cell = store.cell
         self._root = store.layout.keys
         self._connect = connect
-        self._prefix = prefix
+        self.prefix = prefix
         self._known = known
         self._wake = wake
         self._marked: dict[str, None] = {}
@@ -148,13 +148,13 @@ class Marks:
         keys = [key for event in events if (key := self._key_at(event.path)) is not None]
         for bucket in sorted({event.path for event in events if event.type == EVENT_CHILDREN_CHANGED}):
             listed = map(Layout.key_of, await self._cell.children(bucket))
-            keys += [key for key in listed if key not in self._known and key.startswith(self._prefix)]
+            keys += [key for key in listed if key not in self._known and key.startswith(self.prefix)]
         return keys
 
     def _key_at(self, path: str) -> str | None:
         name = path.removeprefix(self._root)[1:].partition("/")[2]
         is_key = name and "/" not in name and path.startswith(self._root)
-        return key if is_key and (key := Layout.key_of(name)).startswith(self._prefix) else None
+        return key if is_key and (key := Layout.key_of(name)).startswith(self.prefix) else None
 
     def _on_event(self, event: WatcherEvent) -> None:
         if (key := self._key_at(event.path)) is not None:

@@ -1,16 +1,34 @@
-"""`Service.view`: queries over the states of many keys.
+"""`Service.view` and the queries of tables: queries over the states of many keys.
 
 subject                                 module
 --------------------------------------  --------------------------------------
 a view's declaration and queries        `_view_query`
 its SQLite copy of a state in the cell  `_view_sqlite`, `_view_tables`
 its queries on a state in PostgreSQL    `_view_postgres`, `_view_postgres_sql`
+a table's columns and IDs               `_table_spec`
+a table's query, in Python and in SQL   `_selection`, `_selection_sql`
 """
 
 from __future__ import annotations
 
+from ._selection import Selection
+from ._selection_sql import count, duplicates, select
+from ._table_spec import TableSpec, escape_id
 from ._view_postgres import PostgresViews
 from ._view_query import Query, Views, ViewSpec, cursor_of
 from ._view_sqlite import SqliteViews
 
-__all__ = ["PostgresViews", "Query", "SqliteViews", "ViewSpec", "Views", "cursor_of"]
+__all__ = [
+    "PostgresViews",
+    "Query",
+    "Selection",
+    "SqliteViews",
+    "TableSpec",
+    "ViewSpec",
+    "Views",
+    "count",
+    "cursor_of",
+    "duplicates",
+    "escape_id",
+    "select",
+]

@@ -28,6 +28,9 @@ _VERSION_MIN: Final = 14
 _TURN_S: Final = 0.5
 """Time between two attempts to build, while another session is building."""
 
+_SLOW_S: Final = 0.05
+"""About the time in which a query without an index reads some thousand rows."""
+
 _DIVISION_BY_ZERO: Final = "22012"
 _TIMEOUT: Final = "57014"
 
@@ -118,13 +121,18 @@ class PostgresViews:
             return [] if query.limit else [(0,)]  # the service has never started
         if not self._is_installed:
             await self._install()
+        now = asyncio.get_running_loop().time
+        began = now()
         try:
-            return await self._database.read(_checked(sql, query), *query.values, self._name, self._store.state_id)
+            rows = await self._database.read(_checked(sql, query), *query.values, self._name, self._store.state_id)
         except RejectedStatement as error:
+            query.is_slow = error.sqlstate == _TIMEOUT
             if error.sqlstate == _DIVISION_BY_ZERO:
                 raise self._store.moved() from None
             cure = "Add an index that fits it, or wait until it is built" if error.sqlstate == _TIMEOUT else "Try again"
             raise Unavailable(f"a query of a view of {self._name} has failed. {cure}. ({error})") from None
+        query.is_slow = now() - began > _SLOW_S
+        return rows
 
 
 def _checked(sql: str, query: Query) -> str:
@@ -134,4 +142,4 @@ def _checked(sql: str, query: Query) -> str:
     """
     number = len(query.values)
     here = f"SELECT 1 / count(*) AS one FROM synod_state_names WHERE name = ${number + 1} AND id = ${number + 2} AND is_open"  # noqa: S608 -- only numbers
-    return f"WITH here AS ({here}) SELECT * FROM ({sql}) AS result LIMIT {LIMIT_MAX + 1}"  # noqa: S608 -- see `Query`
+    return f"WITH here AS ({here}) SELECT * FROM ({sql}) AS result LIMIT {max(LIMIT_MAX, query.limit) + 1}"  # noqa: S608 -- see `Query`

@@ -10,15 +10,20 @@ built-in functions and read no setting, so they also work under the empty `searc
 from __future__ import annotations
 
 import hashlib
+from itertools import accumulate
 from typing import Final
 
 from synod.framework.state import to_text
 from synod.framework.state.postgres import INDEX_PREFIX, IS_LIVE, as_text, literal
 
-from ._view_query import ITEM, Column, Dialect, ViewSpec
+from ._view_query import ITEM, NESTED, NONE, Column, Dialect, ViewSpec
 
 _ITEMS_INDEXED_MAX: Final = 1000
 """A longer list has the single index entry `*`, so that its entries cannot take a write past its time limit."""
+
+_ENTRY_BYTES_MAX: Final = 2600
+_TEXT_BYTES_MAX: Final = 472
+"""PostgreSQL rejects an index entry above 2,704 bytes. A text has 100 characters, a hash, a header and padding."""
 
 _UNREADABLE: Final = "EXCEPTION WHEN data_exception OR program_limit_exceeded THEN"
 
@@ -90,11 +95,35 @@ def _stored(column: Column) -> str:
     return f"coalesce({', '.join(places)}, {default})"
 
 
+def _id_text(column: Column) -> str:
+    """Return the expression for an ID. It undoes `as_text`, and then `escape_id`."""
+    if column.is_path:
+        text = f"regexp_replace(key, '^(?:/[^/]*){{{column.segment - 1}}}/?', '')"
+    else:
+        text = f"split_part(key, '/', {column.segment + 1})"
+    text = f"replace(replace({text}, '%00', chr(1)), '%25', '%')"
+    return text if column.is_path else f"regexp_replace(replace({text}, '%2F', '/'), '%25(?=(?:25)*2F)', '%', 'g')"
+
+
+def _any(stored: str) -> str:
+    """Return the expression for a column of the kind "any"."""
+    text = f"synod_v1_scalar({stored})"
+    number = f"""CASE WHEN {text} ~ '^-?[0-9]+(?:[.]0)?$' THEN split_part({text}, '.', 1)
+        ELSE 'x' || encode(float8send(synod_v1_float({text})), 'hex') END"""
+    return f"""(CASE json_typeof({stored}) WHEN 'null' THEN '' WHEN 'string' THEN synod_v1_text(chr(39) || {text})
+        WHEN 'boolean' THEN synod_v1_text({text}) WHEN 'number' THEN synod_v1_text({number}) ELSE '{NESTED}' END)"""
+
+
 def expression_of(column: Column, items_max: int | None = None) -> str:
-    """Return the expression that computes a column from `value`."""
+    """Return the expression that computes a column from `value`, or from `key`."""
     if column.kind == "list":
         return f"synod_v1_list({_stored(column)}, {items_max or 'NULL'})"
-    return f"synod_v1_{column.kind}(synod_v1_scalar({_stored(column)}))" + ' COLLATE "C"' * (column.kind == "text")
+    if column.kind == "any":
+        return f'{_any(_stored(column))} COLLATE "C"'
+    text = _id_text(column) if column.segment else f"synod_v1_scalar({_stored(column)})"
+    if column.kind == "whole":
+        return f'{text} COLLATE "C"'
+    return f"synod_v1_{column.kind}({text})" + ' COLLATE "C"' * (column.kind == "text")
 
 
 def _where(spec: ViewSpec, name: str) -> str:
@@ -111,11 +140,13 @@ def indexes_of(spec: ViewSpec, name: str) -> dict[str, str]:
     """Return the name of each index of a view, with the statement that creates it. `name` is that of `PostgresRows`."""
     statements = {}
     for fields in [(), *spec.indexes]:
-        columns = [spec.columns[field] for field in fields]
+        columns = [spec.columns[field] for field in spec.with_ids(fields)]
         if columns and columns[0].kind == "list":  # with fastupdate, one write in many would pay for all
             keys = f"USING gin ({expression_of(columns[0], _ITEMS_INDEXED_MAX)}) WITH (fastupdate = off)"
         else:
-            keys = f"({', '.join([*map(expression_of, columns), _KEY])})"
+            sizes = [*(_TEXT_BYTES_MAX if NONE[one.kind] == "" else 8 for one in columns), _TEXT_BYTES_MAX]
+            fitting = sum(size <= _ENTRY_BYTES_MAX for size in accumulate(sizes))  # a query sorts by the others
+            keys = f"({', '.join([*map(expression_of, columns), _KEY][:fitting])})"
         definition = f"ON synod_state {keys} {_where(spec, name)}"
         index = INDEX_PREFIX + hashlib.sha256(definition.encode()).hexdigest()[:16]
         statements[index] = f"CREATE INDEX CONCURRENTLY {index} {definition}"
@@ -129,7 +160,7 @@ def _contains(column: Column) -> str:
 
 def dialect_of(spec: ViewSpec, name: str, condition: str) -> Dialect:
     """Return the SQL of a view's queries, each of which also has `condition`."""
-    columns = {field: (_contains if one.kind == "list" else expression_of)(one) for field, one in spec.columns.items()}
+    columns = {field: (_contains if one.kind == "list" else expression_of)(one) for field, one in spec.stored.items()}
     source = f"synod_state {_where(spec, name)} AND {IS_LIVE} AND {condition}"
     around_lists = (f"(SELECT key, value FROM {source}", " OFFSET 0) AS found WHERE true")  # noqa: S608 -- from the declaration
-    return Dialect("$", "key, value::text", source, around_lists, columns | {"": _KEY})
+    return Dialect("$", "key, value::text", source, around_lists, columns | {"": _KEY}, "(SELECT unnest({}::{}[]))")

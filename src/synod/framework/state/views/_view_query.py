@@ -15,6 +15,7 @@ import hashlib
 import json
 import math
 import re
+import struct
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, Final, Literal, NamedTuple, Protocol, get_args, get_origin
@@ -33,8 +34,10 @@ LIMIT_MAX: Final = 1000
 ITEM: Final = "\0"
 """Marks where a condition on a list takes its parameter. No other SQL contains it."""
 
-NONE: Final[dict[str, Any]] = {"text": "", "int": -(2**63), "time": -(2**63), "float": -math.inf}
+NONE: Final[dict[str, Any]] = {"text": "", "int": -(2**63), "time": -(2**63), "float": -math.inf, "any": ""}
 """For each kind of column, the value that stands for None. It is lower than all others."""
+NESTED: Final = "*"
+"""The value of every list and dict in a column of the kind "any", which keeps the types of JSON apart."""
 SYNTAX: Final = {
     "int": re.compile(r"-?[0-9]{1,19}(\.0)?"),
     "float": re.compile(r"(-?[0-9]+(\.[0-9]+)?)([eE][+-]?[0-9]+)?"),
@@ -55,7 +58,7 @@ _PYDANTIC_TYPES: Final[dict[str, type]] = {
     **dict.fromkeys(("PastDate", "FutureDate"), dt.date),
 }
 _CONSTANT_FACTORIES: Final = (str, int, float, bool, Decimal)  # a missing list counts as empty anyway
-_BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
+BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
 _OPERATORS: Final = {"": "=", "eq": "=", "lt": "<", "lte": "<=", "gt": ">", "gte": ">="}
 _EPOCH: Final = dt.datetime.fromtimestamp(0, dt.UTC)
 
@@ -65,11 +68,15 @@ def column_value(kind: str, stored: object) -> Any:  # noqa: ANN401 -- its type 
     if kind == "list":
         return {column_value("text", item) for item in stored} if isinstance(stored, list) else set()
     if stored is None or isinstance(stored, list | dict):
-        return NONE[kind]
+        return NESTED if kind == "any" and stored is not None else NONE.get(kind)
     text = stored if isinstance(stored, str) else str(stored) if type(stored) is int else to_text(stored)  # for speed
     if kind == "text":
         text = text.replace("\0", "\1")
         return f".{text[:TEXT_MAX]}{hashlib.sha256(text.encode()).hexdigest() if len(text) > TEXT_MAX else ''}"
+    if kind == "whole":
+        return text.replace("\0", "\1")
+    if kind == "any":
+        return column_value("text", f"'{text}" if isinstance(stored, str) else _canonical(text))
     if parts := SYNTAX[kind].fullmatch(text):
         if kind == "float":  # as in PostgreSQL, a number that overflows or rounds to zero does not fit
             return real if math.isfinite(real := float(text)) and (real or not parts[1].strip("-0.")) else NONE[kind]
@@ -81,16 +88,25 @@ def column_value(kind: str, stored: object) -> Any:  # noqa: ANN401 -- its type 
     return NONE[kind]
 
 
+def _canonical(text: str) -> str:
+    """Return one spelling for a number or a boolean of JSON. PostgreSQL and Python print floats differently."""
+    if re.fullmatch(r"true|false|-?[0-9]+(\.0)?", text):
+        return text.removesuffix(".0")
+    return "x" + struct.pack(">d", column_value("float", text)).hex()
+
+
 class Column(NamedTuple):
     """A field that queries may use.
 
     Attributes:
-        kind: "list", or a key of `NONE`.
+        kind: "list", a key of `NONE`, or "whole" for a text of any length, which is NULL in place of None.
         names: the names under which the field may be stored, the preferred name first.
         default: the JSON that stands for a missing field.
         parse: brings a query's value, which may be text from a URL, into the spelling that is stored.
         allows_none: whether the model's field can be None.
         choices: the JSON of all valid values of an enum or a `Literal`. Other types have none.
+        segment: for an ID field of a table, its place in `key.split("/")`.
+        is_path: whether that ID includes all later segments.
     """
 
     kind: str
@@ -99,21 +115,27 @@ class Column(NamedTuple):
     parse: Callable[[Any], object] = dump
     allows_none: bool = True
     choices: tuple[object, ...] = ()
+    segment: int = 0
+    is_path: bool = False
 
     def of(self, state: dict[str, Any]) -> Any:  # noqa: ANN401 -- its type depends on the kind
         """Return its value in a state."""
+        return column_value(self.kind, self.form(state))
+
+    def form(self, state: dict[str, Any]) -> object:
+        """Return its JSON in a state."""
         for name in self.names:
             if name in state:
-                return column_value(self.kind, state[name])
-        return column_value(self.kind, self.default)
+                return state[name]
+        return self.default
 
 
-def _bases(annotation: object) -> set[type | None]:
+def bases_of(annotation: object) -> set[type | None]:
     """Return the keys of `_KINDS` that an annotation allows, and None if it allows another type."""
     bases: set[type | None] = set()
     for option in alternatives(annotation):
         if get_origin(option) is Literal or isinstance(option, enum.EnumType):
-            bases.update(*(_bases(type(dump(value))) for value in get_args(option) or list[object](option)))
+            bases.update(*(bases_of(type(dump(value))) for value in get_args(option) or list[object](option)))
         elif not isinstance(option, type):
             bases.add(None)
         elif option is not type(None):
@@ -142,12 +164,23 @@ def _allows_none(field: ClassField) -> bool:
     )
 
 
-def _column(field: ClassField) -> Column | None:
+def plain_column(field: ClassField, kind: str) -> Column:
+    """Return a column of a given kind for a field."""
+    is_constant = not field.has_factory or field.factory in _CONSTANT_FACTORIES
+    try:
+        default = json.loads(to_text(dump(field.default()))) if is_constant else None
+    except ValueError:  # such as infinity, which no state can hold either
+        default = None
+    return Column(kind, tuple(dict.fromkeys((*field.keys, field.name))), default, allows_none=_allows_none(field))
+
+
+def column_of(field: ClassField) -> Column | None:
+    """Return the column of a field, if a view supports its type."""
     options = [option for option in alternatives(field.annotation) if option is not type(None)]
     is_list = all(get_origin(option) in (list, set, frozenset, tuple, Sequence) for option in options)
     if is_list:
         options = [item for option in options for item in get_args(option) if item is not ...]
-    bases = set[type | None]().union(*map(_bases, options))
+    bases = set[type | None]().union(*map(bases_of, options))
     kinds = {base and _KINDS[base] for base in bases}
     if is_list:
         kinds = {"list"} if kinds and kinds <= {"text", "int"} else set()
@@ -155,24 +188,27 @@ def _column(field: ClassField) -> Column | None:
         kinds = {"float"}
     if len(kinds) != 1 or not isinstance(kind := kinds.pop(), str):
         return None
-    is_constant = not field.has_factory or field.factory in _CONSTANT_FACTORIES
-    try:
-        default = json.loads(to_text(dump(field.default()))) if is_constant else None
-    except ValueError:  # such as infinity, which no state can hold either
-        default = None
-    names = tuple(dict.fromkeys((*field.keys, field.name)))
-    column = Column(kind, names, default, allows_none=_allows_none(field), choices=_choices(options))
+    column = plain_column(field, kind)._replace(choices=_choices(options))
     if bases == {bool}:
-        return column._replace(parse=lambda given: _BOOLEANS[str(dump(given)).lower()])
+        return column._replace(parse=lambda given: BOOLEANS[str(dump(given)).lower()])
     return column._replace(parse=lambda given: str(UUID(str(given)))) if bases == {UUID} else column
 
 
 class ViewSpec:
     """What `Service.view` declares.
 
+    Attributes:
+        columns: the fields that queries may use.
+        stored: all columns of an engine. A table has a second one for some fields, under the name plus ".".
+        ids: the fields that break ties before the key does. Only a table has some.
+        is_lazy: whether a copy is made only for the first query.
+
     Raises:
         UserError: the model or an index is invalid.
     """
+
+    ids: tuple[str, ...] = ()
+    is_lazy = False
 
     def __init__(self, shape: str, model: type, index: Sequence[str | Sequence[str]]) -> None:
         check_model(model)
@@ -181,12 +217,13 @@ class ViewSpec:
             raise UserError(f'index must be a list such as ["price", ("status", "ends_at")], got {index!r:.60}')
         self.indexes = [*dict.fromkeys((one,) if isinstance(one, str) else tuple(map(str, one)) for one in index)]
         self.columns: dict[str, Column] = {}
+        self.stored = self.columns
         fields = {field.name: field for field in class_fields(model)}
         for names in self.indexes:
             for name in names:
                 if name not in fields:
                     raise UserError(f"cannot index {name!r}: the fields of {model.__name__} are {', '.join(fields)}")
-                if (column := _column(fields[name])) is None:
+                if (column := self.indexable(fields[name])) is None:
                     raise UserError(
                         f"cannot index {model.__name__}.{name}. Its type must be text, a number, a boolean, a UUID, an "
                         "enum, a date, a datetime, or a list of texts or integers, such as list[str]."
@@ -195,6 +232,18 @@ class ViewSpec:
             has_list = any(self.kind(name) == "list" for name in names)
             if not 1 <= len(set(names)) == len(names) <= (1 if has_list else FIELDS_MAX):
                 raise UserError(f"an index has one list, or 1 to {FIELDS_MAX} different other fields, got {names}")
+
+    def indexable(self, field: ClassField) -> Column | None:
+        """Return the column of a field, if an index can have it."""
+        return column_of(field)
+
+    def with_ids(self, index: tuple[str, ...]) -> tuple[str, ...]:
+        """Return the fields by which an index is sorted, before the key."""
+        return tuple(dict.fromkeys((*index, *self.ids)))
+
+    def as_queried(self, key: str, state: dict[str, Any]) -> dict[str, Any]:  # noqa: ARG002 -- a table uses the key
+        """Return the state from which the columns are computed."""
+        return state
 
     def kind(self, name: str) -> str:
         """Return the kind of a field that a query names."""
@@ -219,6 +268,7 @@ class Dialect(NamedTuple):
         source: what follows FROM. It ends with a condition.
         around_lists: the source that applies the conditions on lists first, because they usually match few keys.
         columns: the expression of each field, and of the key under "". A list has a condition, with `ITEM`.
+        members: formats a parameter that is a list, and the SQL type of its items, as what follows IN.
     """
 
     mark: str
@@ -226,6 +276,7 @@ class Dialect(NamedTuple):
     source: str
     around_lists: tuple[str, str]
     columns: dict[str, str]
+    members: str
 
 
 class Query:
@@ -235,18 +286,20 @@ class Query:
         values: the parameters of the statement.
         limit: the size of the page, after `page`.
         missing_index: after `page` or `count`, the index that would keep the statement from reading other keys.
+        is_slow: set by the engine if the statement itself took long.
 
     Raises:
         BadQuery: a filter is invalid.
     """
 
     def __init__(self, spec: ViewSpec, dialect: Dialect, filters: Mapping[str, object]) -> None:
-        self._spec, self._dialect, self._source = spec, dialect, dialect.source
+        self.spec, self.dialect, self._source = spec, dialect, dialect.source
         self._where = self._lists = ""
         self._equal: set[str] = set()
         self._ranges: set[str] = set()
         self.values: list[object] = []
         self.limit = 0
+        self.is_slow = False
         self.missing_index: tuple[str, ...] = ()
         for argument, given in filters.items():
             is_bare = argument in spec.columns or "__" not in argument
@@ -258,19 +311,20 @@ class Query:
                     "__lte, __gt and __gte."
                 )
             is_equality = _OPERATORS.get(operator) == "="
-            value = _compared(spec.columns[name], argument, given, is_range=not is_equality and kind != "list")
+            value = compared(spec.columns[name], argument, given, is_range=not is_equality and kind != "list")
             if kind == "list":
-                self._lists += f" AND {column.replace(ITEM, self._bind(value))}"
+                self._lists += f" AND {column.replace(ITEM, self.bind(value))}"
                 self._source = self._lists.join(dialect.around_lists)
                 continue
             (self._equal if is_equality else self._ranges).add(name)
-            self._where += f" AND {column} {_OPERATORS[operator]} {self._bind(value)}"
+            self._where += f" AND {column} {_OPERATORS[operator]} {self.bind(value)}"
             if operator in ("lt", "lte") and not {f"{name}__gt", f"{name}__gte"} & filters.keys():
-                self._where += f" AND {column} > {self._bind(NONE[kind])}"
+                self._where += f" AND {column} > {self.bind(NONE[kind])}"
 
-    def _bind(self, value: object) -> str:
+    def bind(self, value: object) -> str:
+        """Add a parameter, and return its place in the statement."""
         self.values.append(value)
-        return f"{self._dialect.mark}{len(self.values)}"
+        return f"{self.dialect.mark}{len(self.values)}"
 
     def count(self) -> str:
         """Return the statement that counts."""
@@ -286,7 +340,7 @@ class Query:
         if not isinstance(order_by, str):
             raise BadQuery('order_by must be the name of one field, such as "price" or "-price"')
         name, is_descending = order_by.removeprefix("-"), order_by.startswith("-")
-        kinds = [self._spec.kind(name), "text"] if name else ["text"]
+        kinds = [self.spec.kind(name), "text"] if name else ["text"]
         if "list" in kinds:
             raise BadQuery(f"cannot order by {name}, which is a list")
         if isinstance(limit, str) and re.fullmatch(r"[0-9]{1,9}", limit):
@@ -295,15 +349,15 @@ class Query:
             raise BadQuery(f"limit must be an integer from 1 to {LIMIT_MAX}")
         self.limit = limit
         self._find_index(name)
-        columns, rest = [self._dialect.columns[one] for one in dict.fromkeys((name, ""))], ""
+        columns, rest = [self.dialect.columns[one] for one in dict.fromkeys((name, ""))], ""
         if after not in (None, ""):
-            bound = ", ".join(map(self._bind, _position(after, order_by, kinds)))
+            bound = ", ".join(map(self.bind, position_of(after, order_by, kinds)))
             rest = f" AND ({', '.join(columns)}) {'<' if is_descending else '>'} ({bound})"
         order = ", ".join(column + " DESC" * is_descending for column in columns)
         # PostgreSQL has no statistics for a partial index. With a limit that it can see, it may sort all matches.
         return (
-            f"SELECT {self._dialect.row}, {', '.join(columns)} FROM {self._source}{rest}{self._where} "  # noqa: S608 -- see the class
-            f"ORDER BY {order} LIMIT (SELECT CAST({self._bind(limit + 1)} AS integer))"
+            f"SELECT {self.dialect.row}, {', '.join(columns)} FROM {self._source}{rest}{self._where} "  # noqa: S608 -- see the class
+            f"ORDER BY {order} LIMIT (SELECT CAST({self.bind(limit + 1)} AS integer))"
         )
 
     def _find_index(self, order: str | None) -> None:
@@ -313,7 +367,7 @@ class Query:
         wanted = (*sorted(equal), *(ordered or sorted(ranges)[:1]))
         if self._lists or len(wanted) > FIELDS_MAX:
             return
-        for names in self._spec.indexes:
+        for names in self.spec.indexes:
             rest = names[len(equal) :]
             if set(names[: len(equal)]) == equal and (
                 rest == wanted[len(equal) :] or ranges.intersection(rest[:1]) or (order is None and not ranges)
@@ -340,7 +394,7 @@ class Views(Protocol):
         """Run a statement on a state that has every write that was acknowledged before this call."""
 
 
-def _compared(column: Column, argument: str, given: object, *, is_range: bool) -> object:
+def compared(column: Column, argument: str, given: object, *, is_range: bool) -> object:
     """Return what a column is compared with. The error omits the value, which may be personal data."""
     if given is None:
         if column.allows_none and not is_range and column.kind != "list":
@@ -364,7 +418,8 @@ def cursor_of(order_by: str, position: Sequence[object]) -> str:
     return base64.urlsafe_b64encode(json.dumps([order_by, *position]).encode()).decode().rstrip("=")
 
 
-def _position(cursor: Any, order_by: str, kinds: list[str]) -> list[object]:  # noqa: ANN401 -- from a request
+def position_of(cursor: Any, order_by: str, kinds: list[str]) -> list[object]:  # noqa: ANN401 -- from a request
+    """Return the position in a cursor, or raise `BadQuery`."""
     reason = "It is not a cursor"
     with contextlib.suppress(ValueError, TypeError, RecursionError):
         order, *position = json.loads(base64.urlsafe_b64decode(cursor + "=="))

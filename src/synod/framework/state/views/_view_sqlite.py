@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
@@ -33,6 +34,9 @@ KEYS_MAX: Final = 100_000
 
 _REST_S: Final = 1.0
 """A query fetches what is missing anyway, so the copy is otherwise updated in large, cheap batches."""
+
+_SLOW_S: Final = 0.01
+"""Processor time of a slow statement. All other queries wait for it."""
 
 _SLICE_S: Final = 0.003
 _RETRY_S_MIN: Final = 1.0
@@ -85,9 +89,9 @@ class SqliteViews:
                 self._tables.clear()
 
     async def _follow(self) -> None:
-        prefixes = tuple(spec.prefix for spec in self.dialects)
         async with self._connect() as cell:
             self._cell = cell
+            prefixes = tuple(spec.prefix for spec in self._tables.followed)
             feed = self._feed = Feed(cell, self._connect, self._options, self._name, prefixes, {})
             try:
                 async with contextlib.aclosing(feed.batches(rest_s=_REST_S)) as batches:
@@ -130,40 +134,53 @@ class SqliteViews:
         """Run a statement, once the copy has every write that was acknowledged before this call."""
         if self._cell is not None:
             check_served(self._cell, f"the views of {self._name}")
+        if query.spec not in self._tables.followed:
+            self._tables.followed.add(query.spec)
+            if self._feed is not None:
+                self._feed.extend(query.spec.prefix, query.spec.pattern)
         try:
             async with asyncio.timeout(WAIT_S):
-                feed = await self._catch_up()
+                feed = await self._catch_up(query.spec)
                 await self._lock.acquire()
         except TimeoutError:
-            raise self._unavailable() from None
+            raise self._unavailable(query.spec) from None
         if feed is not self._feed:  # the copy is being rebuilt
             self._lock.release()
-            raise self._unavailable()
+            raise self._unavailable(query.spec)
         return await self._select_and_release(sql, query)
 
-    async def _catch_up(self) -> Feed:
+    async def _catch_up(self, spec: ViewSpec) -> Feed:
         """Wait until the copy is current. This is the only part of a query that waits for a replica."""
         while (feed := self._feed) is None or not self.is_loaded.is_set():
             await self.is_loaded.wait()
+        await feed.extended(spec.pattern)
         await feed.barrier()
         return feed
 
     async def _select_and_release(self, sql: str, query: Query) -> list[Any]:
         thread = None
         try:
-            if (rows := self._tables.select_quickly(sql, query.values)) is not None:
+            values = self._tables.bound(query.values)
+            if (rows := self._tables.select_quickly(sql, values)) is not None:
                 return rows
-            thread = asyncio.wrap_future(self._thread.submit(self._tables.select, sql, query.values))
+            thread = asyncio.wrap_future(self._thread.submit(self._select_slowly, sql, values, query))
             thread.add_done_callback(lambda _: self._lock.release())  # even if the caller is cancelled
             return await asyncio.shield(thread)
         finally:
             if thread is None:
                 self._lock.release()
 
-    def _unavailable(self) -> Unavailable:
+    def _select_slowly(self, sql: str, values: list[object], query: Query) -> list[Any]:
+        began = time.thread_time()
+        rows = self._tables.select(sql, values)
+        query.is_slow = time.thread_time() - began > _SLOW_S
+        return rows
+
+    def _unavailable(self, spec: ViewSpec) -> Unavailable:
+        is_extending = self._feed is not None and spec.pattern in self._feed.backlog
         if self._failure:
             reason = f"cannot read the state ({self._failure}; the log has the details)"
-        elif self.is_loaded.is_set() and self._cell is not None:
+        elif self.is_loaded.is_set() and self._cell is not None and not is_extending:
             reason = f"did not become current within {WAIT_S:g} s: {silence_of(self._cell)}, or other lists are slow"
         else:
             reason = "are still loading"

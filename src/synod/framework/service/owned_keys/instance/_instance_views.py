@@ -16,7 +16,7 @@ from typing import Final
 from synod.base import UserError
 from synod.framework.service.owned_keys.hosting import supervisor
 from synod.framework.service.routes import KeyTable
-from synod.framework.state.views import Views, ViewSpec
+from synod.framework.state.views import TableSpec, Views, ViewSpec
 
 _log = logging.getLogger("synod.state")
 
@@ -32,7 +32,7 @@ _STEP_S: Final = 1.0
 
 def check_view_keys(specs: Sequence[ViewSpec], table: KeyTable, service: str) -> None:
     """Raise `UserError` for a view that would stay empty, because the service has no such key."""
-    if unknown := {spec.shape for spec in specs} - table.shapes():
+    if unknown := {spec.shape for spec in specs if not isinstance(spec, TableSpec)} - table.shapes():
         raise UserError(
             f"a view lists {min(unknown)}, which is not a key of the service {service}. Its keys are: "
             f"{', '.join(sorted(table.shapes()))}"

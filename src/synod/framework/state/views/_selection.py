@@ -1,0 +1,201 @@
+"""A validated query of a table, and its meaning in Python. `_selection_sql` must give it the same meaning."""
+
+from __future__ import annotations
+
+import functools
+import operator
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from synod.base import UserError
+from synod.framework.conversion import dump
+from synod.framework.state import BadQuery
+from synod.framework.state.postgres import as_text
+
+from ._table_spec import TableSpec
+from ._view_query import BOOLEANS, NESTED, NONE, column_value, compared, cursor_of, position_of
+
+NEEDLE_MAX: Final = 1000
+"""Keeps the pattern of a search within the limits of both databases."""
+
+_CASED_END: Final = 0x20000
+"""No later code point has a case."""
+
+_INVERTED: Final = bytes(range(255, -1, -1))
+
+_Forms = Callable[[str], object]
+
+
+class Condition(NamedTuple):
+    """One comparison of a column of `TableSpec.stored`.
+
+    Attributes:
+        operator: a filter's suffix other than "isnull", or "item" for an item of a list.
+        value: a column's value, a set of them for "in", or the text to search for.
+    """
+
+    column: str
+    operator: str
+    value: Any
+
+
+class Selection:
+    """The filters, the order and the start of a query. It never changes, so any thread may use it.
+
+    Attributes:
+        conditions: what the filters mean.
+        sorted_by: the fields of `order_by`.
+        order: each column that decides the order, and whether it descends. The last one is the key, under "".
+        after: the values of these columns behind which the results start, if any.
+
+    Raises:
+        UserError: a filter has an unknown field, or an operator that does not fit its field.
+        BadQuery: a value, the order or the cursor is invalid.
+    """
+
+    def __init__(
+        self,
+        spec: TableSpec,
+        filters: Mapping[str, object],
+        order_by: str | Sequence[str] = "",
+        after: str | None = None,
+    ) -> None:
+        self.spec = spec
+        self.conditions = [one for argument, given in filters.items() for one in _conditions(spec, argument, given)]
+        self._tests = [
+            (one.column.removesuffix("."), spec.stored[one.column].kind, _test(one)) for one in self.conditions
+        ]
+        self.order = _order(spec, order_by)
+        self.sorted_by = tuple(filter(None, self.order))
+        self._label = ",".join("-" * is_descending + name for name, is_descending in self.order.items())
+        ties_descend = [False, *self.order.values()][-1]  # so that one scan of an index gives the whole order
+        for name in (*spec.ids, ""):
+            self.order.setdefault(name, ties_descend)
+        self._kinds = {name: spec.kind(name) if name else "text" for name in self.order}
+        self.after = [] if after in (None, "") else position_of(after, self._label, list(self._kinds.values()))
+        self._start = self._sort_key(self.after) if self.after else None
+
+    def matches(self, key: str, form_of: _Forms) -> bool:
+        """Return whether a record passes the filters, and comes behind the cursor."""
+        for name, kind, test in self._tests:
+            if not test(column_value(kind, form_of(name))):
+                return False
+        return self._start is None or self.position(key, form_of) > self._start
+
+    def position(self, key: str, form_of: _Forms) -> tuple[Any, ...]:
+        """Return a sort key that gives the order of the engines."""
+        return self._sort_key(self._values(key, form_of))
+
+    def cursor(self, key: str, form_of: _Forms) -> str:
+        """Return the `after` that continues behind a record."""
+        return cursor_of(self._label, self._values(key, form_of))
+
+    def _values(self, key: str, form_of: _Forms) -> list[Any]:
+        return [column_value(kind, form_of(name) if name else as_text(key)) for name, kind in self._kinds.items()]
+
+    def _sort_key(self, values: list[Any]) -> tuple[Any, ...]:
+        pairs = zip(values, self.order.values(), strict=True)
+        return tuple([_negated(value) if is_descending else value for value, is_descending in pairs])
+
+
+def _negated(value: str | float) -> bytes | float:
+    """Reverse the order. A column's text has no NUL, so the last byte puts a prefix behind all longer texts."""
+    return value.encode().translate(_INVERTED) + b"\xff" if isinstance(value, str) else -value
+
+
+def _order(spec: TableSpec, order_by: object) -> dict[str, bool]:
+    terms = [] if order_by in ("", None) else [order_by] if isinstance(order_by, str) else order_by
+    if not isinstance(terms, list | tuple) or not all(isinstance(term, str) for term in terms):
+        raise BadQuery('order_by must be a field such as "price" or "-price", or a list of such fields')
+    order: dict[str, bool] = {}
+    for term in terms:
+        if (name := term.removeprefix("-")) and "lt" not in spec.operators.get(name, ()):
+            raise BadQuery(  # the response must not list the fields, some of which may be private
+                f"cannot order by {name!r:.60}. It must be a field with text, a number, a boolean, a UUID, an enum, a "
+                "date, a time or a duration."
+            )
+        order.setdefault(name, term.startswith("-"))
+    if "" in order:  # as in a view, "-" alone reverses the default order
+        order = {name: order.get(name, order[""]) for name in (*filter(None, order), *spec.ids, "")}
+    return order
+
+
+def _conditions(spec: TableSpec, argument: str, given: object) -> Iterator[Condition]:
+    name, suffix = (argument, "eq") if argument in spec.columns or "__" not in argument else argument.rsplit("__", 1)
+    model = spec.model.__name__
+    if name not in spec.columns:
+        raise UserError(f"unknown filter {argument!r:.60}: the fields of {model} are {', '.join(spec.columns)}")
+    column, operators = spec.columns[name], spec.operators[name]
+    if given is None and (suffix == "ne" or (suffix == "eq" and column.allows_none)):
+        suffix, given = "isnull", suffix == "eq"
+    if suffix not in operators:
+        filters = ", ".join(f"{name}__{one}".removesuffix("__eq") for one in operators)
+        raise UserError(
+            f"{argument!r:.60} is not a filter for the type of {model}.{name}, which has: {filters}. For another "
+            "comparison, store the value in a field of its own, as text or a number."
+        )
+
+    def value_of(one: object, *, is_range: bool = False) -> object:
+        if (value := compared(column, argument, one, is_range=is_range)) == NESTED:
+            raise BadQuery(f"the value of {argument} cannot be a list, a dict or a model")
+        return value
+
+    if suffix == "isnull":
+        if (is_null := BOOLEANS.get(str(given).lower())) is None:
+            raise BadQuery(f"the value of {argument} must be true or false")
+        name += "." * (column.kind == "list")
+        yield Condition(name, "eq" if is_null else "ne", NONE[spec.stored[name].kind])
+    elif suffix == "in":
+        if isinstance(given, str | bytes | bytearray | Mapping) or not isinstance(given, Iterable):
+            raise BadQuery(f"the value of {argument} must be a list of values")
+        values = frozenset(map(value_of, given))
+        yield Condition(name, "eq", *values) if len(values) == 1 else Condition(name, "in", values)
+    elif column.kind == "list":
+        yield Condition(name, "item", value_of(given))
+    elif suffix in ("contains", "icontains"):
+        if (
+            not isinstance(given, str)
+            or len(needle := dump(given)) > NEEDLE_MAX
+            or re.search("[\ud800-\udfff]", needle)
+        ):
+            raise BadQuery(f"the value of {argument} must be text of at most {NEEDLE_MAX} characters")
+        yield Condition(f"{name}.", suffix, column_value("whole", needle))
+    else:
+        yield Condition(name, suffix, value_of(given, is_range=suffix not in ("eq", "ne")))
+        if suffix in ("lt", "lte"):
+            yield Condition(name, "gt", NONE[column.kind])
+
+
+def _test(condition: Condition) -> Callable[[Any], object]:
+    """Return a function of a column's value, whose result is true if the condition holds."""
+    _, name, value = condition
+    if name == "icontains":
+        search = re.compile(regex_of(value)).search
+        return lambda text: text is not None and search(text)
+    if name in ("contains", "item"):
+        return lambda whole: whole is not None and value in whole
+    mirrored = {"in": "contains", "lt": "gt", "lte": "ge", "gt": "lt", "gte": "le"}.get(name, name)
+    return functools.partial(getattr(operator, mirrored), value)
+
+
+@functools.cache
+def _cases() -> dict[str, str]:
+    """Return all cases of each letter that has several. The databases' own rules depend on their locale."""
+    groups = {"": "\ufffd\ufffe\uffff"}  # SQLite's GLOB cannot tell these apart
+    for letter in map(chr, range(_CASED_END)):
+        if (upper := letter.upper()) != letter or letter.lower() != letter:
+            folded = (upper if len(upper) == 1 else letter).lower()[0]
+            groups[folded] = groups.get(folded, "") + letter
+    return {letter: group for group in groups.values() for letter in group}
+
+
+def regex_of(needle: str) -> str:
+    """Return a regular expression, for Python and PostgreSQL, that finds a text in any case."""
+    return "".join("[" + "".join(f"\\U{ord(one):08x}" for one in _cases().get(char, char)) + "]" for char in needle)
+
+
+def glob_of(needle: str) -> str:
+    """Return the same for SQLite's GLOB."""
+    parts = (f"[{_cases().get(char, char)}]" if char in _cases() or char in "*?[" else char for char in needle)
+    return f"*{''.join(parts)}*"

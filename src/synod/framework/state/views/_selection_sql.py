@@ -1,0 +1,176 @@
+"""Runs the queries of tables in an engine of views. Call these functions on the engine's event loop."""
+
+# ruff: noqa: S608 -- the text of a statement comes only from the declaration, and all values are bound
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Collection
+from itertools import groupby
+from typing import Any, Final
+from urllib.parse import unquote
+
+from synod.base import SynodError, UserError
+from synod.framework.state.postgres import as_text
+
+from ._selection import Condition, Selection, glob_of, regex_of
+from ._table_spec import TableSpec
+from ._view_query import FIELDS_MAX, ITEM, NONE, Query, Views
+
+_log = logging.getLogger("synod.state")
+
+GROUP_KEYS_MAX: Final = 100
+"""`duplicates` returns no more keys of one group."""
+
+_SMALL_RECORDS: Final = 1000
+_QUIET_S: Final = 60.0
+"""With fewer records, a query is slow for another reason than an index. The size is checked once in this time."""
+
+_COMPARISONS: Final = {"eq": "=", "ne": "<>", "lt": "<", "lte": "<=", "gt": ">", "gte": ">="}
+
+
+async def select(
+    engine: Views, selection: Selection, limit: int, without: Collection[str] = ()
+) -> list[tuple[str, bytes]]:
+    """Return the first keys of a selection with their states, apart from the keys `without`."""
+    query = _query(engine, selection.spec)
+    query.limit = limit
+    columns = query.dialect.columns
+    order = ", ".join(columns[name] + " DESC" * is_descending for name, is_descending in selection.order.items())
+    sql = (  # see `Query.page` for the form of the limit
+        f"SELECT {query.dialect.row} FROM {_source(query, selection, without)} "
+        f"ORDER BY {order} LIMIT (SELECT CAST({query.bind(limit)} AS integer))"
+    )
+    return [(_key(key), state.encode()) for key, state in await _fetch(engine, sql, query, selection)]
+
+
+async def count(engine: Views, selection: Selection, without: Collection[str] = ()) -> int:
+    """Count the keys of a selection, apart from the keys `without`."""
+    query = _query(engine, selection.spec)
+    [[number]] = await _fetch(engine, f"SELECT count(*) FROM {_source(query, selection, without)}", query, selection)
+    return int(number)
+
+
+async def duplicates(engine: Views, spec: TableSpec, fields: tuple[str, ...], limit: int) -> list[list[str]]:
+    """Return up to `limit` groups of keys that have equal values in these fields, none of which is None."""
+    query = _query(engine, spec)
+    query.limit = limit * GROUP_KEYS_MAX
+    source = _source(query, Selection(spec, {f"{name}__ne": None for name in fields}), ())
+    columns = ", ".join(query.dialect.columns[name] for name in fields)
+    rows = await engine.fetch(
+        f"SELECT number, key FROM (SELECT key, dense_rank() OVER (ORDER BY {columns}) AS number, "
+        f"row_number() OVER (PARTITION BY {columns} ORDER BY {query.dialect.columns['']}) AS place, "
+        f"count(*) OVER (PARTITION BY {columns}) AS size FROM {source}) AS ranked "
+        f"WHERE size > 1 AND place <= {GROUP_KEYS_MAX} ORDER BY number, place LIMIT {query.bind(query.limit)}",
+        query,
+    )
+    return [[_key(key) for _, key in group] for _, group in groupby(rows, lambda row: row[0])][:limit]
+
+
+def _key(text: str) -> str:
+    return unquote(text, errors="surrogatepass")
+
+
+def _query(engine: Views, spec: TableSpec) -> Query:
+    if (dialect := engine.dialects.get(spec)) is None:
+        raise UserError(
+            f"the table {spec.shape} was declared after the first query. Declare all tables at module level."
+        )
+    return Query(spec, dialect, {})
+
+
+def _source(query: Query, selection: Selection, without: Collection[str]) -> str:
+    """Return what follows FROM."""
+    dialect, lists, where = query.dialect, "", ""
+    for condition in selection.conditions:
+        if condition.operator == "item" and (condition.column,) in selection.spec.indexes:
+            lists += f" AND {_condition(query, condition)}"
+        else:
+            where += f" AND {_condition(query, condition)}"
+    if selection.after:
+        where += f" AND {_behind_cursor(query, selection)}"
+    if without:
+        where += f" AND key NOT IN {_set(query, 'text', [as_text(key) for key in without])}"
+    return (lists.join(dialect.around_lists) if lists else dialect.source) + where
+
+
+def _set(query: Query, kind: str, values: list[object]) -> str:
+    sql_type = {int: "int8", float: "float8", str: "text"}[type(NONE[kind])]
+    return query.dialect.members.format(query.bind(values), sql_type)
+
+
+def _condition(query: Query, condition: Condition) -> str:
+    name, operator, value = condition
+    column, is_sqlite = query.dialect.columns[name], query.dialect.mark == "?"
+    if operator == "item":
+        return column.replace(ITEM, query.bind(value))
+    if operator == "in":
+        return f"{column} IN {_set(query, query.spec.kind(name), list(value))}"
+    if operator == "contains":
+        return f"{'instr' if is_sqlite else 'strpos'}({column}, {query.bind(value)}) > 0"
+    if operator == "icontains":
+        return (
+            f"{column} GLOB {query.bind(glob_of(value))}" if is_sqlite else f"{column} ~ {query.bind(regex_of(value))}"
+        )
+    return f"{column} {_COMPARISONS[operator]} {query.bind(value)}"
+
+
+def _behind_cursor(query: Query, selection: Selection) -> str:
+    """Compare rows, one for each run of columns with the same direction.
+
+    A column that a filter fixes to the cursor's value is left out, because an index could not seek past it.
+    """
+    terms = [
+        (is_descending, query.dialect.columns[name], query.bind(value))
+        for (name, is_descending), value in zip(selection.order.items(), selection.after, strict=True)
+        if (name, "eq", value) not in selection.conditions
+    ]
+    sql = ""
+    for is_descending, run in groupby(reversed(terms), lambda term: term[0]):
+        _, columns, marks = zip(*reversed(list(run)), strict=True)
+        left, right = f"({', '.join(columns)}) {'<' if is_descending else '>'}", f"({', '.join(marks)})"
+        sql = f"{left}= {right} AND ({left} {right} OR {sql})" if sql else f"{left} {right}"
+    return sql
+
+
+async def _fetch(engine: Views, sql: str, query: Query, selection: Selection) -> list[Any]:
+    try:
+        return await engine.fetch(sql, query)
+    finally:
+        if query.is_slow:
+            await _warn(engine, selection.spec, _missing_index(selection))
+
+
+async def _warn(engine: Views, spec: TableSpec, index: tuple[str, ...]) -> None:
+    now = asyncio.get_running_loop().time()
+    if not index or index in spec.warned or now < spec.quiet_until:
+        return
+    spec.quiet_until, query = now + _QUIET_S, _query(engine, spec)
+    sql = f"SELECT count(*) FROM (SELECT 1 FROM {query.dialect.source} LIMIT {_SMALL_RECORDS}) AS sample"
+    with contextlib.suppress(SynodError):  # the caller's query has its own result
+        if (await engine.fetch(sql, query))[0][0] == _SMALL_RECORDS:
+            spec.quiet_until = 0.0
+            spec.warned.add(index)
+            named = index[0] if len(index) == 1 else index
+            _log.warning("a query of the table %s is slow, and no index fits it. Add %r to index=.", spec.shape, named)
+
+
+def _missing_index(selection: Selection) -> tuple[str, ...]:
+    """Return an index that starts with the equal fields, and continues with the order or a range, unless it exists."""
+    spec = selection.spec
+
+    def fields(*operators: str) -> list[str]:
+        names = {name for name, operator, _ in selection.conditions if operator in operators}
+        return sorted(name for name in names if spec.operators.get(name, ("isnull",)) != ("isnull",))
+
+    if lists := fields("item"):
+        return () if any((name,) in spec.indexes for name in lists) else (lists[0],)
+    equal = fields("eq", "in")
+    rest = [name for name in (*selection.sorted_by, *fields("lt", "lte", "gt", "gte")) if name not in equal]
+    wanted = (*equal, *rest[:1])[:FIELDS_MAX]
+    for names in map(spec.with_ids, [(), *spec.indexes]):
+        if set(names[: len(wanted)]) == set(wanted) and set(names[: len(equal)]) >= set(equal[:FIELDS_MAX]):
+            return ()
+    return wanted

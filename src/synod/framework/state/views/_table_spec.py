@@ -1,0 +1,162 @@
+"""What the engines of views know of a table. Every field is a column, and the ID fields come from the key."""
+
+from __future__ import annotations
+
+import contextlib
+import datetime as dt
+import re
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from typing import Any, Final, get_origin
+from urllib.parse import quote
+
+from synod.base import UserError
+from synod.framework.conversion import ClassField, alternatives, class_fields, dump, is_model, load
+from synod.framework.state import BadQuery
+
+from ._view_query import NESTED, NONE, Column, ViewSpec, bases_of, column_of, column_value, plain_column
+
+_EQUALITY: Final = ("eq", "ne", "in", "isnull")
+_RANGES: Final = ("lt", "lte", "gt", "gte")
+_SEARCHES: Final = ("contains", "icontains")
+
+_EMPTY_FACTORIES: Final = (list, set, frozenset, tuple, dict)
+_TEXT_MODULES: Final = ("pathlib", "ipaddress", "pydantic.networks", "pydantic_core")
+"""Their classes are stored as text, whose order is not theirs."""
+
+_SURROGATE: Final = re.compile("[\ud800-\udfff]")
+
+
+def escape_id(text: str) -> str:
+    """Return the segment of a key for the text of an ID. Different texts have different segments."""
+    return re.sub("%(?=(?:25)*2F)", "%25", text).replace("/", "%2F") if "/" in text or "%" in text else text
+
+
+def _unescape_id(segment: str) -> str:
+    return re.sub("%25(?=(?:25)*2F)", "%", segment.replace("%2F", "/")) if "%" in segment else segment
+
+
+def _is_nested(option: object) -> bool:
+    base = get_origin(option) or option
+    if not isinstance(base, type) or getattr(base, "__pydantic_root_model__", False):
+        return False
+    return is_model(base) or (
+        issubclass(base, Mapping | Sequence | set | frozenset) and not issubclass(base, str | bytes)
+    )
+
+
+def _described(field: ClassField) -> tuple[Column, tuple[str, ...]]:
+    """Return the column of a field, and its operators. Those with a range can also be sorted."""
+    if field.factory in _EMPTY_FACTORIES:
+        field = field._replace(has_factory=False)
+    if column := column_of(field):
+        if column.kind == "list":
+            return column, ("contains", "isnull")
+        return column, _EQUALITY + _RANGES + _SEARCHES * (bases_of(field.annotation) == {str})
+    options = [option for option in alternatives(field.annotation) if option is not type(None)]
+
+    def normalized(given: object) -> object:
+        return dump(load(dump(given), options[0]))
+
+    if options == [dt.timedelta]:
+        return plain_column(field, "float"), _EQUALITY + _RANGES
+    if options == [dt.time]:
+        return plain_column(field, "text")._replace(parse=normalized), _EQUALITY + _RANGES
+    if len(options) == 1 and getattr(options[0], "__module__", "").startswith(_TEXT_MODULES):
+        return plain_column(field, "text")._replace(parse=normalized), _EQUALITY + _SEARCHES
+    column = plain_column(field, "any")
+    if Any in options or object in options:
+        column = column._replace(allows_none=True)
+    return column, ("isnull",) if all(map(_is_nested, options)) else _EQUALITY
+
+
+class TableSpec(ViewSpec):
+    """What `Service.table` declares.
+
+    Args:
+        shape: of its keys, such as "/orgs/{}/users/{}" or "/files/{path}".
+        ids: the field of each parameter in the shape.
+        model: of its records.
+        index: as for a view.
+
+    Attributes:
+        operators: the suffixes that the filters of each field may have.
+        warned: the indexes that a warning has named.
+        quiet_until: the loop's time before which slow queries are ignored, because the table was small.
+
+    Raises:
+        UserError: the model, an ID field or an index is invalid.
+    """
+
+    def __init__(self, shape: str, ids: tuple[str, ...], model: type, index: Sequence[str | Sequence[str]]) -> None:
+        self.ids, self.model = ids, model
+        self.warned: set[tuple[str, ...]] = set()
+        self.quiet_until = 0.0
+        self._described = {field.name: _described(field) for field in class_fields(model)}
+        super().__init__(shape, model, index)
+        self.is_lazy = not self.indexes
+        self.columns = {name: column for name, (column, _) in self._described.items()}
+        self.operators = {name: operators for name, (_, operators) in self._described.items()}
+        places = [(number, part) for number, part in enumerate(shape.split("/")) if part in ("{}", "{path}")]
+        for name, (number, part) in zip(ids, places, strict=True):
+            if "eq" not in self.operators[name]:
+                raise UserError(f"{model.__name__}.{name} cannot be an ID, because it is a list, a dict or a model")
+            kind = "text" if self.kind(name) == "any" else self.kind(name)
+            self.columns[name] = self.columns[name]._replace(kind=kind, segment=number, is_path=part == "{path}")
+        self.stored = dict(self.columns)
+        for name, column in self.columns.items():
+            if "contains" in self.operators[name]:
+                self.stored[f"{name}."] = column._replace(kind="any" if column.kind == "list" else "whole")
+
+    def indexable(self, field: ClassField) -> Column | None:
+        """Return the column of a field, unless it is a dict or a model."""
+        column, operators = self._described[field.name]
+        return None if operators == ("isnull",) else column
+
+    def id_texts(self, key: str) -> dict[str, str]:
+        """Return the text of each ID field in a key of this table."""
+        return {name: _id_text(self.columns[name], key) for name in self.ids}
+
+    def forms(self, key: str, state: dict[str, Any]) -> Callable[[str], object]:
+        """Return a function that gives the JSON form of each field of a stored record."""
+
+        def form_of(name: str) -> object:
+            column = self.columns[name]
+            return _id_form(column, key) if column.segment else column.form(state)
+
+        return form_of
+
+    def as_queried(self, key: str, state: dict[str, Any]) -> dict[str, Any]:
+        """Return a state with the IDs of its key."""
+        return state | {self.columns[name].names[0]: _id_form(self.columns[name], key) for name in self.ids}
+
+    def value(self, name: str, form: object) -> Hashable | None:
+        """Return what equality compares in place of a field's JSON form, or None for null.
+
+        Raises:
+            BadQuery: queries cannot tell this value from others.
+        """
+        if form is None:
+            return None
+        if (kind := self.kind(name)) != "list":
+            with contextlib.suppress(ValueError):
+                value: Hashable = column_value(kind, form)
+                if value not in (NONE[kind], NESTED):
+                    return value + 0.0 if isinstance(value, float) else value  # -0.0 gets the spelling of 0.0
+        raise BadQuery(
+            f"the value of {self.model.__name__}.{name} cannot be compared. It must fit the field's type, cannot be a "
+            "list or a dict, and has at most 64 bits if it is an integer."
+        )
+
+
+def _id_text(column: Column, key: str) -> str:
+    if column.is_path:
+        return "".join(key.split("/", column.segment)[column.segment :])
+    return _unescape_id(key.split("/")[column.segment])
+
+
+def _id_form(column: Column, key: str) -> object:
+    """Return an ID as JSON. No database takes a lone surrogate, so it stays as `as_text` spells it."""
+    text = _id_text(column, key)
+    if column.kind == "int" and (number := column_value("int", text)) != NONE["int"]:
+        return number
+    return text if text.isascii() else _SURROGATE.sub(lambda found: quote(found[0], errors="surrogatepass"), text)
