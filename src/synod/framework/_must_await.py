@@ -6,11 +6,12 @@ A coroutine is always true, and its type cannot be subclassed. So both the funct
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import inspect
 from collections.abc import Callable, Coroutine, Generator
 from types import CoroutineType, FunctionType, MethodType
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final, NoReturn, ParamSpec, TypeVar
 
 from synod.base import UserError
 
@@ -92,11 +93,22 @@ class UnawaitedCall:
         self._coroutine.close()
 
     def __bool__(self) -> bool:
-        if not self._is_refused and inspect.getcoroutinestate(self._coroutine) != inspect.CORO_CREATED:
-            return True  # it was awaited, and a monitor may test the result of `Task.get_coro()`
+        if not self._is_refused and self._is_awaited():
+            return True  # since Python 3.12, the `repr` of a task tests its coroutine
         self._is_refused = True
         self._coroutine.close()  # which prevents Python's warning about the same mistake
         raise UserError(f"{self._name}() was tested for truth without being awaited, and did not run. {_CURE}")
+
+    def _is_awaited(self) -> bool:
+        """Return whether the call has started, or has a task in the running loop. Tasks of other loops are unknown."""
+        if inspect.getcoroutinestate(self._coroutine) != inspect.CORO_CREATED:
+            return True
+        try:
+            tasks = asyncio.all_tasks()
+        except RuntimeError:  # no loop is running
+            return False
+        coroutines: list[object] = [task.get_coro() for task in tasks]
+        return any(coroutine is self for coroutine in coroutines)
 
     @property  # type: ignore[misc]
     def __class__(self) -> type:
@@ -108,6 +120,9 @@ class UnawaitedCall:
         except AttributeError:
             pass  # without closing the coroutine, because libraries probe awaitables with `hasattr`
         raise AttributeError(f"{self._name}() was not awaited, so it has no attribute {name!r}. {_CURE}")
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(f"{self._name}() was not awaited, so it cannot be copied or pickled. {_CURE}")
 
     def __repr__(self) -> str:
         return repr(self._coroutine)
