@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import operator
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from synod.base import UserError
@@ -62,7 +62,12 @@ class Selection:
         after: str | None = None,
     ) -> None:
         self.spec = spec
-        self.conditions = [one for argument, given in filters.items() for one in _conditions(spec, argument, given)]
+        self.conditions = [_condition(spec, argument, given) for argument, given in filters.items()]
+        self.conditions += [  # None matches no range. This bound comes last, so that SQLite prefers any other
+            Condition(name, "gt", NONE[spec.kind(name)])
+            for name, suffix, _ in self.conditions
+            if suffix in ("lt", "lte")
+        ]
         self._tests = [
             (one.column.removesuffix("."), spec.stored[one.column].kind, _test(one)) for one in self.conditions
         ]
@@ -121,7 +126,7 @@ def _order(spec: TableSpec, order_by: object) -> dict[str, bool]:
     return order
 
 
-def _conditions(spec: TableSpec, argument: str, given: object) -> Iterator[Condition]:
+def _condition(spec: TableSpec, argument: str, given: object) -> Condition:
     name, suffix = (argument, "eq") if argument in spec.columns or "__" not in argument else argument.rsplit("__", 1)
     model = spec.model.__name__
     if name not in spec.columns:
@@ -145,26 +150,23 @@ def _conditions(spec: TableSpec, argument: str, given: object) -> Iterator[Condi
         if (is_null := BOOLEANS.get(str(given).lower())) is None:
             raise BadQuery(f"the value of {argument} must be true or false")
         name += "." * (column.kind == "list")
-        yield Condition(name, "eq" if is_null else "ne", NONE[spec.stored[name].kind])
-    elif suffix == "in":
+        return Condition(name, "eq" if is_null else "ne", NONE[spec.stored[name].kind])
+    if suffix == "in":
         if isinstance(given, str | bytes | bytearray | Mapping) or not isinstance(given, Iterable):
             raise BadQuery(f"the value of {argument} must be a list of values")
         values = frozenset(map(value_of, given))
-        yield Condition(name, "eq", *values) if len(values) == 1 else Condition(name, "in", values)
-    elif column.kind == "list":
-        yield Condition(name, "item", value_of(given))
-    elif suffix in ("contains", "icontains"):
+        return Condition(name, "eq", *values) if len(values) == 1 else Condition(name, "in", values)
+    if column.kind == "list":
+        return Condition(name, "item", value_of(given))
+    if suffix in ("contains", "icontains"):
         if (
             not isinstance(given, str)
             or len(needle := dump(given)) > NEEDLE_MAX
             or re.search("[\ud800-\udfff]", needle)
         ):
             raise BadQuery(f"the value of {argument} must be text of at most {NEEDLE_MAX} characters")
-        yield Condition(f"{name}.", suffix, column_value("whole", needle))
-    else:
-        yield Condition(name, suffix, value_of(given, is_range=suffix not in ("eq", "ne")))
-        if suffix in ("lt", "lte"):
-            yield Condition(name, "gt", NONE[column.kind])
+        return Condition(f"{name}.", suffix, column_value("whole", needle))
+    return Condition(name, suffix, value_of(given, is_range=suffix not in ("eq", "ne")))
 
 
 def _test(condition: Condition) -> Callable[[Any], object]:

@@ -84,13 +84,13 @@ def _query(engine: Views, spec: TableSpec) -> Query:
 def _source(query: Query, selection: Selection, without: Collection[str]) -> str:
     """Return what follows FROM."""
     dialect, lists, where = query.dialect, "", ""
+    if selection.after:  # first, because SQLite seeks to the first bound of a column
+        where += f" AND {_behind_cursor(query, selection)}"
     for condition in selection.conditions:
         if condition.operator == "item" and (condition.column,) in selection.spec.indexes:
             lists += f" AND {_condition(query, condition)}"
         else:
             where += f" AND {_condition(query, condition)}"
-    if selection.after:
-        where += f" AND {_behind_cursor(query, selection)}"
     if without:
         where += f" AND key NOT IN {_set(query, 'text', [as_text(key) for key in without])}"
     return (lists.join(dialect.around_lists) if lists else dialect.source) + where
@@ -108,6 +108,7 @@ def _condition(query: Query, condition: Condition) -> str:
         return column.replace(ITEM, query.bind(value))
     if operator == "in":
         return f"{column} IN {_set(query, query.spec.kind(name), list(value))}"
+    query.is_search |= operator in ("contains", "icontains")
     if operator == "contains":
         return f"{'instr' if is_sqlite else 'strpos'}({column}, {query.bind(value)}) > 0"
     if operator == "icontains":

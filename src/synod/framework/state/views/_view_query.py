@@ -286,6 +286,7 @@ class Query:
         values: the parameters of the statement.
         limit: the size of the page, after `page`.
         missing_index: after `page` or `count`, the index that would keep the statement from reading other keys.
+        is_search: whether the statement reads whole texts, so that a single row can take long.
         is_slow: set by the engine if the statement itself took long.
 
     Raises:
@@ -299,7 +300,7 @@ class Query:
         self._ranges: set[str] = set()
         self.values: list[object] = []
         self.limit = 0
-        self.is_slow = False
+        self.is_search = self.is_slow = False
         self.missing_index: tuple[str, ...] = ()
         for argument, given in filters.items():
             is_bare = argument in spec.columns or "__" not in argument

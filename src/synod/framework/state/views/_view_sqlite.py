@@ -161,7 +161,7 @@ class SqliteViews:
         thread = None
         try:
             values = self._tables.bound(query.values)
-            if (rows := self._tables.select_quickly(sql, values)) is not None:
+            if not query.is_search and (rows := self._tables.select_quickly(sql, values)) is not None:
                 return rows
             thread = asyncio.wrap_future(self._thread.submit(self._select_slowly, sql, values, query))
             thread.add_done_callback(lambda _: self._lock.release())  # even if the caller is cancelled
