@@ -8,10 +8,18 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Collection
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
-_watchers: Final[weakref.WeakValueDictionary[int, Assignments]] = weakref.WeakValueDictionary()
-"""By the ID of a watched object. The watcher keeps the object alive, so that the ID is not reused."""
+
+class Watcher(Protocol):
+    """Learns of the assignments to an object."""
+
+    def note(self, target: object, name: str) -> None:
+        """Note that an attribute has been assigned."""
+
+
+_watchers: Final[weakref.WeakValueDictionary[int, Watcher]] = weakref.WeakValueDictionary()
+"""By the ID of a watched object. A watcher does not outlive its object, so that the ID is not reused."""
 
 _reporting: Final[weakref.WeakSet[type]] = weakref.WeakSet()
 
@@ -32,16 +40,21 @@ class Assignments:
         self.watch(model, ())
 
     def watch(self, target: object, names: Collection[str]) -> None:
-        if type(target) not in _reporting:
-            _report_assignments(type(target))
         self._watched.setdefault(id(target), (target, set()))[1].update(names)
-        _watchers[id(target)] = self
+        watch_assignments(target, self)
 
     def note(self, target: object, name: str) -> None:
         if target is self._model:
             self.top_level.add(name)
         if name in self._watched[id(target)][1]:
             self.names.add(name)
+
+
+def watch_assignments(target: object, watcher: Watcher) -> None:
+    """Report the assignments to an object for as long as the watcher exists, in place of any earlier watcher."""
+    if type(target) not in _reporting:
+        _report_assignments(type(target))
+    _watchers[id(target)] = watcher
 
 
 def _report_assignments(kind: Any) -> None:  # noqa: ANN401 -- any class

@@ -4,6 +4,7 @@ subject                                          module
 -----------------------------------------------  --------------
 the store, and why it is safe                    `_cell_store`
 commits of several keys, and why they are safe   `_cell_loans`
+checked commits, and why they are safe           `_cell_commits`
 stored calls                                     `_cell_calls`
 keys that have expired but still exist           `_cell_expiry`
 the quotas of the znodes                         `_quotas`
@@ -19,5 +20,6 @@ from ._cell_expiry import expires_at, has_expired, is_offline
 from ._cell_rows import CellRows, expiry_of
 from ._cell_store import CellStore
 from ._quotas import Quotas
+from ._cell_commits import CellCommits
 
-__all__ = ["REQUEST_S", "CellRows", "CellStore", "Quotas", "expires_at", "expiry_of", "has_expired", "is_offline"]
+__all__ = ["CellCommits", "REQUEST_S", "CellRows", "CellStore", "Quotas", "expires_at", "expiry_of", "has_expired", "is_offline"]

@@ -49,11 +49,12 @@ class Batches:
 
     Args:
         cell: a started client.
+        syncs: False allows stale reads.
     """
 
-    def __init__(self, cell: Cell) -> None:
+    def __init__(self, cell: Cell, *, syncs: bool = True) -> None:
         self._cell = cell
-        self._syncs = not cell.read_only
+        self._syncs = syncs and not cell.read_only
         self._loop = asyncio.get_running_loop()
         self._reads: list[_Read] = []
         self._commits: list[_Commit] = []

@@ -197,12 +197,19 @@ class CellRows:
     async def drop(self) -> None:
         """Delete all rows, their directories and their limits."""
         await self.clear()
+        await self._drop_guards()
         for directory in itertools.chain(*self.directories.values()):
             with contextlib.suppress(NotApplied):  # only an administrator may; the limits then apply to a new state
                 await self._quotas.remove(directory)
             if await self._cell.exists(directory):  # atomically, because `prepare` expects all buckets or none
                 buckets = map(Delete, await self._buckets(directory))
                 await self._cell.multi([Check(self._locator.command_path), *buckets, Delete(directory)])
+
+    async def _drop_guards(self) -> None:
+        root = f"{self._layout.root}/guards"
+        for guard in await self._buckets(root) if await self._cell.exists(root) else ():
+            stamps = map(Delete, await self._buckets(guard))
+            await self._cell.multi([Check(self._locator.command_path), *stamps, Delete(guard)])
 
     async def remove_root(self) -> None:
         """Delete the empty directories that remain of a deleted state, unless an instance has started."""

@@ -92,7 +92,7 @@ _CREATE_BYTES: Final = 512
 _RECORDS_PER_READ: Final = 4
 """So many of the largest HTTP responses take the space of one state in a batch."""
 
-_FRESH_S: Final = 0.1
+FRESH_S: Final = 0.1
 """A key with a lifetime that was loaded longer ago is read again before its save, which would revive an expired key."""
 
 _REAP_S: Final = 1.0
@@ -257,7 +257,7 @@ class CellStore:
         try:
             [found] = await self.batches.read([path])
         except SynodError as error:
-            self._raise_unread(key, error)
+            self.raise_unread(key, error)
         return EMPTY if found is None or has_expired(self.cell, found) else StateValue.of(path, found[0]).state
 
     async def load(self, key: str, holder: Holder, request: RequestId | None) -> _CellEntry:
@@ -273,7 +273,7 @@ class CellStore:
         try:
             found = await self.batches.read(paths)
         except SynodError as error:
-            self._raise_unread(key, error)
+            self.raise_unread(key, error)
         return _CellEntry(self, key, holder, request, paths, found)
 
     async def load_for_call(self, key: str, holder: Holder, call: Delivery) -> _CellEntry | None:
@@ -284,7 +284,7 @@ class CellStore:
             found = await self.batches.read(paths if is_small else paths[:1])
             record = found[1] if is_small else await self.cell.exists(paths[1], timeout=REQUEST_S)
         except SynodError as error:
-            self._raise_unread(key, error)
+            self.raise_unread(key, error)
         return None if record is None else _CellEntry(self, key, holder, None, paths, found, call.name)
 
     async def lend(self, key: str, holder: Holder, token: int) -> Loan:
@@ -295,7 +295,7 @@ class CellStore:
                 try:
                     found, held = await self.batches.read([path, fence])
                 except SynodError as error:
-                    self._raise_unread(key, error)
+                    self.raise_unread(key, error)
                 if held is not None:
                     if found is not None and has_expired(self.cell, found):
                         await self.delete_expired(key, holder, found[1])
@@ -317,7 +317,7 @@ class CellStore:
         except LockLost:
             is_valid = False
         except SynodError as error:
-            self._raise_unread(key, error)
+            self.raise_unread(key, error)
         if not is_valid:
             raise conflict_of(key)
 
@@ -326,14 +326,14 @@ class CellStore:
         try:
             await delete_expired(self.cell, holder, self.layout.key_path(key), version)
         except SynodError as error:
-            self._raise_unread(key, error)
+            self.raise_unread(key, error)
 
     async def has_any_expired(self, keys: Sequence[str]) -> bool:
         """Return whether one of these keys has expired, and still has its znode."""
         try:
             values = await asyncio.gather(*[self.batches.read([self.layout.key_path(key)]) for key in keys])
         except SynodError as error:
-            self._raise_unread(keys[0], error)
+            self.raise_unread(keys[0], error)
         return any(has_expired(self.cell, found) for [found] in values)
 
     async def look_up(self, key: str, requests: Sequence[Identity]) -> list[Slot]:
@@ -352,7 +352,7 @@ class CellStore:
                 *[self.batches.read(paths[at : at + step]) for at in range(0, len(paths), step)]
             )
         except SynodError as error:
-            self._raise_unread(key, error)
+            self.raise_unread(key, error)
         for slot, found in zip(slots, itertools.chain(*parts), strict=True):
             slot.value = None if found is None else found[0][ID_DIGITS:]
         return slots
@@ -388,7 +388,34 @@ class CellStore:
                     if state != EMPTY
                 ]
 
-    def _raise_unread(self, key: str, error: SynodError) -> NoReturn:
+    def response_change(self, slot: Slot, value: bytes) -> Change:
+        """Return the operation that stores a response."""
+        if slot.version is not None:
+            return SetData(slot.path, value, slot.version)
+        ttl_ms = round((slot.kept_s + GRACE_S) * 1000) if self.can_expire else None
+        return create_znode(slot.path, value, ttl_ms)
+
+    def note_stored(self, responses: Sequence[tuple[Slot, bytes]]) -> None:
+        """Note that a commit has stored these responses."""
+        for slot, _ in responses:
+            if slot.version is None or slot.value is not None:  # new, or renewed by a later attempt
+                self.reaper.add(slot)
+            slot.version = 0 if slot.version is None else slot.version + 1
+
+    async def quota_error(self, what: str, error: QuotaExceeded, changes: list[Change]) -> QuotaExceeded:
+        """Return the error that names the quota which these changes exceed."""
+        layout = self.layout
+        cures = {layout.keys: "Delete keys that you no longer need", layout.answers: "Wait until older ones expire"}
+        cures[layout.calls] = "Wait until they have run"
+        found = [(*await self.fullness(one), cure) for one, cure in cures.items() if _writes_below(one, changes)]
+        percent, used, cure = max(found, default=(0.0, "", ""))
+        if not percent:  # such as a quota on the chroot
+            return unsaved(QuotaExceeded, f"{what} exceeds a limit of the cell", source=error)
+        advice = f"{cure}, or raise the limit: see `synod state --help`."
+        return unsaved(QuotaExceeded, f"the state of {layout.name} is full: it has {used}", advice)
+
+    def raise_unread(self, key: str, error: SynodError) -> NoReturn:
+        """Raise the error for a read that has failed."""
         if not isinstance(error, UserError | NoAuth):
             cause = f"the state of {key} could not be read, because {silence_of(self.cell)}"
             raise unsaved(Unavailable, cause, "Try again later.", source=error, outcome=UNCHANGED) from error
@@ -443,7 +470,7 @@ class _CellEntry:
         self._version: int | None = None
         self._ttl_ms: int | None = None
         self._expired_version: int | None = None
-        self._fresh_until = store.clock() + _FRESH_S
+        self._fresh_until = store.clock() + FRESH_S
         if found[0] is not None and has_expired(store.cell, found[0]):
             self._expired_version = found[0][1]  # only a save may delete it: some loads do not hold their key
         elif found[0] is not None:
@@ -488,7 +515,7 @@ class _CellEntry:
         )
         version = self._version if state is None else _version_after(changes[-1])
         for slot, value in responses:
-            changes.append(self._response_change(slot, write + value))
+            changes.append(self._store.response_change(slot, write + value))
         if calls and shared is None and not self._delivered:
             await self._store.calls.admit(calls)
         if borrowed:
@@ -500,11 +527,9 @@ class _CellEntry:
         if state is not None:
             self._version = version
             self._ttl_ms = self._store.ttl_ms
-            self._fresh_until = self._store.clock() + _FRESH_S
-        for slot, _ in responses:
-            if slot.version is None or slot.value is not None:  # new, or renewed by a later attempt
-                self._store.reaper.add(slot)
-            slot.version = 0 if slot.version is None else slot.version + 1
+            self._fresh_until = self._store.clock() + FRESH_S
+        if responses:
+            self._store.note_stored(responses)
 
     async def _refuse_if_expired(self, borrowed: Borrowed) -> None:
         """Fail as the commit would if the server had already deleted the keys that have expired since their load."""
@@ -521,18 +546,12 @@ class _CellEntry:
         ttl_ms = self._store.ttl_ms
         value = StateValue(write, ttl_ms, state).encoded()
         if version is None:
-            return [_create(path, value, ttl_ms)]
+            return [create_znode(path, value, ttl_ms)]
         if state == EMPTY:
             return [Delete(path, version)]
         if ttl_ms != had_ms:  # a znode keeps the time to live that it was created with
-            return [Delete(path, version), _create(path, value, ttl_ms)]
+            return [Delete(path, version), create_znode(path, value, ttl_ms)]
         return [SetData(path, value, version)]
-
-    def _response_change(self, slot: Slot, value: bytes) -> Change:
-        if slot.version is not None:
-            return SetData(slot.path, value, slot.version)
-        ttl_ms = round((slot.kept_s + GRACE_S) * 1000) if self._store.can_expire else None
-        return _create(slot.path, value, ttl_ms)
 
     async def _commit_with_calls(self, changes: list[Change], calls: Sequence[StoredCall]) -> None:
         """Commit, and resend only if something other than the new calls makes a duplicate fail.
@@ -637,7 +656,7 @@ class _CellEntry:
         """Return the error for a transaction that was certainly not applied, in terms of the key."""
         store, key = self._store, self._key
         if isinstance(error, QuotaExceeded):
-            return await self._quota_error(error, changes)
+            return await store.quota_error(f"the state of {key}", error, changes)
         if not isinstance(error, LockLost | NoNode | NodeExists | BadVersion):
             kind = UserError if isinstance(error, UserError) else NotApplied
             return unsaved(kind, f"the state of {key} could not be saved", source=error)
@@ -650,23 +669,13 @@ class _CellEntry:
                 cause = f"the state of {key} expired or was replaced while this request ran"
         return conflict_of(key) if _has_loans(changes) else unsaved(NotApplied, cause, retry=True)
 
-    async def _quota_error(self, error: QuotaExceeded, changes: list[Change]) -> QuotaExceeded:
-        layout = self._store.layout
-        cures = {layout.keys: "Delete keys that you no longer need", layout.answers: "Wait until older ones expire"}
-        cures[layout.calls] = "Wait until they have run"
-        found = [(*await self._store.fullness(one), cure) for one, cure in cures.items() if _writes_below(one, changes)]
-        percent, used, cure = max(found, default=(0.0, "", ""))
-        if not percent:  # such as a quota on the chroot
-            return unsaved(QuotaExceeded, f"the state of {self._key} exceeds a limit of the cell", source=error)
-        advice = f"{cure}, or raise the limit: see `synod state --help`."
-        return unsaved(QuotaExceeded, f"the state of {layout.name} is full: it has {used}", advice)
-
 
 def _kept_s(request: RequestId) -> float:
     return request.retry_window_s or request.kept_s or RESPONSE_KEPT_S
 
 
-def _create(path: str, value: bytes, ttl_ms: int | None) -> Create:
+def create_znode(path: str, value: bytes, ttl_ms: int | None) -> Create:
+    """Return the operation that creates a znode, with or without a lifetime."""
     return Create(path, value) if ttl_ms is None else Create(path, value, flags=CREATE_TTL, ttl_ms=ttl_ms)
 
 

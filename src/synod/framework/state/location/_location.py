@@ -16,22 +16,27 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
+from contextvars import Context
 from typing import Final
 
 from synod.base import NodeExists, NoNode, NotEmpty, OutcomeUnknown, SynodError, UserError
 from synod.client import Cell, State, Unavailable
 from synod.client._internal import barrier
 from synod.formats.state import CELL, HAS_CALLS, POSTGRESQL, Layout, Location, RequestId
-from synod.framework.state import UNCHANGED, CallTable, Delivery, Holder, Loan, StoredEntry, unsaved
-from synod.framework.state.cell import REQUEST_S, CellStore
-from synod.framework.state.postgres import CallReport, PostgresRows, PostgresStore
+from synod.framework.state import UNCHANGED, Backend, Lifetimes, CallTable, Delivery, Holder, Loan, StoredEntry, unsaved
+from synod.framework.state.cell import REQUEST_S, CellCommits, CellStore
+from synod.framework.state.postgres import CallReport, PostgresCommits, PostgresRows, PostgresStore
 from synod.wire import ACL, OPEN_ACL, Check, Create, Delete, SetData
 
 _MAINTENANCE: Final = "With --join, restart each machine with --instances 0, which keeps the cell running."
 
 
 _COMMAND: Final = "command"
+
+_WITH_TABLES: Final = "tables-"
+_OPERATOR: Final = "operator-"
+"""Begin the names of the clients that use checked commits, and of those that change no key."""
 
 _LEAVE_S: Final = 1.0
 """Maximum wait for the deletion of a client's znode, which also ends with its session."""
@@ -126,7 +131,7 @@ class Locator:
     async def shared(self) -> AsyncIterator[str]:
         """Count as an instance, so that `exclusive` fails, and yield that znode. Raise `UserError` if a command is running."""
         await self.cell.ensure_path(self.clients_path)
-        path = f"{self.clients_path}/{self.cell.draw_name()}"
+        path = f"{self.clients_path}/{_OPERATOR}{self.cell.draw_name()}"
         await self.cell.create(path, ephemeral=True)
         try:
             if _COMMAND in await self.clients():
@@ -195,16 +200,21 @@ class LocatedStore:
     Args:
         store: the store that the application has chosen; not opened yet.
         locator: of its state.
+        has_tables: whether this process saves through `backend`. Other processes trust their fences and advance no guard,
+            so the two kinds must not share a state.
     """
 
-    def __init__(self, store: CellStore | PostgresStore, locator: Locator) -> None:
+    def __init__(self, store: CellStore | PostgresStore, locator: Locator, *, has_tables: bool = False) -> None:
+        self._has_tables = has_tables
+        self._is_mixed = False
+        self._watching: asyncio.Task[None] | None = None
         self.store = store
         self.calls: CallTable = store.calls
         self._has_marker = self._can_send = False
         self._preparing = asyncio.Lock()
         self._locator = locator
         self._cell = locator.cell
-        self._client_name = self._cell.draw_name()[:16]
+        self._client_name = _WITH_TABLES * has_tables + self._cell.draw_name()[:16]
         self._session_id: int | None = None
         """The session in which the location was checked."""
         self._path: str | None = None
@@ -231,6 +241,8 @@ class LocatedStore:
     async def close(self) -> None:
         """Close the store, and stop counting as one of its instances."""
         self._cell.remove_listener(self._on_state)
+        if self._watching is not None:
+            self._watching.cancel()
         try:
             if self._report is not None:
                 await self._report.close()
@@ -247,6 +259,38 @@ class LocatedStore:
     def session_path(self) -> str | None:
         """The ephemeral znode that keeps `synod state` from changing the state; None until this session is checked."""
         return self._path if self._cell.session_id == self._session_id else None
+
+    async def join(self) -> str:
+        """Count as an instance, as a script must before it commits, and return `session_path`."""
+        while (path := self.session_path) is None:
+            await self._rejoin()
+        if self._is_mixed:  # an earlier version does not know that it must not start
+            raise unsaved(Unavailable, *self._mixture())
+        return path
+
+    def backend(self, lifetimes: Lifetimes) -> Backend:
+        """Return the store's side of checked commits. Call `join` before each transaction."""
+        self._watching = self._watching or Context().run(self._cell.run_in_background, self._watch_clients())
+        store = self.store
+        return CellCommits(store, self, lifetimes) if isinstance(store, CellStore) else PostgresCommits(store, lifetimes)
+
+    async def _watch_clients(self) -> None:
+        while not self._cell.is_closed:
+            with contextlib.suppress(SynodError):
+                async for change in self._cell.watch(self._locator.clients_path, children=True):
+                    self._is_mixed = self._has_other_kind(change.children or ())
+            await asyncio.sleep(_LEAVE_S)
+
+    def _has_other_kind(self, clients: Collection[str]) -> bool:
+        names = [name for name in clients if name not in (_COMMAND, HAS_CALLS) and not name.startswith(_OPERATOR)]
+        return any(name.startswith(_WITH_TABLES) != self._has_tables for name in names)
+
+    def _mixture(self) -> tuple[str, str]:
+        others = "without" if self._has_tables else "with"
+        return (
+            f"a release of {self._locator.name} {others} tables is running, and the two cannot share a state",
+            f"Stop all of its instances first. One that was killed counts until its session expires. {_MAINTENANCE}",
+        )
 
     async def read(self, key: str) -> bytes:
         """Return the current state of a key."""
@@ -358,6 +402,8 @@ class LocatedStore:
             raise UserError(
                 f"a restore or `synod state` is changing the state of {name}. Start it when that command has finished."
             )
+        if settles and self._has_other_kind(clients):
+            raise unsaved(UserError, *self._mixture(), outcome=UNCHANGED)
         location = await locator.read()
         if location is None and not settles:
             return False

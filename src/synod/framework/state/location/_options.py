@@ -6,7 +6,6 @@ from typing import Final, NamedTuple
 
 from synod.base import UserError
 from synod.client import Cell, arguments
-from synod.framework.state import Store
 from synod.framework.state.cell import CellStore
 from synod.framework.state.postgres import SCHEME, Database, PostgresRows, PostgresStore, split_url
 
@@ -32,6 +31,7 @@ class StateOptions(NamedTuple):
     ttl_s: float | None
     is_pipelined: bool = False
     is_atomic: bool = False
+    has_tables: bool = False
 
     def __repr__(self) -> str:
         """Omit the credentials in the URL."""
@@ -61,7 +61,7 @@ def options_of(state: object, ttl_s: object) -> StateOptions | None:
     raise UserError(f"state must be True, False or a URL such as postgresql://host/database, got {given}")
 
 
-async def open_store(options: StateOptions, cell: Cell, name: str) -> Store:
+async def open_store(options: StateOptions, cell: Cell, name: str) -> LocatedStore:
     """Open the store of a service or system.
 
     Args:
@@ -89,4 +89,4 @@ def _store_of(options: StateOptions, cell: Cell, name: str) -> LocatedStore:
         store = CellStore(cell, name, options.ttl_s)
     else:
         store = PostgresStore(PostgresRows(Database(options.url), cell.chroot, name), name, options.ttl_s)
-    return LocatedStore(store, Locator(cell, name))
+    return LocatedStore(store, Locator(cell, name), has_tables=options.has_tables)

@@ -4,6 +4,7 @@ subject                                         module
 ----------------------------------------------  -----------------------------------------------------
 the store, and why it is safe                   `_postgres_store`
 commits of several keys, and why they are safe  `_postgres_loans`
+checked commits, and the guards of tables       `_postgres_commits`
 stored calls, and their summary in the cell     `_postgres_calls`, `_call_report`
 the tables, and the indexes of views            `_postgres_tables`, `_view_postgres_indexes`
 connections, URLs and connection poolers        `_postgres_pool`, `_postgres_url`, `_postgres_pooler`
@@ -18,8 +19,9 @@ from ._postgres_store import PostgresStore
 from ._postgres_tables import IS_LIVE, PostgresRows, as_text, id_of
 from ._postgres_url import SCHEME, split_url
 from ._view_postgres_indexes import CREATE_TABLE, INDEX_PREFIX, RENEWAL_S, build, renew
+from ._postgres_commits import PostgresCommits
 
-__all__ = [
+__all__ = ["PostgresCommits", 
     "CONNECTIONS_MAX",
     "CREATE_TABLE",
     "INDEX_PREFIX",

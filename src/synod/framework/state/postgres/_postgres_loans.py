@@ -29,8 +29,9 @@ _UPSERT: Final = """
     INSERT INTO synod_state AS stored
     SELECT $1, id, key, convert_from(coalesce(state, '{{}}'), 'UTF8')::json,
         CASE WHEN expected IS NULL THEN {write_id}::bytea ELSE '' END,
-        CASE WHEN state <> '{{}}' THEN now() + make_interval(secs => {ttl_s}) ELSE 'epoch' END
-    FROM unnest({ids}::bytea[], {keys}::text[], {expected}::bytea[], {states}::bytea[]) AS used (id, key, expected, state)
+        CASE WHEN state <> '{{}}' THEN now() + make_interval(secs => ttl_s) ELSE 'epoch' END
+    FROM unnest({ids}::bytea[], {keys}::text[], {expected}::bytea[], {states}::bytea[], {ttls}::float8[])
+        AS used (id, key, expected, state, ttl_s)
     ORDER BY id
     ON CONFLICT (name, id) DO UPDATE SET
         value = CASE WHEN stored.id = ANY ({read}::bytea[]) THEN stored.value ELSE excluded.value END,
@@ -48,23 +49,25 @@ class UsedKey(NamedTuple):
     Attributes:
         expected: the write id that was loaded; None if the key was absent.
         state: the new state; None if the key was only read.
+        ttl_s: the lifetime of the new state.
     """
 
     row_id: bytes
     text: str
     expected: bytes | None
     state: bytes | None
+    ttl_s: float | None
 
     @classmethod
-    def of(cls, key: str, expected: bytes | None, state: bytes | None) -> UsedKey:
+    def of(cls, key: str, expected: bytes | None, state: bytes | None, ttl_s: float | None) -> UsedKey:
         """Describe a key. Deleting an absent key counts as reading it."""
-        return cls(id_of(key), as_text(key), expected, None if expected is None and state == EMPTY else state)
+        return cls(id_of(key), as_text(key), expected, None if expected is None and state == EMPTY else state, ttl_s)
 
 
-def upsert_of(used: Sequence[UsedKey], write_id: bytes, ttl_s: float | None, bind: Callable[[object], str]) -> str:
+def upsert_of(used: Sequence[UsedKey], write_id: bytes, bind: Callable[[object], str]) -> str:
     """Return the change that writes all keys. It yields a row for each key that is still as it was loaded."""
-    ids, keys, expected, states = map(bind, zip(*used, strict=True))
+    ids, keys, expected, states, ttls = map(bind, zip(*used, strict=True))
     read = bind([key.row_id for key in used if key.state is None and key.expected is not None])
     return _UPSERT.format(
-        ids=ids, keys=keys, expected=expected, states=states, read=read, write_id=bind(write_id), ttl_s=bind(ttl_s)
+        ids=ids, keys=keys, expected=expected, states=states, ttls=ttls, read=read, write_id=bind(write_id)
     )

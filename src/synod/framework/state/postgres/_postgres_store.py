@@ -73,11 +73,11 @@ _CONFLICTS: Final = ("22012", "40001", "40P01")
 
 _DISK_FULL: Final = "53100"
 
-_IS_HERE: Final = "FROM synod_state_names WHERE name = $1 AND id = $2 AND is_open"
+IS_HERE: Final = "FROM synod_state_names WHERE name = $1 AND id = $2 AND is_open"
 
 _LOAD: Final = f"""
     SELECT state.write_id, convert_to(state.value::text, 'UTF8'), response.write_id, response.value
-    FROM (SELECT {_IS_HERE}) AS here
+    FROM (SELECT {IS_HERE}) AS here
     LEFT JOIN (SELECT * FROM synod_state WHERE name = $1 AND id = $3 AND {IS_LIVE}) AS state ON true
     LEFT JOIN (SELECT * FROM synod_state_responses WHERE name = $1 AND id = $4 AND {IS_LIVE}) AS response ON true
 """
@@ -85,7 +85,7 @@ _LOAD: Final = f"""
 _LOAD_FOR_CALL: Final = f"""
     SELECT state.write_id, convert_to(state.value::text, 'UTF8'),
         EXISTS (SELECT FROM synod_state_calls WHERE name = $1 AND call = $4)
-    FROM (SELECT {_IS_HERE}) AS here
+    FROM (SELECT {IS_HERE}) AS here
     LEFT JOIN (SELECT * FROM synod_state WHERE name = $1 AND id = $3 AND {IS_LIVE}) AS state ON true
 """
 
@@ -95,7 +95,7 @@ _RESPONSES: Final = (
 _CALLS: Final = "SELECT call, ''::bytea FROM synod_state_calls WHERE name = $1 AND call = ANY ($2::text[])"
 
 _WRITE_IDS: Final = f"""
-    SELECT state.id, state.write_id FROM (SELECT {_IS_HERE}) AS here
+    SELECT state.id, state.write_id FROM (SELECT {IS_HERE}) AS here
     LEFT JOIN (SELECT * FROM synod_state WHERE name = $1 AND id = ANY ($3::bytea[]) AND {IS_LIVE}) AS state ON true
 """
 _HAS_WRITE: Final = "SELECT 1 FROM synod_state WHERE name = $1 AND id = ANY ($2::bytea[]) AND write_id = $3"
@@ -192,7 +192,7 @@ class PostgresStore:
         try:
             found = await self.rows.database.read(sql, self.rows.name, self.state_id, id_of(key), other)
         except NotApplied as error:
-            raise _unread(key, error) from None
+            raise unread(key, error) from None
         if not found:
             raise self.moved()
         return found[0]
@@ -207,7 +207,8 @@ class PostgresStore:
         )
 
 
-def _unread(key: str, error: NotApplied) -> NotApplied:
+def unread(key: str, error: NotApplied) -> NotApplied:
+    """Return the error for a read that has failed."""
     if isinstance(error, UserError):
         return error
     return unsaved(
@@ -215,7 +216,19 @@ def _unread(key: str, error: NotApplied) -> NotApplied:
     )
 
 
-class _Save:
+def is_conflict(error: NotApplied) -> bool:
+    """Return whether a save was rolled back because of another write."""
+    return isinstance(error, RejectedStatement) and error.sqlstate in _CONFLICTS
+
+
+def refusal_of(what: str, error: NotApplied) -> NotApplied:
+    """Return the error for a save that has failed for another reason."""
+    is_full = isinstance(error, RejectedStatement) and error.sqlstate == _DISK_FULL
+    kind = next(one for one in (UserError, Unavailable, NotApplied) if isinstance(error, one))
+    return unsaved(QuotaExceeded if is_full else kind, f"{what} could not be saved", f"({error})", outcome=UNCHANGED)
+
+
+class Save:
     """Builds the statement of one save. Its text depends only on the kinds of its changes, so it is prepared once."""
 
     def __init__(self, store: PostgresStore, write_id: bytes) -> None:
@@ -224,43 +237,44 @@ class _Save:
         self._changes: list[str] = []
         self._row_counts = ""
 
-    def _bind(self, value: object) -> str:
+    def bind(self, value: object) -> str:
+        """Return the parameter that stands for a value."""
         self.values.append(value)
         return f"${len(self.values)}"
 
     def change(self, kind: Kind, key: str, expected: bytes | None, value: bytes | None, ttl_s: float | None) -> None:
         """Set a row, or delete it if `value` is None, provided that it has the expected write id or is absent."""
-        table, row_id = TABLE_OF[kind], self._bind(id_of(key))
-        unchanged = "" if expected is None else f"name = $1 AND id = {row_id} AND write_id = {self._bind(expected)}"
+        table, row_id = TABLE_OF[kind], self.bind(id_of(key))
+        unchanged = "" if expected is None else f"name = $1 AND id = {row_id} AND write_id = {self.bind(expected)}"
         if value is None:
             self._changes.append(f"DELETE FROM {table} WHERE {unchanged} AND {IS_LIVE} RETURNING 1")
             return
-        stored, write_id = STORED_AS[kind].format(self._bind(value)), self._bind(self._write_id)
-        expiry = f"now() + make_interval(secs => {self._bind(ttl_s)})"
+        stored, write_id = STORED_AS[kind].format(self.bind(value)), self.bind(self._write_id)
+        expiry = f"now() + make_interval(secs => {self.bind(ttl_s)})"
         assignments = f"value = {stored}, write_id = {write_id}, expires_at = {expiry}"
         self._changes.append(
             f"UPDATE {table} SET {assignments} WHERE {unchanged} AND {IS_LIVE} RETURNING 1"
             if unchanged
-            else f"INSERT INTO {table} VALUES ($1, {row_id}, {self._bind(as_text(key))}, {stored}, {write_id}, {expiry}) "
+            else f"INSERT INTO {table} VALUES ($1, {row_id}, {self.bind(as_text(key))}, {stored}, {write_id}, {expiry}) "
             f"ON CONFLICT (name, id) DO UPDATE SET {assignments} WHERE {table}.expires_at <= now()"
             " RETURNING 1"
         )
 
-    def change_keys(self, used: Sequence[UsedKey], ttl_s: float | None) -> None:
+    def change_keys(self, used: Sequence[UsedKey]) -> None:
         """Compare and write the keys of a transaction."""
-        self._change_rows(upsert_of(used, self._write_id, ttl_s, self._bind), len(used))
+        self.change_rows(upsert_of(used, self._write_id, self.bind), len(used))
 
-    def _change_rows(self, change: str, count: int) -> None:
+    def change_rows(self, change: str, count: int) -> None:
         """Add a change that must affect so many rows. With fewer, the integer division yields zero."""
-        self._row_counts += f" / (SELECT count(*) / {self._bind(count)}::int FROM change_{len(self._changes)})"
+        self._row_counts += f" / (SELECT count(*) / {self.bind(count)}::int FROM change_{len(self._changes)})"
         self._changes.append(change)
 
     def create_responses(self, responses: Sequence[tuple[Slot, bytes]]) -> None:
         """Create any number of responses, provided that all are absent."""
         rows = [(id_of(slot.path), as_text(slot.path), value, slot.kept_s) for slot, value in responses]
-        ids, keys, values, kept = map(self._bind, zip(*rows, strict=True))
-        self._change_rows(
-            f"INSERT INTO synod_state_responses SELECT $1, id, key, value, {self._bind(self._write_id)}, "
+        ids, keys, values, kept = map(self.bind, zip(*rows, strict=True))
+        self.change_rows(
+            f"INSERT INTO synod_state_responses SELECT $1, id, key, value, {self.bind(self._write_id)}, "
             f"now() + make_interval(secs => kept) FROM unnest({ids}::bytea[], {keys}::text[], {values}::bytea[], "
             f"{kept}::float8[]) AS given (id, key, value, kept) ON CONFLICT (name, id) DO UPDATE SET "
             "value = excluded.value, write_id = excluded.write_id, expires_at = excluded.expires_at "
@@ -271,12 +285,12 @@ class _Save:
     def change_calls(self, done: Sequence[str], new: Sequence[StoredCall]) -> None:
         """Delete some calls, which must all exist, and create others."""
         if done:
-            self._change_rows(
-                f"DELETE FROM synod_state_calls WHERE name = $1 AND call = ANY ({self._bind(done)}::text[]) RETURNING 1",
+            self.change_rows(
+                f"DELETE FROM synod_state_calls WHERE name = $1 AND call = ANY ({self.bind(done)}::text[]) RETURNING 1",
                 len(done),
             )
         if new:
-            names, values = map(self._bind, zip(*new, strict=True))
+            names, values = map(self.bind, zip(*new, strict=True))
             self._changes.append(
                 f"INSERT INTO synod_state_calls SELECT $1, * FROM unnest({names}::text[], {values}::bytea[]) RETURNING 1"
             )
@@ -286,7 +300,7 @@ class _Save:
         parts = ", ".join(f"change_{n} AS ({change})" for n, change in enumerate(self._changes))
         counts = "".join(f" / (SELECT count(*) FROM change_{n})" for n in range(len(self._changes)))
         counts += self._row_counts
-        return f"WITH {parts} SELECT 1 / (SELECT count(*) {_IS_HERE}){counts} AS synod_compare_and_set"
+        return f"WITH {parts} SELECT 1 / (SELECT count(*) {IS_HERE}){counts} AS synod_compare_and_set"
 
 
 class _PostgresEntry:
@@ -346,13 +360,13 @@ class _PostgresEntry:
             assert self.slot is not None, "only a request with an idempotency key stores a response"
             responses = ((self.slot, response),)
         write_id = secrets.token_bytes(16)
-        save = _Save(self._store, write_id)
+        save = Save(self._store, write_id)
         value = None if state == EMPTY else state
         if value is None and self._state_write is None:
             state = None
         used = self._used_keys(state, borrowed) if borrowed else ()
         if used:
-            save.change_keys(used, self._store.ttl_s)
+            save.change_keys(used)
         elif state is not None:
             save.change(KEYS, self._key, self._state_write, value, self._store.ttl_s)
         new = []
@@ -377,10 +391,11 @@ class _PostgresEntry:
             slot.version = write_id
 
     def _used_keys(self, state: bytes | None, borrowed: Borrowed) -> Sequence[UsedKey]:
-        used = [UsedKey.of(loan.key, loan.terms and bytes.fromhex(loan.terms), after) for loan, after in borrowed]
+        ttl_s = self._store.ttl_s
+        used = [UsedKey.of(loan.key, loan.terms and bytes.fromhex(loan.terms), new, ttl_s) for loan, new in borrowed]
         # Only the attempts of one request use a creation's key, and its stored response keeps those apart.
         if state or self._state_write or not is_creation_key(self._key):
-            used.append(UsedKey.of(self._key, self._state_write, state))
+            used.append(UsedKey.of(self._key, self._state_write, state, ttl_s))
         return used
 
     async def validate(self, loans: Sequence[Loan]) -> None:
@@ -389,12 +404,12 @@ class _PostgresEntry:
         try:
             found = await rows.database.read(_WRITE_IDS, rows.name, self._store.state_id, [key.row_id for key in used])
         except NotApplied as error:
-            raise _unread(self._key, error) from None
+            raise unread(self._key, error) from None
         current = dict(found)
         if not found or any(current.get(key.row_id) != key.expected for key in used):
             raise conflict_of(self._key)
 
-    async def _commit(self, save: _Save, write_id: bytes, response_key: str | None, used: Sequence[UsedKey]) -> None:
+    async def _commit(self, save: Save, write_id: bytes, response_key: str | None, used: Sequence[UsedKey]) -> None:
         key, rows = self._key, self._store.rows
         try:
             self._holder.fence()  # not needed for safety: it spares the new owner a conflict
@@ -417,9 +432,7 @@ class _PostgresEntry:
             ) from None
 
     def _explained(self, error: NotApplied, *, has_loans: bool) -> NotApplied:
-        sqlstate = error.sqlstate if isinstance(error, RejectedStatement) else ""
-        if sqlstate in _CONFLICTS:
+        if is_conflict(error):
             cause = f"the state of {self._key} expired or was changed by another process while this request ran"
             return conflict_of(self._key) if has_loans else unsaved(NotApplied, cause, retry=True)
-        kind = QuotaExceeded if sqlstate == _DISK_FULL else UserError if isinstance(error, UserError) else NotApplied
-        return unsaved(kind, f"the state of {self._key} could not be saved", f"({error})", outcome=UNCHANGED)
+        return refusal_of(f"the state of {self._key}", error)

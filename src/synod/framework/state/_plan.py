@@ -1,0 +1,100 @@
+"""What a store must provide for checked commits, which `_committer` builds.
+
+A *guard* is a counter that every write to a table advances. While it stands still, no query of that table can get another result.
+A key's guard depends only on its first segment, so that a process needs no declaration to find it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Sequence
+from typing import Any, Final, NamedTuple, Protocol
+
+import xxhash
+
+from synod.formats.state import StoredCall
+
+from ._encoding import decode, to_text
+from ._store import Slot
+
+GUARDS: Final = 1024
+"""The numbers of the guards are stored, so this must never change. Tables that share a guard only delay each other."""
+
+Lifetimes = Callable[[str], float | None]
+"""Returns the lifetime in seconds that a write gives to a key."""
+
+
+def guard_of(key: str) -> int:
+    """Return the guard of a key, or of a key template."""
+    return xxhash.xxh32_intdigest(key[1:].partition("/")[0].encode("utf-8", "surrogatepass")) % GUARDS
+
+
+def is_same_state(one: bytes, other: bytes) -> bool:
+    """Compare two states. A view spells its JSON anew."""
+    return one == other or to_text(decode(one)) == to_text(decode(other))
+
+
+class Seen:
+    """A state of a key.
+
+    Attributes:
+        terms: what the store checks to know that the state is current. None if it was not read there, or is not saved yet.
+        fresh_until: the event loop's time after which a commit must read the key again, because its check ignores expiry.
+    """
+
+    __slots__ = ("fresh_until", "state", "terms")
+
+    def __init__(self, state: bytes, terms: Any = None, fresh_until: float = math.inf) -> None:  # noqa: ANN401 -- each store has its own
+        self.state, self.terms, self.fresh_until = state, terms, fresh_until
+
+
+class Plan(NamedTuple):
+    """One atomic write.
+
+    Attributes:
+        base: the keys that must be unchanged.
+        writes: the new states of some of them.
+        guards: the guards that must be unchanged, with their versions.
+        responses: to store, in slots that must be unchanged.
+        calls: to store.
+        delivered: the names of the calls to delete, which must all exist.
+        admitted: those of `calls` that requests have sent. Other calls may fill the whole quota.
+    """
+
+    base: dict[str, Seen]
+    writes: dict[str, Seen]
+    guards: dict[int, object]
+    responses: list[tuple[Slot, bytes]]
+    calls: list[StoredCall]
+    delivered: list[str]
+    admitted: list[StoredCall]
+
+
+class Backend(Protocol):
+    """A store, as a `Committer` uses it. Each method raises `NotApplied` if the store does not respond."""
+
+    async def read(self, keys: Sequence[str], *, is_current: bool = False) -> list[Seen]:
+        """Read keys. With `is_current`, terms that equal those of earlier reads prove that all held at one moment."""
+        ...
+
+    async def guards(self, guards: Collection[int]) -> dict[int, object]:
+        """Return the current versions of guards."""
+        ...
+
+    async def has_changed(self, slots: Sequence[Slot], delivered: Sequence[str]) -> bool:
+        """Return whether one of these slots has another version, or one of these calls is gone."""
+        ...
+
+    async def write(self, plan: Plan) -> None:
+        """Apply a plan, and advance the guards of its writes. Update the terms of its writes, its guards and its slots.
+
+        Raises:
+            Conflict: a condition does not hold.
+            NotApplied: nothing was saved for another reason.
+            OutcomeUnknown: the store did not confirm the write.
+        """
+        ...
+
+    async def repair(self) -> None:
+        """Create what an operator may have deleted, after a conflict without a visible cause."""
+        ...
