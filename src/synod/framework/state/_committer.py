@@ -75,7 +75,8 @@ class Collision(Conflict):
 
     def __init__(self, key: str = "", *, is_query: bool = False) -> None:
         what = f"the result of a query of {key}" if is_query else key or "what this transaction has read"
-        super().__init__(f"other transactions changed {what:.300}. Nothing was saved. Try again later.")
+        self.cause = f"other transactions changed {what:.300}"
+        super().__init__(f"{self.cause}. Nothing was saved. Try again later.")
         self.key, self.is_query = key, is_query
 
 

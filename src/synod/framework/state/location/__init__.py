@@ -14,8 +14,9 @@ from ._location import LocatedStore, Locator
 from ._options import TTL_S_MAX, StateOptions, open_store, options_of, reader_of
 from ._reader import StateReader
 from ._shapes import keys_of_shapes, pattern_of, record_shapes, recorded_shapes
+from ._options import TTL_S_MIN
 
-__all__ = [
+__all__ = ["TTL_S_MIN", 
     "TTL_S_MAX",
     "LocatedStore",
     "Locator",

@@ -1,0 +1,52 @@
+"""Tables: typed records in transactions, which read without locks and commit if nothing that they have read has changed.
+
+    subject                                                  module
+    -------------------------------------------------------  -------------------------
+    `get`, `add` and `find`, with and without `await`        `_table`, `_blocking`
+    a table's declaration, and the keys of its records       `_schema`, `_ids`
+    the tables of a service, and where the calling code is   `_catalog`
+    what the transactions of one process share               `_engine`
+    one attempt of a transaction                             `_work`, `_record`
+    its queries, and unique values                           `_search`, `_unique`
+    functions that are transactions, also in one another     `_functions`
+    the commit of a write that holds a key                   `_entry`
+    records that nothing will save                           `_reading`, `_unsaved`
+    progress on popular keys. Safety does not depend on it   `_turns`, `_contention`
+
+`state._committer` has the commit, and the argument that transactions are serializable. Records are ordinary state. This package
+knows nothing of HTTP: `Service` decides which requests are transactions. Start with `Table.get`, then `Work.commit`.
+"""
+
+from __future__ import annotations
+
+from ._blocking import BlockingTable
+from ._catalog import Catalog
+from ._contention import Contention
+from ._engine import Engine, Writer
+from ._entry import CheckedEntry, CheckedStore
+from ._functions import run_transaction, run_transaction_blocking
+from ._reading import Reading
+from ._schema import Schema
+from ._table import RecordPage, Table
+from ._unique import Taken
+from ._work import Level, Work
+from ._functions import forced_restarts
+
+__all__ = ["forced_restarts", 
+    "BlockingTable",
+    "Catalog",
+    "CheckedEntry",
+    "CheckedStore",
+    "Contention",
+    "Engine",
+    "Level",
+    "Reading",
+    "RecordPage",
+    "Schema",
+    "Table",
+    "Taken",
+    "Work",
+    "Writer",
+    "run_transaction",
+    "run_transaction_blocking",
+]

@@ -1,0 +1,83 @@
+"""The result of `Table.blocking`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Generic, TypeVar
+
+from synod.framework._loops import refuse_event_loop, wait_on
+
+from ._catalog import Catalog
+from ._reading import Reading
+from ._table import OrderBy, RecordPage, Table
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+
+class BlockingTable(Generic[T]):
+    """A `Table` whose methods return their results directly. Get it from `Table.blocking`, and use it in threads.
+
+    Example:
+        ```python
+        users = app.table("/users/{id}", User).blocking
+
+
+        @web.post("/users/<id>/logins")
+        def log_in(id):
+            user = users.get(id) or abort(404)
+            user.logins += 1
+            return ""
+        ```
+    """
+
+    def __init__(self, table: Table[T], catalog: Catalog) -> None:
+        self._table, self._catalog = table, catalog
+
+    def __repr__(self) -> str:
+        return f"{self._table!r}.blocking"
+
+    def _wait(self, method: Callable[..., Coroutine[Any, Any, R]], /, *args: object, **kwargs: object) -> R:
+        refuse_event_loop("this table is blocking", "Await the table itself there, without .blocking.")
+        if (session := self._catalog.session()) is not None:
+            return wait_on(session.engine.loop, method(*args, **kwargs))
+        with self._catalog.engine_in_thread() as engine:
+            before = self._catalog.current.set(Reading(engine))
+            try:
+                return wait_on(engine.loop, method(*args, **kwargs))
+            finally:
+                self._catalog.current.reset(before)
+
+    def get(self, /, *id: object) -> T | None:  # noqa: A002 -- the field's term
+        """Load a record: see `Table.get`."""
+        return self._wait(self._table.get, *id)
+
+    def add(self, record: T, /) -> T:
+        """Create a record: see `Table.add`."""
+        return self._wait(self._table.add, record)
+
+    def put(self, record: T, /) -> T:
+        """Create or replace a record: see `Table.put`."""
+        return self._wait(self._table.put, record)
+
+    def delete(self, /, *record_or_id: object) -> bool:
+        """Delete a record: see `Table.delete`."""
+        return self._wait(self._table.delete, *record_or_id)
+
+    def find(self, /, *, order_by: OrderBy = "", limit: int | str | None = None, **filters: object) -> list[T]:
+        """Load all records that pass the filters: see `Table.find`."""
+        return self._wait(self._table.find, order_by=order_by, limit=limit, **filters)
+
+    def page(
+        self, /, *, order_by: OrderBy = "", limit: int | str = 50, after: str | None = None, **filters: object
+    ) -> RecordPage[T]:
+        """Load one page of records: see `Table.page`."""
+        return self._wait(self._table.page, order_by=order_by, limit=limit, after=after, **filters)
+
+    def first(self, /, *, order_by: OrderBy = "", **filters: object) -> T | None:
+        """Load the first record that passes the filters: see `Table.first`."""
+        return self._wait(self._table.first, order_by=order_by, **filters)
+
+    def count(self, /, **filters: object) -> int:
+        """Count records: see `Table.count`."""
+        return self._wait(self._table.count, **filters)

@@ -1,0 +1,88 @@
+"""The tables of one service, and the transaction of the calling code.
+
+the code runs in                           its records
+-----------------------------------------  -------------------------------------------------------------
+a write request or a keyed function        are saved before the response, unless its status is 400 or above
+a function with `@app.transaction`         join the transaction of its caller, or are saved when it returns
+a read request                             are not saved, and a change replaces the response with a 500
+anything else, also after the response     are not saved, and a change is logged
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
+from contextvars import ContextVar
+from itertools import zip_longest
+from typing import TYPE_CHECKING, Final
+
+from synod.base import UserError
+from synod.framework.state import guard_of
+
+from ._reading import Reading
+from ._schema import Schema
+from ._work import Level, Work
+
+if TYPE_CHECKING:
+    from ._engine import Engine
+
+
+class Catalog:
+    """What one service has declared.
+
+    Args:
+        service: its name.
+        engine: returns the engine of its running instance, or of its client.
+        engine_in_thread: does that for blocking code, and connects for the duration of a `with` if needed.
+
+    Attributes:
+        current: where the calling code is. Each request sets it, because a server may begin one in the context of another.
+    """
+
+    def __init__(
+        self,
+        service: str,
+        engine: Callable[[], Awaitable[Engine]],
+        engine_in_thread: Callable[[], AbstractContextManager[Engine]],
+    ) -> None:
+        self.service, self.engine, self.engine_in_thread = service, engine, engine_in_thread
+        self.schemas: list[Schema] = []
+        self.current: Final[ContextVar[Level | Reading | None]] = ContextVar("synod_tables", default=None)
+        self._by_guard: dict[int, list[Schema]] = {}
+
+    def add(self, schema: Schema) -> None:
+        """Add a table, or raise `UserError` if a key could belong to two."""
+        for other in self.schemas:
+            if _may_overlap(schema.spec.shape, other.spec.shape):
+                raise UserError(
+                    f"the tables {other.template} and {schema.template} could have the same keys. Give one of them "
+                    "another template."
+                )
+        self.schemas.append(schema)
+        self._by_guard.setdefault(schema.guard, []).append(schema)
+
+    def schema_of(self, key: str) -> Schema | None:
+        """Return the table that a key belongs to."""
+        for schema in self._by_guard.get(guard_of(key), ()):
+            if schema.spec.pattern.fullmatch(key):
+                return schema
+        return None
+
+    def work(self) -> Work | None:
+        """Return the transaction of the calling code, unless it has none or that has ended."""
+        level = self.current.get()
+        return level.enter() if isinstance(level, Level) and level.work.is_open else None
+
+    def session(self) -> Work | Reading | None:
+        """Return the transaction or the read request of the calling code."""
+        current = self.current.get()
+        return current if isinstance(current, Reading) else self.work()
+
+
+def _may_overlap(shape: str, other: str) -> bool:
+    for segment, other_segment in zip_longest(shape.split("/"), other.split("/")):
+        if "{path}" in (segment, other_segment):
+            return True
+        if segment is None or other_segment is None or (segment != other_segment and "{}" not in (segment, other_segment)):
+            return False
+    return True

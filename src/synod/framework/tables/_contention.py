@@ -1,0 +1,156 @@
+"""Decides when a transaction takes a turn (`_turns`), and when it gives up.
+
+    the transaction                                       it then
+    ----------------------------------------------------  --------------------------------------------------------
+    has lost once                                         runs again at once
+    has lost twice                                        runs in a turn for what it has lost
+    has lost three times                                  runs in a turn for all that it has read
+    reads a key that was often lost in the last second    waits briefly for a turn, because it would lose too
+    is still right, but its commit keeps being preceded   commits in a turn for those tables, without running again
+    has lost too often, or twice with a slow handler      fails, and names the key
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from synod.client import Unavailable
+from synod.framework.state import Collision, Search, unsaved
+
+from ._turns import ATTEMPT_S_MAX, Items, Ticket, Turns, key_item, table_item
+
+LOSSES_MAX: Final = 12
+CONTENTION_S_MAX: Final = 20.0
+"""A transaction gives up after so many losses, or this long after its first."""
+
+_POPULAR_S: Final = 1.0
+_POPULAR_LOSSES: Final = 3
+_POPULAR_ATTEMPT_S_MAX: Final = 0.25
+"""Readers do not queue behind slower handlers."""
+
+_GROUP_MAX: Final = 8
+"""So many popular keys that are used together share their turns."""
+
+
+@dataclass(slots=True)
+class _Key:
+    losses: int
+    until: float
+    group: Items
+    attempt_s: float
+
+
+class Popularity:
+    """The keys and tables on which the transactions of one process have recently collided."""
+
+    def __init__(self, turns: Turns) -> None:
+        self.turns, self.now = turns, asyncio.get_running_loop().time
+        self.crowded_until: dict[int, float] = {}  # by guard
+        self._keys: dict[str, _Key] = {}
+        self._forget_at = 0.0
+
+    def of(self, key: str) -> _Key | None:
+        """Return the entry of a key that is popular now."""
+        found = self._keys.get(key)
+        return found if found and found.losses >= _POPULAR_LOSSES and found.until > self.now() else None
+
+    def note_loss(self, key: str, reads: Collection[str], attempt_s: float) -> None:
+        """Count a loss, and let the key share its turns with the popular keys that the loser has read."""
+        if (now := self.now()) >= self._forget_at:
+            self._keys = {name: one for name, one in self._keys.items() if one.until > now}
+            self._forget_at = now + _POPULAR_S
+        entry = self._keys.setdefault(key, _Key(0, 0.0, frozenset([key_item(key)]), 0.0))
+        entry.losses, entry.until, entry.attempt_s = entry.losses + 1, now + _POPULAR_S, attempt_s
+        together = [*filter(None, map(self.of, reads))] if self.of(key) else []
+        if len(group := entry.group.union(*(one.group for one in together))) <= _GROUP_MAX:
+            for one in self._keys.values() if group != entry.group or len(together) > 1 else ():
+                one.group = group if one.group <= group else one.group
+
+    def renew(self, keys: Collection[str]) -> None:
+        """Keep keys popular, because a transaction has had to wait in order to write them."""
+        for entry in filter(None, map(self.of, keys)):
+            entry.until = self.now() + _POPULAR_S
+
+
+class Contention:
+    """What one transaction carries from attempt to attempt. Always `close` it."""
+
+    ticket: Ticket | None = None
+    losses = 0
+    _items: Items = frozenset()
+    _give_up_at = 0.0
+
+    def __init__(self, popularity: Popularity) -> None:
+        self._popularity, self._turns = popularity, popularity.turns
+        self._began = popularity.now()
+
+    def close(self) -> None:
+        """End the turn, if there is one."""
+        if self.ticket is not None:
+            self.ticket.close()
+
+    async def before_attempt(self) -> None:
+        """Wait for the turn that the latest loss has asked for."""
+        if self.ticket is not None:
+            await self.ticket.wait()
+        self._began = self._popularity.now()
+
+    async def before_read(self, key: str) -> None:
+        """Wait for a turn if a key is popular, unless the attempt has one."""
+        if self.ticket is None and (entry := self._popularity.of(key)) is not None:
+            before = self._popularity.now()
+            self.ticket = self._turns.take(entry.group, entry.attempt_s, runs_handler=True)
+            await self.ticket.wait(_POPULAR_S)
+            self._began += self._popularity.now() - before
+
+    async def before_commit(self, writes: Collection[str], searches: Sequence[Search]) -> float:
+        """Wait for the claims that a commit would spoil. Return how long the attempt has run."""
+        now, crowded = self._popularity.now(), self._popularity.crowded_until
+        if self.ticket is None and any(crowded.get(search.guard, 0.0) > now for search in searches):
+            await self._take_tables({search.guard for search in searches})
+        await self._turns.give_way(writes, self.ticket)
+        if self.ticket is not None and self.ticket.has_waited:
+            self._popularity.renew(writes)
+        return now - self._began
+
+    async def after_crowding(self, collision: Collision, guards: Collection[int], commit_s: float) -> None:
+        """Wait for a quiet moment in some tables, or raise `Unavailable`."""
+        self._count(collision)
+        self._popularity.crowded_until.update(dict.fromkeys(guards, self._popularity.now() + _POPULAR_S))
+        await self._take_tables(guards, commit_s)
+
+    async def _take_tables(self, guards: Collection[int], commit_s: float = 0.0) -> None:
+        self.ticket = self._turns.take(frozenset(map(table_item, guards)), commit_s, runs_handler=False, after=self.ticket)
+        await self.ticket.wait()
+
+    def after_loss(
+        self, collision: Collision, reads: Collection[str], searches: Sequence[Search], attempt_s: float
+    ) -> None:
+        """Prepare the next attempt, or raise `Unavailable`."""
+        self._count(collision)
+        if self.losses > 1 and attempt_s > ATTEMPT_S_MAX:
+            advice = f"Others wait for a transaction only if it takes less than {ATTEMPT_S_MAX:g} s. Move slow work to a task."
+            raise unsaved(Unavailable, f"{collision.cause} while this transaction ran for {attempt_s:.1f} s", advice)
+        if collision.is_query:
+            self._items |= {table_item(search.guard) for search in searches if search.what == collision.key}
+        elif collision.key:
+            self._items |= {key_item(collision.key)}
+            if attempt_s < _POPULAR_ATTEMPT_S_MAX:
+                self._popularity.note_loss(collision.key, reads, attempt_s)
+        if self.losses > 2:
+            self._items |= {*map(key_item, reads), *(table_item(search.guard) for search in searches)}
+        spoiled, self.ticket = self.ticket, None
+        if self._items and (self.losses > 1 or spoiled is not None):
+            items = self._items.union(*(entry.group for entry in map(self._popularity.of, reads) if entry))
+            self.ticket = self._turns.take(items, attempt_s, runs_handler=True, after=spoiled)
+        elif spoiled is not None:
+            spoiled.close()
+
+    def _count(self, collision: Collision) -> None:
+        self.losses += 1
+        self._give_up_at = self._give_up_at or self._popularity.now() + CONTENTION_S_MAX
+        if self.losses > LOSSES_MAX or self._popularity.now() > self._give_up_at:
+            raise unsaved(Unavailable, f"{collision.cause} during each of {self.losses} attempts", "Try again later.")

@@ -1,0 +1,98 @@
+"""What the tables of one service share in one process. It all belongs to the event loop of an instance or a client."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Sequence
+from contextvars import Context
+from typing import TYPE_CHECKING, Final
+
+from synod.base import SynodError
+from synod.formats.state import StoredCall
+from synod.framework.state import CallSender, Committer
+from synod.framework.state.location import LocatedStore
+from synod.framework.state.views import Views
+
+from ._contention import Popularity
+from ._turns import Turns
+from ._unsaved import UnsavedRecords
+
+if TYPE_CHECKING:
+    from ._catalog import Catalog
+
+_SIGNAL_PAUSE_S: Final = 0.5
+"""Minimum time between two reactions to calls that other processes have stored."""
+
+
+class Writer:
+    """What transactions need in order to commit.
+
+    Args:
+        ttl_s: the lifetime of keys that belong to no table.
+        sender: takes the calls that they send.
+        delivers: returns whether `sender` also delivers them.
+    """
+
+    def __init__(
+        self,
+        catalog: Catalog,
+        located: LocatedStore,
+        ttl_s: float | None,
+        sender: CallSender,
+        delivers: Callable[[], bool],
+    ) -> None:
+        self.located, self.sender, self._delivers = located, sender, delivers
+        self._cell, self._path = located.locator.cell, f"{located.locator.layout.root}/turns"
+        self.committer = Committer(located.backend(lambda key: one.ttl_s if (one := catalog.schema_of(key)) else ttl_s))
+        self.popularity = Popularity(Turns(self._cell, self._path))
+        self._following: asyncio.Task[None] | None = None
+
+    async def note_sent(self, calls: Sequence[StoredCall]) -> None:
+        """Schedule calls that are stored. A script tells the instances, which would otherwise find them at their next scan."""
+        self.sender.add(calls)
+        if not self._delivers():
+            with contextlib.suppress(SynodError):
+                await self._cell.set(self._path, b"", timeout=_SIGNAL_PAUSE_S)
+
+    def follow_calls(self, scan: Callable[[], object]) -> None:
+        """Call `scan` whenever a script has stored calls."""
+
+        async def follow() -> None:
+            while not self._cell.is_closed:
+                with contextlib.suppress(SynodError):
+                    await self._cell.ensure_path(self._path)
+                    async for change in self._cell.watch(self._path):
+                        if change.stat is not None and change.stat.version:
+                            scan()
+                            await asyncio.sleep(_SIGNAL_PAUSE_S)
+                await asyncio.sleep(_SIGNAL_PAUSE_S)
+
+        self._following = Context().run(self._cell.run_in_background, follow())
+
+    def close(self) -> None:
+        """Stop the background work."""
+        self.popularity.turns.close()
+        if self._following is not None:
+            self._following.cancel()
+
+
+class Engine:
+    """The tables of an instance or a client.
+
+    Args:
+        read: returns the current state of a key.
+        views: returns the engine of the queries, and starts it if needed.
+        writer: returns what transactions need. A client prepares that at its first transaction.
+    """
+
+    def __init__(
+        self,
+        catalog: Catalog,
+        read: Callable[[str], Awaitable[bytes]],
+        views: Callable[[], Views],
+        writer: Callable[[], Awaitable[Writer]],
+    ) -> None:
+        self.catalog, self.read, self.views, self.writer = catalog, read, views, writer
+        self.loop = asyncio.get_running_loop()
+        self.unsaved = UnsavedRecords(catalog.service)

@@ -1,0 +1,182 @@
+"""Runs a function as a transaction, in the calling task or thread, or as a part of its caller's transaction."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from typing import Any, Final, TypeVar
+
+from synod.base import UserError, measure
+from synod.framework._loops import on_loop, refuse_event_loop, running_loop, wait_on
+from synod.framework.state import Collision, unsaved
+
+from ._catalog import Catalog
+from ._contention import Contention
+from ._engine import Engine
+from ._reading import Reading
+from ._unique import Taken
+from ._work import Level, Mark, Work
+
+T = TypeVar("T")
+
+forced_restarts: Final[set[object]] = set()
+"""The test fixtures that currently want every transaction of this process to restart once."""
+
+
+class _Outermost:
+    """The attempts of a function that no transaction has called. Its coroutines run on the engine's event loop."""
+
+    _work: Work | None = None
+
+    def __init__(self, engine: Engine, caller: Level | Reading | None) -> None:
+        self.loop, self._engine, self._caller = engine.loop, engine, caller
+        self._contention: Contention | None = None
+        self._must_restart = bool(forced_restarts)
+
+    async def begin(self) -> Level:
+        if isinstance(self._caller, Level):
+            await self._caller.work.committed()
+        writer = await self._engine.writer()
+        self._contention = self._contention or Contention(writer.popularity)
+        await self._contention.before_attempt()
+        self._work = Work(self._engine, writer, self._contention)
+        return self._work.root
+
+    async def end(self, *, has_raised: bool) -> bool:
+        """Return False if the function must run again. An exception may come from states that never existed together."""
+        work, reason = self._work, "conflict"
+        assert work is not None
+        try:
+            await work.seal()
+            if self._must_restart:
+                self._must_restart, reason = False, "test"
+            else:
+                await _commit(work, has_raised=has_raised)
+                work.close(is_committed=not has_raised, outer=self._caller if isinstance(self._caller, Reading) else None)
+                return True
+        except Collision:
+            pass
+        work.close()
+        measure("transaction.restarts", service=self._engine.catalog.service, reason=reason)
+        return False
+
+    def close(self) -> None:
+        if self._work is not None:
+            self._work.close()
+        if self._contention is not None:
+            self._contention.close()
+
+
+async def _commit(work: Work, *, has_raised: bool) -> None:
+    if has_raised:
+        work.discard()
+    try:
+        await work.commit()
+    except UserError:  # such as `Taken`, which depends on what was read
+        if not has_raised:
+            await _commit(work, has_raised=True)
+        raise
+
+
+class _Joined:
+    """A function inside a transaction. If it raises, its changes are undone, or else the transaction fails."""
+
+    _mark: Mark | None = None
+
+    def __init__(self, caller: Level, name: str) -> None:
+        self.loop, self._caller, self._work, self._name = caller.work.engine.loop, caller, caller.work, name
+        self._level = Level(caller.work)
+        self._has_lock = False
+
+    async def begin(self) -> Level:
+        self._has_lock = await self._caller.lock.acquire()
+        self._work.check_open()
+        self._others, self._mark = self._other_changes(), self._work.mark()
+        self._caller.inner = self._level
+        return self._level
+
+    def _other_changes(self) -> object:
+        return self._work.other_changes and self._work.other_changes()
+
+    async def end(self, *, has_raised: bool) -> bool:
+        async with self._level.lock:
+            if not has_raised:
+                self._mark = None
+        self.close()
+        return True
+
+    def close(self) -> None:
+        mark, self._mark, work = self._mark, None, self._work
+        if mark is not None and work.is_open:
+            cause = f"{self._name} raised an exception, and its changes cannot be told from the others of its transaction"
+            advice = "Let the exception pass, or do not run it beside other code or with synod.state() or keyed functions."
+            failure, work.failure = work.failure, unsaved(UserError, cause, advice)
+            with contextlib.suppress(UserError):  # an invalid state leaves that failure in place
+                work.roll_back(mark)
+                if not self._level.is_disturbed and self._other_changes() == self._others:
+                    work.failure = failure
+        if self._has_lock:
+            self._has_lock, self._caller.inner = False, None
+            self._caller.lock.release()
+
+
+@contextlib.contextmanager
+def _entered(catalog: Catalog, level: Level) -> Iterator[None]:
+    before = catalog.current.set(level)
+    try:
+        yield
+    finally:
+        catalog.current.reset(before)
+
+
+async def run_transaction(catalog: Catalog, name: str, function: Callable[[], Awaitable[T]]) -> T:
+    """Run an `async def` function, as often as needed."""
+    caller = catalog.current.get()
+    is_joined = isinstance(caller, Level) and caller.work.is_open
+    attempts = _Joined(caller, name) if is_joined else _Outermost(await catalog.engine(), caller)  # type: ignore[arg-type]
+    try:
+        while True:
+            level = await on_loop(attempts.loop, attempts.begin())
+            try:
+                with _entered(catalog, level):
+                    result = await function()
+            except Exception:
+                if await on_loop(attempts.loop, attempts.end(has_raised=True)):
+                    raise
+            else:
+                if await on_loop(attempts.loop, attempts.end(has_raised=False)):
+                    return result
+    finally:
+        _close(attempts)
+
+
+def run_transaction_blocking(catalog: Catalog, name: str, function: Callable[[], T]) -> T:
+    """Run a `def` function in the calling thread, as often as needed."""
+    refuse_event_loop(f"{name} is a `def` function", "Make it `async def`, or call it with asyncio.to_thread.")
+    caller = catalog.current.get()
+    with contextlib.ExitStack() as stack:
+        attempts: _Joined | _Outermost
+        if isinstance(caller, Level) and caller.work.is_open:
+            attempts = _Joined(caller, name)
+        else:
+            attempts = _Outermost(stack.enter_context(catalog.engine_in_thread()), caller)
+        stack.callback(_close, attempts)
+        while True:
+            level = wait_on(attempts.loop, attempts.begin())
+            try:
+                with _entered(catalog, level):
+                    result = function()
+            except Exception:
+                if wait_on(attempts.loop, attempts.end(has_raised=True)):
+                    raise
+            else:
+                if wait_on(attempts.loop, attempts.end(has_raised=False)):
+                    return result
+
+
+def _close(attempts: _Joined | _Outermost) -> None:
+    if running_loop() is attempts.loop:
+        attempts.close()
+    elif not attempts.loop.is_closed():
+        attempts.loop.call_soon_threadsafe(attempts.close)

@@ -1,0 +1,84 @@
+"""Tables outside a transaction: each read is current, and nothing is saved."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any, Final
+
+from synod.base import UserError
+from synod.framework.state import EMPTY, decode, is_same_state, unsaved
+from synod.framework.state.views import Selection, count, select
+
+from ._schema import Schema
+
+if TYPE_CHECKING:
+    from ._engine import Engine
+
+RECORDS_PER_TURN: Final = 500
+"""How many records a query loads before it lets other requests run."""
+
+
+class Reading:
+    """The records that some code has read.
+
+    Args:
+        is_request: whether this is a read request, which `finish` fails for a change. Other changes get a warning.
+    """
+
+    def __init__(self, engine: Engine, *, is_request: bool = False) -> None:
+        self.engine = engine
+        self._is_request = is_request
+        self._latest: dict[str, tuple[bytes, object]] = {}
+        self._records: dict[int, tuple[Schema, object, object]] = {}
+
+    async def get(self, schema: Schema, key: str) -> Any:  # noqa: ANN401 -- an object of the model
+        """Return a record, or None."""
+        state = await self.engine.read(key)
+        return None if state == EMPTY else self._value(schema, key, state)
+
+    async def select(self, schema: Schema, selection: Selection, limit: int, kept: int) -> tuple[list[Any], str | None]:
+        """Fetch up to `limit` records. Return the first `kept`, and the cursor behind them if there are more."""
+        rows, values = await select(self.engine.views(), selection, limit), []
+        for key, state in rows[:kept]:
+            values.append(self._value(schema, key, state))
+            if not len(values) % RECORDS_PER_TURN:
+                await asyncio.sleep(0)
+        if len(rows) <= kept:
+            return values, None
+        key, state = rows[kept - 1]
+        return values, selection.cursor(key, schema.spec.forms(key, decode(state)))
+
+    async def count(self, _schema: Schema, selection: Selection) -> int:
+        """Count records."""
+        return await count(self.engine.views(), selection)
+
+    def _value(self, schema: Schema, key: str, state: bytes) -> object:
+        if (latest := self._latest.get(key)) is not None and is_same_state(latest[0], state):
+            return latest[1]
+        value = schema.load(key, state)
+        self.keep(schema, value)
+        if self._is_request:
+            self._latest[key] = state, value
+        return value
+
+    def keep(self, schema: Schema, value: object) -> None:
+        """Take a record whose later changes nothing will save. A transaction may have saved its earlier ones."""
+        if self._is_request:
+            self._records[id(value)] = schema, value, schema.fingerprint(value)
+        else:
+            self.engine.unsaved.add(schema, value)
+
+    def finish(self) -> UserError | None:
+        """End a request. Return an error if it has changed a record."""
+        records, self._records, self._latest, self._is_request = self._records, {}, {}, False
+        for schema, value, before in records.values():
+            if schema.fingerprint(value) != before:
+                return unsaved(
+                    UserError,
+                    f"a read request changed a record of {schema.template}",
+                    "To keep the change, use POST, or load and change the record in a function with @app.transaction. "
+                    "To build a response, change a copy.",
+                    outcome="That change was not saved.",
+                )
+            self.engine.unsaved.add(schema, value, before)
+        return None

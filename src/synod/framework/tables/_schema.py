@@ -1,0 +1,166 @@
+"""The declaration of a table: which key a record has, and how a stored state becomes a record."""
+
+from __future__ import annotations
+
+import inspect
+import json
+import re
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from synod.base import UserError
+from synod.client import arguments
+from synod.framework.conversion import Mismatch, class_fields, dump, is_model, load, native_codec, try_load_text
+from synod.framework.shards import KeyTooLong
+from synod.framework.state import BadQuery, StateMismatch, as_model, check_model, decode, guard_of, to_text
+from synod.framework.state.location import TTL_S_MAX, TTL_S_MIN
+from synod.framework.state.views import TableSpec, escape_id
+
+from ._ids import IdField
+
+Fields = Sequence[str | Sequence[str]]
+
+_PARAMETER: Final = re.compile(r"\{(\w+)(?::(\w+))?\}")
+_TEMPLATE: Final = re.compile(r"(?:/[^/{}<>\s]+)(?:/[^/{}<>\s]+|/\{\w+(?::(?:int|float|uuid))?\})*(?:/\{\w+:path\})?")
+
+
+class Schema:
+    """What `Service.table` declares.
+
+    Args:
+        spell: returns the key for the texts of the parameters, as routes and functions with the same template spell it.
+
+    Raises:
+        UserError: an argument is invalid.
+    """
+
+    def __init__(
+        self,
+        template: str,
+        model: type,
+        *,
+        index: Fields,
+        unique: Fields,
+        ttl_s: float | None,
+        spell: Callable[[dict[str, str]], str],
+    ) -> None:
+        if not isinstance(template, str) or not _TEMPLATE.fullmatch(template) or template.startswith("/.synod"):
+            raise UserError(
+                "a table needs a template such as '/users/{id}', which starts with a name, and in which each parameter "
+                f"is a whole segment, got {template!r:.100}"
+            )
+        check_model(model)
+        self.template, self.model, self.name, self._spell = template, model, model.__name__, spell
+        self.guard = guard_of(template)
+        self.ids = _ids_of(template, model)
+        self._path_id = self.ids[-1] if template.endswith(":path}") else None
+        self.ttl_s = arguments.seconds_or_none(ttl_s, "ttl_s")
+        if self.ttl_s is not None and not TTL_S_MIN <= self.ttl_s <= TTL_S_MAX:
+            raise UserError(f"ttl_s must be between 1 second and 10 years, got {ttl_s!r}")
+        self.unique = _groups_of(unique, "unique")
+        shape = _PARAMETER.sub(lambda found: "{path}" if found[2] == "path" else "{}", template)
+        names = tuple(field.name for field in self.ids)
+        self.spec = TableSpec(shape, names, model, [*_groups_of(index, "index"), *self.unique])
+        if lists := [name for names in self.unique for name in names if self.spec.columns[name].kind == "list"]:
+            raise UserError(f"{self.name}.{lists[0]} is a list, so it cannot be unique")
+
+    def key_of(self, given: Sequence[object]) -> str | None:
+        """Return the key of an ID, or None if no record can have it."""
+        if len(given) == 1 and type(given[0]) is tuple:
+            given = given[0]
+        if len(given) != len(self.ids) or any(is_model(type(part)) or inspect.isawaitable(part) for part in given):
+            names = ", ".join(field.name for field in self.ids) or "nothing"
+            kinds = ", ".join(type(part).__name__ for part in given) or "nothing"
+            raise UserError(f"an ID of {self.template} consists of {names}, got {kinds}")
+        texts = {}
+        for field, part in zip(self.ids, given, strict=True):
+            if (text := field.text(part)) is None or (field is self._path_id and "" in text.split("/")):
+                return None
+            texts[field.name] = text if field is self._path_id else escape_id(text)
+        try:
+            return self._spell(texts)
+        except KeyTooLong:
+            return None
+
+    def id_of(self, value: object) -> list[object]:
+        """Return the ID of a record."""
+        if type(value) is not self.model:
+            raise UserError(f"a record of {self.template} must be a {self.name}, got {type(value).__name__}")
+        return [getattr(value, field.name) for field in self.ids]
+
+    def key_for_new(self, value: object) -> str:
+        """Return the key under which a record is to be stored, or raise `UserError`."""
+        given, names = self.id_of(value), " and ".join(field.name for field in self.ids)
+        if None in given:
+            raise UserError(
+                f"this {self.name} has no {names}, and a table generates no IDs. Nothing was saved. Give the field a "
+                "default, such as Field(default_factory=uuid4)."
+            )
+        key = self.key_of(given)
+        texts = {field.name: field.text(part) for field, part in zip(self.ids, given, strict=True)}
+        if key is None or self.spec.id_texts(key) != texts:
+            raise BadQuery(f"the {names} of this {self.name} is empty, too long or invalid. Nothing was saved.")
+        return key
+
+    def with_ids(self, key: str, state: bytes) -> bytes:
+        """Return a state with the ID of its key."""
+        data = decode(state)
+        return to_text(data).encode() if self.fill_ids(key, data) else state
+
+    def fill_ids(self, key: str, data: dict[str, Any]) -> bool:
+        """Put the ID of a key into its state, and return whether that was needed."""
+        texts, is_changed = self.spec.id_texts(key), False
+        for field in self.ids:
+            name = next((name for name in field.stored_names if name in data), field.stored_names[0])
+            if (stored := data.get(name)) != (text := texts[field.name]) and field.text(stored) != text:
+                data[name], is_changed = field.form(text), True
+        return is_changed
+
+    def load(self, key: str, state: bytes) -> Any:  # noqa: ANN401 -- an object of the model
+        """Return a copy of a record, or raise `StateMismatch`."""
+        state = self.with_ids(key, state)
+        try:
+            value = try_load_text(state.decode(), self.model)
+            return as_model(key, decode(state), self.model) if value is None else value
+        except StateMismatch as error:
+            raise self.misfit(key, state, error) from None
+
+    def misfit(self, key: str, state: bytes, error: StateMismatch) -> StateMismatch:
+        """Return the error for a record that cannot be loaded, with the cure for a table."""
+        try:
+            load(decode(state), self.model)
+        except Mismatch as cause:
+            return StateMismatch(
+                f"the record {key} does not fit {self.name}: {cause}. Nothing was changed. Make the model accept it, "
+                "such as with a default, or repair the records with Table.migrate."
+            )
+        return error
+
+    def fingerprint(self, value: object) -> object:
+        """Return something that differs after a change to the fields of a record."""
+        if (codec := native_codec(self.model)) is not None and (dumped := codec.dump(value)) is not None:
+            return dumped
+        try:
+            return json.dumps(dump(value))
+        except (Mismatch, ValueError):
+            return None
+
+
+def _ids_of(template: str, model: type) -> list[IdField]:
+    fields = {field.name: field for field in class_fields(model)}
+    names = [found[1] for found in _PARAMETER.finditer(template)]
+    if unknown := [name for name in names if name not in fields or names.count(name) > 1]:
+        raise UserError(
+            f"each parameter of {template} must name a different field of {model.__name__}, which holds that part of "
+            f"the ID. Add the field {unknown[0]}, or use one of: {', '.join(fields)}"
+        )
+    return [IdField(fields[name], model) for name in names]
+
+
+def _groups_of(given: Fields, argument: str) -> list[tuple[str, ...]]:
+    """A tuple is refused, because `unique=("doctor", "time")` could mean one constraint or two."""
+    if given == ():
+        return []
+    if not isinstance(given, list) or not all(isinstance(one, str | list | tuple) for one in given):
+        raise UserError(f'{argument} must be a list such as ["email", ("org", "name")], got {given!r:.60}')
+    return [(one,) if isinstance(one, str) else tuple(one) for one in given]

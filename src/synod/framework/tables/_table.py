@@ -1,0 +1,280 @@
+"""The result of `Service.table`. Its methods check their arguments, and pass them to the transaction of the calling code."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+from synod.base import NotApplied, UserError
+from synod.framework._loops import on_loop
+from synod.framework._must_await import must_await
+from synod.framework.state import BadQuery, unsaved
+from synod.framework.state.views import Selection
+
+from ._catalog import Catalog
+from ._reading import Reading
+from ._schema import Schema
+from ._unique import Taken
+from ._work import Work
+
+if TYPE_CHECKING:
+    from ._blocking import BlockingTable
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+FIND_MAX: Final = 10_000
+PAGE_MAX: Final = 1000
+
+OrderBy = str | Sequence[str]
+
+
+@dataclass
+class RecordPage(Generic[T]):
+    """One page of records, from `Table.page`. You can also iterate over the page itself.
+
+    Attributes:
+        items: The records, in order.
+        next: The cursor to pass as `after` for the next page, in any instance. It is None on the last page.
+    """
+
+    items: list[T]
+    next: str | None
+
+    def __iter__(self) -> Iterator[T]:
+        return iter(self.items)
+
+    def __len__(self) -> int:
+        return len(self.items)
+
+
+class Table(Generic[T]):
+    """The records of one model. Create it with `Service.table`.
+
+    In a write request or a function with `@app.transaction`, change a record in place, and the commit saves it. Everything that
+    the transaction has read is still true then, including absent records and the results of queries. Anywhere else, each read
+    is current, and nothing is saved.
+
+    A filter is `field=value`, or has one of the suffixes `__ne`, `__in`, `__isnull`, `__lt`, `__lte`, `__gt` and `__gte`. Text
+    also has `__contains` and `__icontains`, and a list has `__contains`. Write `limit__eq` for a field that is named like an
+    argument. Values compare as in a `View`, and may be text from a URL.
+
+    Each method raises `UserError` for a mistake in the program, such as an unknown field or a stored record that does not fit the
+    model, and `NotApplied` if the store does not respond.
+
+    Example:
+        ```python
+        if not (user := await users.first(email=email)):
+            user = await users.add(User(email=email))
+        user.logins += 1
+        ```
+    """
+
+    def __init__(self, catalog: Catalog, schema: Schema) -> None:
+        self._catalog, self._schema = catalog, schema
+
+    def __repr__(self) -> str:
+        return f"Table({self._schema.template!r}, {self._schema.name})"
+
+    @property
+    def blocking(self) -> BlockingTable[T]:
+        """The same table without `await`, for Flask, Django, `def` routes and plain scripts."""
+        from ._blocking import BlockingTable
+
+        return BlockingTable(self, self._catalog)
+
+    async def _run(self, operation: Callable[[Work | Reading], Coroutine[Any, Any, R]]) -> R:
+        session = self._catalog.session() or Reading(await self._catalog.engine())
+        try:
+            return await on_loop(session.engine.loop, operation(session))
+        except NotApplied as error:
+            if isinstance(session, Work) and not isinstance(error, Taken | BadQuery):
+                session.refusal = error
+            raise
+
+    def _work(self, session: Work | Reading) -> Work:
+        if isinstance(session, Work):
+            return session
+        raise unsaved(
+            UserError,
+            f"{self._schema.template} cannot be changed outside a transaction",
+            "Put this code into a function with @app.transaction, or into a write request, before its response.",
+        )
+
+    @must_await
+    async def get(self, /, *id: object) -> T | None:  # noqa: A002 -- the field's term
+        """Load a record. A transaction gets the same object each time.
+
+        Args:
+            *id: A value for each parameter of the table's template. It may be text from a URL.
+
+        Returns:
+            The record, or None if it is absent or no record can have such an ID.
+        """
+
+        async def get(session: Work | Reading) -> T | None:
+            key = self._schema.key_of(id)
+            return None if key is None else await session.get(self._schema, key)
+
+        return await self._run(get)
+
+    @must_await
+    async def add(self, record: T, /) -> T:
+        """Create a record. Later changes to the object in this transaction are saved too.
+
+        Args:
+            record: An object of the table's model, with its ID.
+
+        Returns:
+            The same object.
+
+        Raises:
+            Taken: Another record has its ID or one of its unique values.
+            BadQuery: Its ID is empty or too long.
+        """
+        return await self._put(record, is_new=True)
+
+    @must_await
+    async def put(self, record: T, /) -> T:
+        """Create or replace a record. This also restarts its lifetime.
+
+        A record that the transaction has loaded is saved without `put`. But `put` checks its unique values at once, where
+        you can catch the error, instead of at the commit.
+
+        Args:
+            record: An object of the table's model, with its ID.
+
+        Returns:
+            The same object.
+
+        Raises:
+            Taken: Another record has one of its unique values.
+            BadQuery: Its ID is empty or too long.
+        """
+        return await self._put(record, is_new=False)
+
+    async def _put(self, record: T, *, is_new: bool) -> T:
+        async def put(session: Work | Reading) -> T:
+            await self._work(session).put(self._schema, self._schema.key_for_new(record), record, is_new=is_new)
+            return record
+
+        return await self._run(put)
+
+    @must_await
+    async def delete(self, /, *record_or_id: object) -> bool:
+        """Delete a record, even if it no longer fits the model.
+
+        Args:
+            *record_or_id: The record, or a value for each parameter of the table's template.
+
+        Returns:
+            Whether the record existed.
+        """
+
+        async def delete(session: Work | Reading) -> bool:
+            work, schema = self._work(session), self._schema
+            is_record = len(record_or_id) == 1 and isinstance(record_or_id[0], schema.model)
+            key = schema.key_of(schema.id_of(record_or_id[0]) if is_record else record_or_id)
+            return key is not None and await work.delete(schema, key)
+
+        return await self._run(delete)
+
+    @must_await
+    async def find(self, /, *, order_by: OrderBy = "", limit: int | str | None = None, **filters: object) -> list[T]:
+        """Load all records that pass the filters.
+
+        Args:
+            order_by: A field or a list of fields, each with `-` in front for descending order. The ID breaks ties.
+            limit: The maximum number of records. By default, the list is complete.
+            **filters: Conditions on any fields.
+
+        Returns:
+            The records.
+
+        Raises:
+            BadQuery: A value, the order or the limit is invalid.
+            UserError: There are more than 10,000 such records. Use `Table.page`.
+        """
+
+        async def find(session: Work | Reading) -> list[T]:
+            kept = FIND_MAX if limit is None else _checked(limit, FIND_MAX)
+            selection = Selection(self._schema.spec, filters, order_by)
+            records, rest = await session.select(self._schema, selection, kept + (limit is None), kept)
+            if limit is None and rest is not None:
+                raise UserError(
+                    f"find returns at most {FIND_MAX:,} records, and this query of {self._schema.template} has more. "
+                    "Use page(), or pass limit=."
+                )
+            return records
+
+        return await self._run(find)
+
+    @must_await
+    async def page(
+        self, /, *, order_by: OrderBy = "", limit: int | str = 50, after: str | None = None, **filters: object
+    ) -> RecordPage[T]:
+        """Load one page of the records that pass the filters.
+
+        Args:
+            order_by: As in `Table.find`.
+            limit: The maximum number of records, up to 1,000. The default is 50.
+            after: The `next` of the previous page, which had the same `order_by`.
+            **filters: Conditions on any fields.
+
+        Returns:
+            The page. Across pages, a record appears exactly once, unless its sort value changes in between.
+
+        Raises:
+            BadQuery: A value, the order, the limit or the cursor is invalid.
+        """
+
+        async def page(session: Work | Reading) -> RecordPage[T]:
+            kept, selection = _checked(limit, PAGE_MAX), Selection(self._schema.spec, filters, order_by, after)
+            return RecordPage(*await session.select(self._schema, selection, kept + 1, kept))
+
+        return await self._run(page)
+
+    @must_await
+    async def first(self, /, *, order_by: OrderBy = "", **filters: object) -> T | None:
+        """Load the first record that `Table.find` would return.
+
+        Args:
+            order_by: As in `Table.find`.
+            **filters: Conditions on any fields.
+
+        Returns:
+            The record, or None.
+
+        Raises:
+            BadQuery: A value or the order is invalid.
+        """
+        return next(iter(await self.find(order_by=order_by, limit=1, **filters)), None)
+
+    @must_await
+    async def count(self, /, **filters: object) -> int:
+        """Count the records that pass the filters. The cost grows with their number.
+
+        Args:
+            **filters: Conditions on any fields.
+
+        Returns:
+            The number of records, including those that do not fit the model.
+
+        Raises:
+            BadQuery: A value is invalid.
+        """
+
+        async def count(session: Work | Reading) -> int:
+            return await session.count(self._schema, Selection(self._schema.spec, filters))
+
+        return await self._run(count)
+
+
+def _checked(limit: object, limit_max: int) -> int:
+    if isinstance(limit, str) and re.fullmatch(r"[0-9]{1,9}", limit):
+        limit = int(limit)
+    if type(limit) is not int or not 1 <= limit <= limit_max:
+        raise BadQuery(f"limit must be an integer from 1 to {limit_max}")
+    return limit

@@ -1,0 +1,258 @@
+"""Lets transactions that keep colliding take turns. This is only advice: every commit is checked all the same.
+
+A *claim* is an ephemeral, sequential child of `/state/NAME/turns`, which all processes watch. Its name has a duration, and the
+*items* that it reserves: keys, or whole tables. A claim is granted when no earlier claim overlaps it. After its duration, everyone
+ignores it, so a machine that loses power delays the others only that long.
+
+A *ticket* is one transaction's share of a claim. The tickets of a claim run one after another, each from the unsaved result of the
+one before, and commit in groups. Any other commit that would change a reserved item first waits for the claims that it finds.
+Reads never wait because of a claim.
+
+A claim has all its items from the start, and the holder of a ticket waits only for earlier claims. So there is no deadlock.
+Start with `Turns.take`, then `Turns._advance`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import re
+import zlib
+from collections.abc import Iterable
+from contextvars import Context
+from typing import Final
+
+from synod.base import NoNode, SynodError
+from synod.client import Cell
+from synod.framework.state import guard_of
+
+Items = frozenset[str]
+
+CLAIM_S: Final = 0.5
+"""The duration of a claim for instant handlers."""
+
+ATTEMPT_S_MAX: Final = 5.0
+"""The longest attempt for which others wait."""
+
+PATIENCE_S: Final = 10.0
+"""After waiting so long, a transaction continues without its turn."""
+
+_ATTEMPTS_PER_CLAIM: Final = 2.5
+"""A commit that was in flight when the claim was granted can still spoil the first attempt."""
+
+_ITEMS_MAX: Final = 32
+"""A claim for more keys reserves their tables."""
+
+_REQUEST_S: Final = 1.0
+_NAME: Final = re.compile(r"(\w+)-([0-9]{1,5})-([0-9a-f._]+)-(-?[0-9]+)")
+
+
+def table_item(guard: int) -> str:
+    """Return the item that stands for all keys of a guard. It begins the items of those keys."""
+    return f"{guard:03x}"
+
+
+def key_item(key: str) -> str:
+    """Return the item of a key. It hides the key, which may be a secret."""
+    return f"{guard_of(key):03x}.{zlib.crc32(key.encode('utf-8', 'surrogatepass')) & 0xFFFFFF:06x}"
+
+
+def _overlap(one: Items, other: Items) -> bool:
+    return any(item in other or item[:3] in other for item in one) or any(item[:3] in one for item in other)
+
+
+class _Claim:
+    """A claim of any process. `tickets` is None unless it belongs to this process."""
+
+    def __init__(self, token: str, seconds: float, items: Items) -> None:
+        self.token, self.seconds, self.items = token, seconds, items
+        self.number = math.inf  # its place in the line, once it is listed
+        self.is_listed = False
+        self.granted_at: float | None = None
+        self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.tickets: list[Ticket] | None = None
+        self.runs_handlers = True
+        self.has_begun = False
+
+    def fits(self, ticket: Ticket) -> bool:
+        is_long_enough = self.seconds >= CLAIM_S / 2 + 2 * ticket.attempt_s
+        is_covered = all(item in self.items or item[:3] in self.items for item in ticket.items)
+        return is_long_enough and is_covered and self.runs_handlers == ticket.runs_handler and not self.ended.done()
+
+
+class Ticket:
+    """A transaction's place in a claim. Always `close` it.
+
+    Attributes:
+        attempt_s: how long its handler probably runs.
+        runs_handler: False if the transaction has run, and only needs a quiet moment for its commit.
+        has_waited: whether others were ahead of it.
+    """
+
+    claim: _Claim
+
+    def __init__(self, turns: Turns, items: Items, attempt_s: float, *, runs_handler: bool) -> None:
+        self.items, self.attempt_s, self.runs_handler = items, attempt_s, runs_handler
+        self.has_waited = self.is_repeat = self.has_passed_on = False
+        self.begun: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._turns = turns
+
+    async def wait(self, patience_s: float = PATIENCE_S) -> None:
+        """Wait until the turn begins, or for so long."""
+        if not self.begun.done():
+            await asyncio.wait([self.begun], timeout=patience_s)
+        if not self.begun.done():
+            self.close()
+
+    def pass_on(self) -> None:
+        """Let the next ticket of the claim begin, because this transaction's commit is queued."""
+        self.has_passed_on = True
+        self._turns.advance()
+
+    def close(self) -> None:
+        """End the turn, or leave the line."""
+        if self.claim.tickets and self in self.claim.tickets:
+            self.claim.tickets.remove(self)
+            self._turns.advance()
+
+
+class Turns:
+    """The claims as one process knows them."""
+
+    def __init__(self, cell: Cell, path: str) -> None:
+        self._cell, self._path, self._loop = cell, path, asyncio.get_running_loop()
+        self._claims: dict[str, _Claim] = {}  # by token
+        self._timer: asyncio.TimerHandle | None = None
+        self._watching = Context().run(cell.run_in_background, self._watch())
+
+    def close(self) -> None:
+        """Stop following the claims."""
+        self._watching.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def take(self, items: Items, attempt_s: float, *, runs_handler: bool, after: Ticket | None = None) -> Ticket:
+        """Get in line. `after` is a ticket whose turn was spoiled: its transaction may stay in the same claim once."""
+        if len(items) > _ITEMS_MAX:
+            items = frozenset(sorted({item[:3] for item in items})[:_ITEMS_MAX])
+        ticket = Ticket(self, items, min(attempt_s, ATTEMPT_S_MAX), runs_handler=runs_handler)
+        if after is not None and not after.is_repeat and after.claim.tickets and after.claim.fits(ticket):
+            ticket.claim, ticket.is_repeat = after.claim, True
+            after.claim.tickets.append(ticket)
+        else:
+            self._line_up(ticket)
+        if after is not None:
+            after.close()
+        self.advance()
+        return ticket
+
+    def _line_up(self, ticket: Ticket) -> None:
+        own = (claim for claim in self._claims.values() if claim.tickets and claim.granted_at is None)
+        if (claim := next((claim for claim in own if claim.fits(ticket)), None)) is None:
+            token = self._cell.draw_name()[:12]
+            claim = self._claims[token] = _Claim(token, CLAIM_S + _ATTEMPTS_PER_CLAIM * ticket.attempt_s, ticket.items)
+            claim.tickets, claim.runs_handlers = [], ticket.runs_handler
+            Context().run(self._cell.run_in_background, self._publish(claim))
+        assert claim.tickets is not None
+        ticket.claim = claim
+        claim.tickets.append(ticket)
+
+    async def give_way(self, keys: Iterable[str], ticket: Ticket | None) -> None:
+        """Wait for the claims that a commit to these keys would spoil. One committer orders the commits of this process."""
+        if not self._claims:
+            return
+        items, own = frozenset(map(key_item, keys)), math.inf if ticket is None else ticket.claim.number
+        ahead = [
+            claim.ended
+            for claim in self._claims.values()
+            if claim.number < own and claim.runs_handlers and not claim.ended.done() and _overlap(claim.items, items)
+        ]
+        if ahead:
+            await asyncio.wait(ahead, timeout=PATIENCE_S + ATTEMPT_S_MAX)
+
+    # -- the line -------------------------------------------------------------------------------------
+
+    def advance(self) -> None:
+        """Grant the claims that may begin, end those that are done or overdue, and start their tickets."""
+        now, live, due = self._loop.time(), list[_Claim](), math.inf
+        for claim in sorted(self._claims.values(), key=lambda claim: claim.number):
+            if claim.ended.done():
+                continue
+            if claim.is_listed and not any(_overlap(claim.items, other.items) for other in live):
+                claim.granted_at = now if claim.granted_at is None else claim.granted_at
+            elif claim.is_listed:
+                for ticket in claim.tickets or ():
+                    ticket.has_waited = True
+            end = math.inf if claim.granted_at is None else claim.granted_at + claim.seconds
+            if claim.tickets and claim.granted_at is not None:
+                self._start_tickets(claim, claim.tickets, left_s=end - now)
+            if end <= now or claim.tickets == []:
+                claim.ended.set_result(None)
+            else:
+                live.append(claim)
+                due = min(due, end)
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = None if due == math.inf else self._loop.call_at(due + 0.001, self.advance, context=Context())
+
+    def _start_tickets(self, claim: _Claim, tickets: list[Ticket], *, left_s: float) -> None:
+        running: list[Items] = []
+        for ticket in [*tickets]:
+            if not ticket.begun.done():
+                if claim.has_begun and left_s < CLAIM_S / 2 + ticket.attempt_s:
+                    tickets.remove(ticket)
+                    self._line_up(ticket)
+                    continue
+                if any(_overlap(ticket.items, items) for items in running):
+                    ticket.has_waited = True
+                    continue
+                claim.has_begun = True
+                ticket.begun.set_result(None)
+            if ticket.runs_handler and not ticket.has_passed_on:
+                running.append(ticket.items)
+
+    # -- the cell -------------------------------------------------------------------------------------
+
+    async def _publish(self, claim: _Claim) -> None:
+        """Keep the znode of a claim. Without the cell, the claim orders only the transactions of this process."""
+        name, path = f"{self._path}/{claim.token}-{round(1000 * claim.seconds)}-{'_'.join(sorted(claim.items))}-", None
+        try:
+            if self._cell.state == "connected":
+                with contextlib.suppress(SynodError):
+                    path = await self._create(name)
+            if path is not None and not claim.is_listed:
+                await asyncio.wait([claim.ended], timeout=_REQUEST_S)
+            if not claim.is_listed:
+                claim.is_listed = True
+                self.advance()
+            await asyncio.wait([claim.ended])
+            if path is not None:
+                with contextlib.suppress(SynodError):  # others ignore it after its duration
+                    await self._cell.delete(path, timeout=_REQUEST_S)
+        finally:
+            del self._claims[claim.token]
+
+    async def _create(self, name: str) -> str:
+        try:
+            return await self._cell.create(name, ephemeral=True, sequential=True, timeout=_REQUEST_S)
+        except NoNode:
+            return await self._cell.create(name, ephemeral=True, sequential=True, makepath=True, timeout=_REQUEST_S)
+
+    async def _watch(self) -> None:
+        while not self._cell.is_closed:
+            with contextlib.suppress(SynodError):
+                async for change in self._cell.watch(self._path, children=True):
+                    self._note(change.children or ())
+            await asyncio.sleep(_REQUEST_S)
+
+    def _note(self, names: Iterable[str]) -> None:
+        listed = {found[1]: found for found in map(_NAME.fullmatch, names) if found}
+        for token, found in listed.items():
+            if token not in self._claims:
+                self._claims[token] = _Claim(token, int(found[2]) / 1000, frozenset(found[3].split("_")))
+            self._claims[token].number, self._claims[token].is_listed = int(found[4]), True
+        for token in [token for token, claim in self._claims.items() if claim.tickets is None and token not in listed]:
+            if not (claim := self._claims.pop(token)).ended.done():
+                claim.ended.set_result(None)
+        self.advance()

@@ -1,0 +1,375 @@
+"""One attempt of a transaction: its records, its queries and its calls. Start with `Work.commit`.
+
+    phase    begins when                            code that runs now
+    -------  -------------------------------------  ----------------------------------------------------------------
+    open     the attempt starts                     joins
+    sealed   the response begins, or it is dropped  is outside. A transaction function first waits for the outcome
+    closed   it has committed, or is rolled back    is outside. After a rollback, a transaction function fails, so that
+                                                    a leftover task applies no half
+
+A `save` in an open attempt ends one transaction and begins another, which checks only what it reads again or changes. Coroutines
+must run on the engine's event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from synod.base import NotApplied, UserError
+from synod.formats.state import StoredCall
+from synod.framework.state import EMPTY, Collision, Commit, Crowded, KeyState, Seen, Slot, decode, is_same_state, unsaved
+from synod.framework.state.views import Selection
+
+from ._contention import Contention
+from ._reading import RECORDS_PER_TURN, Reading
+from ._record import Record, Snapshot
+from ._schema import Schema
+from ._search import TableSearch
+from ._unique import Claim, claims_of, taken
+
+if TYPE_CHECKING:
+    from ._engine import Engine, Writer
+
+_HOLDERS_MAX: Final = 1000
+"""How many records that already share a unique value are considered."""
+
+Others = Mapping[str, tuple[Seen, bytes | None]]
+"""The keys that a request has used apart from tables, each with its new state, or with None if it was only read."""
+
+
+class Level:
+    """The handler, or one function that has joined its transaction. `lock` runs the functions that it calls one at a time."""
+
+    __slots__ = ("inner", "is_disturbed", "lock", "work")
+
+    def __init__(self, work: Work) -> None:
+        self.work, self.lock = work, asyncio.Lock()
+        self.inner: Level | None = None
+        self.is_disturbed = False
+        """Whether a caller has used a table while this function ran, so that their changes cannot be told apart."""
+
+    def enter(self) -> Work:
+        """Return the transaction for an operation of this level."""
+        inner = self.inner
+        while inner is not None:
+            inner.is_disturbed, inner = True, inner.inner
+        return self.work
+
+
+class Mark(NamedTuple):
+    """What `Work.roll_back` returns to."""
+
+    records: dict[str, Snapshot]
+    calls: int
+
+
+class Work:
+    """One attempt. Always `close` it.
+
+    Attributes:
+        refusal: the latest error of a table. Frameworks respond to it with a bare 500.
+        failure: why the attempt must not commit, although its code may have caught an error.
+        own: the key that the request holds, with its state. A record of that key is that state.
+        other_changes: returns something that differs after a change through `synod.state()` or a keyed function.
+    """
+
+    is_open = True
+    is_committed: bool | None = None
+    refusal: NotApplied | None = None
+    failure: NotApplied | None = None
+    own: tuple[Seen, KeyState] | None = None
+    other_changes: Callable[[], object] | None = None
+    _is_discarded = _has_saved = False
+    _ended: asyncio.Event | None = None
+
+    def __init__(self, engine: Engine, writer: Writer, contention: Contention | None = None) -> None:
+        self.engine, self.writer, self._committer = engine, writer, writer.committer
+        self.contention = contention or Contention(writer.popularity)
+        self.root = Level(self)
+        self.calls: list[StoredCall] = []
+        self._records: dict[str, Record] = {}
+        self._searches: list[TableSearch] = []
+        self._claimed: set[tuple[Schema, Claim]] = set()
+
+    # -- records --------------------------------------------------------------------------------------
+
+    def check_open(self) -> None:
+        """Raise an error if a task has outlived the attempt."""
+        if not self.is_open:
+            raise unsaved(UserError, "the transaction has ended", "Await every task before the handler returns.")
+
+    async def _record(self, schema: Schema, key: str) -> Record:
+        """Return the one record of a key, which the commit checks."""
+        if (record := self._records.get(key)) is not None:
+            record.is_checked |= self._has_saved
+            return record
+        if self.own is not None and key == self.own[1].key:
+            record = Record(schema, key, self.own[0], shared=self.own[1])
+        else:
+            await self.contention.before_read(key)
+            record = Record(schema, key, await self._committer.read(key))
+        record.is_checked = True
+        return self._records.setdefault(key, record)
+
+    async def get(self, schema: Schema, key: str) -> Any:  # noqa: ANN401 -- an object of the model
+        """Return a record, or None."""
+        return (await self._record(schema, key)).get()
+
+    async def put(self, schema: Schema, key: str, value: object, *, is_new: bool) -> None:
+        """Add or replace a record, or raise `Taken` and change nothing."""
+        record = await self._record(schema, key)
+        claims = self._new_claims(schema, key, record.seen.state, Record.forms_of(value))
+        for claim, filters in () if is_new and record.exists else claims.items():
+            await self._search_holders(schema, claim, filters)
+        self.check_open()
+        if is_new and record.exists:
+            raise taken(schema, tuple(field.name for field in schema.ids))
+        for claim in claims:
+            if any(one is not record and one.exists and one.has(*claim) for one in self._known(schema)):
+                raise taken(schema, claim[0])
+        replaced = record.value
+        record.put(value)
+        self.engine.unsaved.forget(value)
+        if replaced is not None and replaced is not value:
+            self.engine.unsaved.add(schema, replaced)
+
+    async def delete(self, schema: Schema, key: str) -> bool:
+        """Delete a record, and return whether it existed."""
+        record = await self._record(schema, key)
+        self.check_open()
+        existed = record.exists
+        record.delete()
+        return existed
+
+    def send(self, call: StoredCall) -> None:
+        """Add a call to the commit. Any thread may do that."""
+        self.calls.append(call)  # before the check, which a commit on the event loop may overtake
+        if not self.is_open:
+            self.calls.remove(call)
+            self.check_open()
+
+    # -- queries --------------------------------------------------------------------------------------
+
+    def _known(self, schema: Schema) -> list[Record]:
+        known = [record for record in self._records.values() if record.schema is schema]
+        for record in known if self._has_saved else ():
+            record.is_checked = True
+        return known
+
+    async def _search(self, schema: Schema, selection: Selection, limit: int | None) -> TableSearch:
+        """Ask the view about the keys that this attempt does not have."""
+        if self.own is not None and schema.spec.pattern.fullmatch(self.own[1].key):
+            await self._record(schema, self.own[1].key)
+        if self.contention.ticket is not None:  # the view lacks the commits of the turns before
+            await self._committer.drain()
+        without = {record.key for record in self._known(schema) if record.may_be_listed}
+        while True:
+            version = self._committer.versions.get(schema.guard)
+            search = TableSearch(self.engine.views, schema, selection, version=version, limit=limit, without=without)
+            await search.run()
+            if not (clashes := {key for key, _ in search.rows if key in self._records}):
+                self._searches.append(search)
+                return search
+            without = without | clashes  # another task of this transaction has read them meanwhile
+
+    async def select(self, schema: Schema, selection: Selection, limit: int, kept: int) -> tuple[list[Any], str | None]:
+        """Fetch up to `limit` records. Return the first `kept`, and the cursor behind them if there are more."""
+        search = await self._search(schema, selection, limit)
+        own = self._matching(schema, selection)
+        found = [Record(schema, key, Seen(state)) for key, state in search.rows]
+        if own:
+            found = sorted([*own, *found], key=lambda record: selection.position(record.key, record.forms()))
+        records, values = [self._records.setdefault(record.key, record) for record in found[:kept]], []
+        for record in records:
+            values.append(record.get())
+            if not len(values) % RECORDS_PER_TURN:
+                await asyncio.sleep(0)
+        return values, selection.cursor(records[-1].key, found[kept - 1].forms()) if len(found) > kept else None
+
+    async def count(self, schema: Schema, selection: Selection) -> int:
+        """Count records."""
+        search = await self._search(schema, selection, None)
+        own = self._matching(schema, selection)
+        # The view has counted the stored records that another task of this transaction has read meanwhile.
+        return search.count + sum(record.key in search.without or not record.may_be_listed for record in own)
+
+    def _matching(self, schema: Schema, selection: Selection) -> list[Record]:
+        return [one for one in self._known(schema) if one.exists and selection.matches(one.key, one.forms())]
+
+    # -- unique values --------------------------------------------------------------------------------
+
+    def _new_claims(
+        self, schema: Schema, key: str, old: bytes, form_of: Callable[[str], object]
+    ) -> dict[Claim, dict[str, object]]:
+        """A record with a lifetime claims its old values too: it may expire, and lose them, just before the commit."""
+        if not schema.unique:
+            return {}
+        before = {} if old == EMPTY or schema.ttl_s else claims_of(schema, schema.spec.forms(key, decode(old)))
+        return {claim: filters for claim, filters in claims_of(schema, form_of).items() if claim not in before}
+
+    async def _search_holders(self, schema: Schema, claim: Claim, filters: dict[str, object]) -> None:
+        """Make every record that has a unique value a record of this attempt."""
+        if (schema, claim) not in self._claimed:
+            for key, state in (await self._search(schema, Selection(schema.spec, filters), _HOLDERS_MAX)).rows:
+                self._records.setdefault(key, Record(schema, key, Seen(state)))
+            self._claimed.add((schema, claim))
+
+    async def _check_unique(self, reads: Mapping[str, Seen], changes: Mapping[str, bytes]) -> None:
+        """Raise `Taken` if the new states would repeat a unique value. Two records may swap theirs."""
+        claims: dict[Schema, dict[Claim, tuple[str, dict[str, object]]]] = {}
+        for key, state in changes.items():
+            if state != EMPTY and (schema := self.engine.catalog.schema_of(key)) and schema.unique:
+                new = self._new_claims(schema, key, reads[key].state, schema.spec.forms(key, decode(state)))
+                for claim, filters in new.items():
+                    if claims.setdefault(schema, {}).setdefault(claim, (key, filters))[0] != key:
+                        raise taken(schema, claim[0])
+        for schema, wanted in claims.items():
+            await asyncio.gather(*(self._search_holders(schema, claim, one[1]) for claim, one in wanted.items()))
+            for record in self._known(schema):
+                state = changes.get(record.key, record.seen.state)
+                for claim in () if state == EMPTY else claims_of(schema, schema.spec.forms(record.key, decode(state))):
+                    if claim in wanted and wanted[claim][0] != record.key:
+                        raise taken(schema, claim[0])
+
+    # -- functions that have joined -------------------------------------------------------------------
+
+    def mark(self) -> Mark:
+        """Return the present state of the attempt, or raise `UserError` if a record is invalid."""
+        return Mark({key: record.snapshot() for key, record in self._records.items()}, len(self.calls))
+
+    def roll_back(self, mark: Mark) -> None:
+        """Undo the changes and the calls since a mark. What was read meanwhile is still checked."""
+        for key, record in self._records.items():
+            record.restore(mark.records.get(key))
+        del self.calls[mark.calls :]
+
+    # -- the commit -----------------------------------------------------------------------------------
+
+    @property
+    def has_read(self) -> bool:
+        """Whether a commit has anything to check or to send."""
+        if self.is_committed is not None:
+            return False
+        return bool(self._searches or self.calls or self.failure or self._records)
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether the attempt has changed or sent something that is not saved."""
+        try:
+            return bool(self.calls or self._changes())
+        except UserError:
+            return True
+
+    def _changes(self) -> dict[str, bytes]:
+        records = () if self._is_discarded else self._records.items()
+        return {key: state for key, record in records if (state := record.change()) is not None}
+
+    async def seal(self) -> None:
+        """Wait for the functions that have joined, and admit nothing else."""
+        async with self.root.lock:
+            self.is_open = False
+
+    def discard(self) -> None:
+        """Forget all changes. A commit then only checks what was read."""
+        self.is_open, self._is_discarded, self.calls, self.failure = False, True, [], None
+
+    async def commit(
+        self,
+        others: Others | None = None,
+        responses: Sequence[tuple[Slot, bytes]] = (),
+        calls: Sequence[StoredCall] = (),
+        delivered: Sequence[str] = (),
+    ) -> dict[str, Seen]:
+        """Save the changes, and return the states that were written.
+
+        Raises:
+            Collision: the handler must run again, after `contention.before_attempt`.
+            NotApplied: nothing was saved, and another attempt would not help.
+            OutcomeUnknown: the store did not confirm the commit.
+        """
+        if self.failure is not None:
+            raise self.failure
+        if self.root.inner is not None and not self._is_discarded:
+            raise unsaved(UserError, "a function with @app.transaction is still running", "Save after it has returned.")
+        changes, sent = self._changes(), self.calls[:]
+        reads = {key: self._records[key].seen for key in changes}
+        self._merge(others or {}, reads, changes)
+        await self._check_unique(reads, changes)
+        reads |= {key: record.seen for key, record in self._records.items() if record.is_checked}
+        if sent:
+            await self.writer.sender.prepare()
+        writes = await self._submit(reads, changes, responses, [*calls, *sent], delivered)
+        del self.calls[: len(sent)]
+        self._has_saved, self._searches, self._claimed = True, [], set()
+        for key, record in self._records.items():
+            record.is_checked = False
+            if key in writes:
+                record.note_saved(writes[key])
+        if sent:
+            await self.writer.note_sent(sent)
+        return writes
+
+    def _merge(self, others: Others, reads: dict[str, Seen], changes: dict[str, bytes]) -> None:
+        for key, (seen, state) in others.items():
+            is_own, schema = self.own is not None and key == self.own[1].key, self.engine.catalog.schema_of(key)
+            is_used = key in self._records or any(schema and one.what == schema.template for one in self._searches)
+            if is_used and not is_own and (state is not None or key in changes):
+                cause = f"{key} was used through its table, and also through a keyed function or state_of"
+                raise unsaved(UserError, cause, "Use only the table in one transaction.")
+            if key in self._records and not is_own and not is_same_state(seen.state, self._records[key].seen.state):
+                raise Collision(key)
+            reads[key] = seen
+            if state is not None:
+                changes[key] = state
+
+    async def _submit(
+        self,
+        reads: dict[str, Seen],
+        changes: dict[str, bytes],
+        responses: Sequence[tuple[Slot, bytes]],
+        calls: Sequence[StoredCall],
+        delivered: Sequence[str],
+    ) -> dict[str, Seen]:
+        committer, contention, searches = self._committer, self.contention, self._searches
+        if not (changes or responses or calls or delivered) and await committer.are_current(reads, searches):
+            return {}
+        attempt_s = await contention.before_commit(changes, searches)
+        while True:
+            writes, began = {key: Seen(state) for key, state in changes.items()}, self.engine.loop.time()
+            try:
+                outcome = committer.submit(Commit(reads, writes, searches, responses, calls, delivered))
+                if contention.ticket is not None:
+                    contention.ticket.pass_on()
+                await outcome
+            except Crowded as crowded:
+                await contention.after_crowding(crowded, crowded.guards, self.engine.loop.time() - began)
+            except Collision as collision:
+                contention.after_loss(collision, reads, searches, attempt_s)
+                raise
+            else:
+                contention.close()
+                return writes
+
+    def close(self, *, is_committed: bool = False, outer: Reading | None = None) -> None:
+        """End the attempt, unless it has ended. `outer` is the read request that gets the records."""
+        if self.is_committed is not None:
+            return
+        self.is_open, self.is_committed = False, is_committed
+        for record in self._records.values() if is_committed else ():
+            if record.value is not None and not (self.own and record.key == self.own[1].key):
+                (self.engine.unsaved.add if outer is None else outer.keep)(record.schema, record.value)
+        self._records, self._searches, self.calls, self.failure = {}, [], [], None
+        self.own = self.other_changes = None
+        if self._ended is not None:
+            self._ended.set()
+
+    async def committed(self) -> None:
+        """Wait for the outcome of a sealed attempt, and raise an error unless it has committed."""
+        if self.is_committed is None:
+            self._ended = self._ended or asyncio.Event()
+            await self._ended.wait()
+        if not self.is_committed:
+            cause = "the request or function that has started this task was rejected, has failed or runs again"
+            raise unsaved(NotApplied, cause, "To keep a change, await synod.current_run().save() before the response.")
