@@ -27,6 +27,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -83,6 +84,7 @@ class Shard:
         """The session that holds the shard's lock."""
         self.is_wanted = False
         """Whether this instance should own the shard."""
+        self._is_unowned = False
         self._cell = cell
         self._lock_path = lock_path
         self._kept_path = kept_path
@@ -119,6 +121,8 @@ class Shard:
 
     def lease_left(self, session_id: int) -> float:
         """Return the seconds for which the runs that started in this session remain safe without contact with the cell."""
+        if self._is_unowned:
+            return math.inf
         if self._cell.session_id != session_id or self._cell.state in ("expired", "closed"):
             return 0.0
         return (self._cell.lease_deadline - self._cell.now()) / SECOND
@@ -152,6 +156,11 @@ class Shard:
         await self._ended.wait()
 
     # -- for the instance -----------------------------------------------------------------------------
+
+    def open_unowned(self) -> None:
+        """Let all requests run here, without a lock, in place of `want`. Their runs have the token 0, and no fence."""
+        self.is_wanted = self._is_unowned = self._fenced = True
+        self.queue.open()
 
     def want(self, *, wanted: bool) -> None:
         """Start to acquire the shard, or to hand it over."""

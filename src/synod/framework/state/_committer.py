@@ -172,11 +172,6 @@ class Committer:
         if self._sender is not None:
             await self.submit(Commit({}, {}))
 
-    async def close(self) -> None:
-        """Wait for all commits. After the store has been closed, they fail quickly."""
-        if self._sender is not None:
-            await asyncio.wait([self._sender])
-
     async def _send_all(self) -> None:
         try:
             while self._waiting:
@@ -219,7 +214,10 @@ class Committer:
             except Conflict:
                 refusals += 1
                 moved = await self._read_again(plan, stored, versions)
-                if not await self._remove_causes(winners, moved if refusals > 1 else {}, stored, outcomes) and not moved:
+                if (
+                    not await self._remove_causes(winners, moved if refusals > 1 else {}, stored, outcomes)
+                    and not moved
+                ):
                     await self.backend.repair()
             else:
                 self.versions.update(plan.guards)

@@ -24,21 +24,21 @@ from ._catalog import Catalog
 from ._contention import Contention
 from ._engine import Engine, Writer
 from ._entry import CheckedEntry, CheckedStore
-from ._functions import run_transaction, run_transaction_blocking
+from ._functions import forced_restarts, run_transaction, run_transaction_blocking
 from ._reading import Reading
-from ._schema import Schema
+from ._schema import Fields, Schema
 from ._table import RecordPage, Table
 from ._unique import Taken
 from ._work import Level, Work
-from ._functions import forced_restarts
 
-__all__ = ["forced_restarts", 
+__all__ = [
     "BlockingTable",
     "Catalog",
     "CheckedEntry",
     "CheckedStore",
     "Contention",
     "Engine",
+    "Fields",
     "Level",
     "Reading",
     "RecordPage",
@@ -47,6 +47,7 @@ __all__ = ["forced_restarts",
     "Taken",
     "Work",
     "Writer",
+    "forced_restarts",
     "run_transaction",
     "run_transaction_blocking",
 ]

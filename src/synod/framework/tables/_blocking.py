@@ -41,12 +41,8 @@ class BlockingTable(Generic[T]):
         refuse_event_loop("this table is blocking", "Await the table itself there, without .blocking.")
         if (session := self._catalog.session()) is not None:
             return wait_on(session.engine.loop, method(*args, **kwargs))
-        with self._catalog.engine_in_thread() as engine:
-            before = self._catalog.current.set(Reading(engine))
-            try:
-                return wait_on(engine.loop, method(*args, **kwargs))
-            finally:
-                self._catalog.current.reset(before)
+        with self._catalog.engine_in_thread() as engine, self._catalog.entered(Reading(engine)):
+            return wait_on(engine.loop, method(*args, **kwargs))
 
     def get(self, /, *id: object) -> T | None:  # noqa: A002 -- the field's term
         """Load a record: see `Table.get`."""

@@ -10,7 +10,8 @@ anything else, also after the response     are not saved, and a change is logged
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import contextlib
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from itertools import zip_longest
@@ -68,6 +69,15 @@ class Catalog:
                 return schema
         return None
 
+    @contextlib.contextmanager
+    def entered(self, place: Level | Reading | None) -> Iterator[None]:
+        """Set `current` for the body of a `with`, and for the tasks and threads that it starts."""
+        before = self.current.set(place)
+        try:
+            yield
+        finally:
+            self.current.reset(before)
+
     def work(self) -> Work | None:
         """Return the transaction of the calling code, unless it has none or that has ended."""
         level = self.current.get()
@@ -83,6 +93,10 @@ def _may_overlap(shape: str, other: str) -> bool:
     for segment, other_segment in zip_longest(shape.split("/"), other.split("/")):
         if "{path}" in (segment, other_segment):
             return True
-        if segment is None or other_segment is None or (segment != other_segment and "{}" not in (segment, other_segment)):
+        if (
+            segment is None
+            or other_segment is None
+            or (segment != other_segment and "{}" not in (segment, other_segment))
+        ):
             return False
     return True

@@ -1,13 +1,13 @@
 """Decides when a transaction takes a turn (`_turns`), and when it gives up.
 
-    the transaction                                       it then
-    ----------------------------------------------------  --------------------------------------------------------
-    has lost once                                         runs again at once
-    has lost twice                                        runs in a turn for what it has lost
-    has lost three times                                  runs in a turn for all that it has read
-    reads a key that was often lost in the last second    waits briefly for a turn, because it would lose too
-    is still right, but its commit keeps being preceded   commits in a turn for those tables, without running again
-    has lost too often, or twice with a slow handler      fails, and names the key
+the transaction                                       it then
+----------------------------------------------------  --------------------------------------------------------
+has lost once                                         runs again at once
+has lost twice                                        runs in a turn for what it has lost
+has lost three times                                  runs in a turn for all that it has read
+reads a key that was often lost in the last second    waits briefly for a turn, because it would lose too
+is still right, but its commit keeps being preceded   commits in a turn for those tables, without running again
+has lost too often, or twice with a slow handler      fails, and names the key
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class Popularity:
         together = [*filter(None, map(self.of, reads))] if self.of(key) else []
         if len(group := entry.group.union(*(one.group for one in together))) <= _GROUP_MAX:
             for one in self._keys.values() if group != entry.group or len(together) > 1 else ():
-                one.group = group if one.group <= group else one.group
+                one.group = max(group, one.group)
 
     def renew(self, keys: Collection[str]) -> None:
         """Keep keys popular, because a transaction has had to wait in order to write them."""
@@ -123,7 +123,9 @@ class Contention:
         await self._take_tables(guards, commit_s)
 
     async def _take_tables(self, guards: Collection[int], commit_s: float = 0.0) -> None:
-        self.ticket = self._turns.take(frozenset(map(table_item, guards)), commit_s, runs_handler=False, after=self.ticket)
+        self.ticket = self._turns.take(
+            frozenset(map(table_item, guards)), commit_s, runs_handler=False, after=self.ticket
+        )
         await self.ticket.wait()
 
     def after_loss(

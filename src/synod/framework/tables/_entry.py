@@ -2,26 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 
-from synod.base import LockLost
 from synod.formats.state import RequestId, StoredCall
 from synod.framework.shards import is_creation_key
 from synod.framework.state import (
     EMPTY,
     Borrowed,
-    CallTable,
     Collision,
     Delivery,
     Holder,
-    Identity,
     KeyState,
     Loan,
     Seen,
-    SharedSave,
     Slot,
-    conflict_of,
 )
 
 from ._engine import Engine, Writer

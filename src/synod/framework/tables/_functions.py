@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from typing import Any, Final, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
 
 from synod.base import UserError, measure
 from synod.framework._loops import on_loop, refuse_event_loop, running_loop, wait_on
@@ -15,7 +14,6 @@ from ._catalog import Catalog
 from ._contention import Contention
 from ._engine import Engine
 from ._reading import Reading
-from ._unique import Taken
 from ._work import Level, Mark, Work
 
 T = TypeVar("T")
@@ -53,7 +51,9 @@ class _Outermost:
                 self._must_restart, reason = False, "test"
             else:
                 await _commit(work, has_raised=has_raised)
-                work.close(is_committed=not has_raised, outer=self._caller if isinstance(self._caller, Reading) else None)
+                work.close(
+                    is_committed=not has_raised, outer=self._caller if isinstance(self._caller, Reading) else None
+                )
                 return True
         except Collision:
             pass
@@ -109,8 +109,12 @@ class _Joined:
     def close(self) -> None:
         mark, self._mark, work = self._mark, None, self._work
         if mark is not None and work.is_open:
-            cause = f"{self._name} raised an exception, and its changes cannot be told from the others of its transaction"
-            advice = "Let the exception pass, or do not run it beside other code or with synod.state() or keyed functions."
+            cause = (
+                f"{self._name} raised an exception, and its changes cannot be told from the others of its transaction"
+            )
+            advice = (
+                "Let the exception pass, or do not run it beside other code or with synod.state() or keyed functions."
+            )
             failure, work.failure = work.failure, unsaved(UserError, cause, advice)
             with contextlib.suppress(UserError):  # an invalid state leaves that failure in place
                 work.roll_back(mark)
@@ -119,15 +123,6 @@ class _Joined:
         if self._has_lock:
             self._has_lock, self._caller.inner = False, None
             self._caller.lock.release()
-
-
-@contextlib.contextmanager
-def _entered(catalog: Catalog, level: Level) -> Iterator[None]:
-    before = catalog.current.set(level)
-    try:
-        yield
-    finally:
-        catalog.current.reset(before)
 
 
 async def run_transaction(catalog: Catalog, name: str, function: Callable[[], Awaitable[T]]) -> T:
@@ -139,7 +134,7 @@ async def run_transaction(catalog: Catalog, name: str, function: Callable[[], Aw
         while True:
             level = await on_loop(attempts.loop, attempts.begin())
             try:
-                with _entered(catalog, level):
+                with catalog.entered(level):
                     result = await function()
             except Exception:
                 if await on_loop(attempts.loop, attempts.end(has_raised=True)):
@@ -165,7 +160,7 @@ def run_transaction_blocking(catalog: Catalog, name: str, function: Callable[[],
         while True:
             level = wait_on(attempts.loop, attempts.begin())
             try:
-                with _entered(catalog, level):
+                with catalog.entered(level):
                     result = function()
             except Exception:
                 if wait_on(attempts.loop, attempts.end(has_raised=True)):

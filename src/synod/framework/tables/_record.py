@@ -51,7 +51,18 @@ class Record:
         value: the object, once it was loaded or given. None if the record was deleted.
     """
 
-    __slots__ = ("_base", "_is_put", "_is_shared", "_key_state", "_unique", "is_checked", "key", "schema", "seen", "value")
+    __slots__ = (
+        "_base",
+        "_is_put",
+        "_is_shared",
+        "_key_state",
+        "_unique",
+        "is_checked",
+        "key",
+        "schema",
+        "seen",
+        "value",
+    )
 
     def __init__(self, schema: Schema, key: str, seen: Seen, *, shared: KeyState | None = None) -> None:
         self.schema, self.key, self.seen = schema, key, seen

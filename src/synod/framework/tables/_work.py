@@ -18,8 +18,21 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from synod.base import NotApplied, UserError
+from synod.client import rng_here
 from synod.formats.state import StoredCall
-from synod.framework.state import EMPTY, Collision, Commit, Crowded, KeyState, Seen, Slot, decode, is_same_state, unsaved
+from synod.framework.state import (
+    CALL_BYTES_MAX,
+    EMPTY,
+    Collision,
+    Commit,
+    Crowded,
+    KeyState,
+    Seen,
+    Slot,
+    decode,
+    is_same_state,
+    unsaved,
+)
 from synod.framework.state.views import Selection
 
 from ._contention import Contention
@@ -143,8 +156,14 @@ class Work:
         record.delete()
         return existed
 
-    def send(self, call: StoredCall) -> None:
+    def send(self, delay_s: float, to: str, arguments: dict[str, Any]) -> None:
         """Add a call to the commit. Any thread may do that."""
+        call = self.writer.sender.new_call(str(rng_here().random()), delay_s, to, arguments)  # any instance may find it
+        if len(call.value) > CALL_BYTES_MAX:
+            raise UserError(
+                f"the arguments of a call may have {CALL_BYTES_MAX:,} bytes, and those of {to.partition('/')[0]} have "
+                f"{len(call.value):,}. The call was not sent. Pass IDs instead of large values."
+            )
         self.calls.append(call)  # before the check, which a commit on the event loop may overtake
         if not self.is_open:
             self.calls.remove(call)
@@ -248,7 +267,7 @@ class Work:
     # -- the commit -----------------------------------------------------------------------------------
 
     @property
-    def has_read(self) -> bool:
+    def is_used(self) -> bool:
         """Whether a commit has anything to check or to send."""
         if self.is_committed is not None:
             return False

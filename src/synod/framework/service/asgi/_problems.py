@@ -120,8 +120,8 @@ class Problem(Exception):
         }
         return json.dumps(members, ensure_ascii=False).encode("utf-8", "replace")
 
-    async def respond(self, send: Send) -> None:
-        """Send this problem as the response."""
+    def messages(self) -> list[Message]:
+        """Return the response."""
         body = self.body
         headers = [(b"content-type", b"application/problem+json"), (b"content-length", b"%d" % len(body))]
         if not self.applied:
@@ -132,6 +132,11 @@ class Problem(Exception):
             headers.append((b"connection", b"close"))  # else the server would read the rest of the body
         if self.retry_after_s is not None:
             headers.append((b"retry-after", b"%d" % self.retry_after_s))
+        start = {"type": "http.response.start", "status": self.status, "headers": headers}
+        return [start, {"type": "http.response.body", "body": body}]
+
+    async def respond(self, send: Send) -> None:
+        """Send this problem as the response."""
         with contextlib.suppress(OSError):  # the caller may have left
-            await send({"type": "http.response.start", "status": self.status, "headers": headers})
-            await send({"type": "http.response.body", "body": body})
+            for message in self.messages():
+                await send(message)

@@ -10,6 +10,7 @@ from functools import partial
 from synod.framework.service.asgi import Problem, Receive, Scope, Send
 from synod.framework.service.peers import FUNCTIONS_PREFIX, require_write_access
 from synod.framework.service.routes import Keyed
+from synod.framework.tables import Catalog
 
 from ._functions import call_in
 from ._service_keys import ServiceKeys
@@ -39,6 +40,7 @@ class Calls:
         max_body_bytes: int | None,
     ) -> None:
         self.name = name
+        self.catalog: Catalog | None = None
         self._keys = keys
         self._lifecycle = lifecycle
         self._access = access
@@ -101,5 +103,7 @@ class Calls:
         if write.kind == "stored call" and keyed.busy != "wait":
             keyed = Keyed(keyed.key, "wait", keyed.wait_s, keyed.run_s, keyed.read_only)
         write.key, write.keyed = key, keyed
+        if self.catalog is not None and (function := self._keys.functions.functions.get(write.function)):
+            write.is_task = function.is_task
         if not is_published:
             self._keys.adapt_unpublished(write, path, instance)

@@ -18,9 +18,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from datetime import UTC, date, datetime, time, timedelta
-from decimal import Decimal
-from enum import Enum
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -28,6 +25,7 @@ from synod.framework.conversion import text_of
 
 _USUAL_INT: Final = re.compile("[1-9][0-9]*")
 _USUAL_UUID: Final = re.compile("[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+
 
 class ParameterParser(NamedTuple):
     """How a route reads one path parameter.

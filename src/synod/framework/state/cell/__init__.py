@@ -16,10 +16,20 @@ all znodes of a state                            `_cell_rows`
 from __future__ import annotations
 
 from ._batches import REQUEST_S
+from ._cell_commits import CellCommits
 from ._cell_expiry import expires_at, has_expired, is_offline
 from ._cell_rows import CellRows, expiry_of
 from ._cell_store import CellStore
 from ._quotas import Quotas
-from ._cell_commits import CellCommits
 
-__all__ = ["CellCommits", "REQUEST_S", "CellRows", "CellStore", "Quotas", "expires_at", "expiry_of", "has_expired", "is_offline"]
+__all__ = [
+    "REQUEST_S",
+    "CellCommits",
+    "CellRows",
+    "CellStore",
+    "Quotas",
+    "expires_at",
+    "expiry_of",
+    "has_expired",
+    "is_offline",
+]

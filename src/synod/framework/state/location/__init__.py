@@ -11,13 +11,13 @@ which keys a service had at its latest start  `_shapes`
 from __future__ import annotations
 
 from ._location import LocatedStore, Locator
-from ._options import TTL_S_MAX, StateOptions, open_store, options_of, reader_of
+from ._options import TTL_S_MAX, TTL_S_MIN, StateOptions, open_store, options_of, reader_of
 from ._reader import StateReader
 from ._shapes import keys_of_shapes, pattern_of, record_shapes, recorded_shapes
-from ._options import TTL_S_MIN
 
-__all__ = ["TTL_S_MIN", 
+__all__ = [
     "TTL_S_MAX",
+    "TTL_S_MIN",
     "LocatedStore",
     "Locator",
     "StateOptions",

@@ -24,7 +24,7 @@ from synod.base import NodeExists, NoNode, NotEmpty, OutcomeUnknown, SynodError,
 from synod.client import Cell, State, Unavailable
 from synod.client._internal import barrier
 from synod.formats.state import CELL, HAS_CALLS, POSTGRESQL, Layout, Location, RequestId
-from synod.framework.state import UNCHANGED, Backend, Lifetimes, CallTable, Delivery, Holder, Loan, StoredEntry, unsaved
+from synod.framework.state import UNCHANGED, Backend, CallTable, Delivery, Holder, Lifetimes, Loan, StoredEntry, unsaved
 from synod.framework.state.cell import REQUEST_S, CellCommits, CellStore
 from synod.framework.state.postgres import CallReport, PostgresCommits, PostgresRows, PostgresStore
 from synod.wire import ACL, OPEN_ACL, Check, Create, Delete, SetData
@@ -272,7 +272,9 @@ class LocatedStore:
         """Return the store's side of checked commits. Call `join` before each transaction."""
         self._watching = self._watching or Context().run(self._cell.run_in_background, self._watch_clients())
         store = self.store
-        return CellCommits(store, self, lifetimes) if isinstance(store, CellStore) else PostgresCommits(store, lifetimes)
+        return (
+            CellCommits(store, self, lifetimes) if isinstance(store, CellStore) else PostgresCommits(store, lifetimes)
+        )
 
     async def _watch_clients(self) -> None:
         while not self._cell.is_closed:

@@ -13,15 +13,15 @@ connections, URLs and connection poolers        `_postgres_pool`, `_postgres_url
 from __future__ import annotations
 
 from ._call_report import CallReport
+from ._postgres_commits import PostgresCommits
 from ._postgres_pool import CONNECTIONS_MAX, Database, RejectedStatement
 from ._postgres_pooler import literal
 from ._postgres_store import PostgresStore
 from ._postgres_tables import IS_LIVE, PostgresRows, as_text, id_of
 from ._postgres_url import SCHEME, split_url
 from ._view_postgres_indexes import CREATE_TABLE, INDEX_PREFIX, RENEWAL_S, build, renew
-from ._postgres_commits import PostgresCommits
 
-__all__ = ["PostgresCommits", 
+__all__ = [
     "CONNECTIONS_MAX",
     "CREATE_TABLE",
     "INDEX_PREFIX",
@@ -30,6 +30,7 @@ __all__ = ["PostgresCommits",
     "SCHEME",
     "CallReport",
     "Database",
+    "PostgresCommits",
     "PostgresRows",
     "PostgresStore",
     "RejectedStatement",

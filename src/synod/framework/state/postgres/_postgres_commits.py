@@ -126,7 +126,9 @@ class PostgresCommits:
         try:
             await self._database.write(save.sql(), *save.values)
         except NotApplied as error:
-            raise (Conflict("a row has changed") if is_conflict(error) else refusal_of("the transaction", error)) from None
+            raise (
+                Conflict("a row has changed") if is_conflict(error) else refusal_of("the transaction", error)
+            ) from None
         except OutcomeUnknown as error:
             await self._confirm(write_id, used, plan, error)
         plan.guards.update(after)

@@ -24,8 +24,12 @@ from synod.framework.service.owned_keys.transactions import Restart
 from synod.framework.service.routes import WRITE_METHODS, BadKeyArgument, Route, mark_of
 from synod.framework.shards import current_gate
 from synod.framework.state import BadQuery
+from synod.framework.tables import Taken
 
 MEDIA_TYPE: Final = "application/problem+json"
+
+REJECTIONS: Final = (BadQuery, Taken)
+"""The errors that the client has caused. An application's handler for 500 does not get them."""
 
 DROPPED_STATUS: Final = 503
 """Of the response that stands for a restart. `SavingResponse` drops it, and a hook that sees it rolls its session back."""
@@ -35,8 +39,11 @@ def error_response(error: Exception, method: str) -> tuple[bytes, int, dict[str,
     """Return the body, the status and the headers for an error, or None to leave it to the framework."""
     if (problem := SiteCalls.current().problem_for(error)) is not None:
         return problem.body, problem.status, {"Retry-After": str(RETRY_AFTER_S)}
+    headers: dict[str, str]
     if isinstance(error, BadQuery):
         status, headers = HTTPStatus.BAD_REQUEST, {}
+    elif isinstance(error, Taken):
+        status, headers = HTTPStatus.CONFLICT, {}
     elif writes_by_method({"method": method}):
         return None
     elif isinstance(error, Unavailable):

@@ -35,8 +35,9 @@ from synod.framework.shards import Instance, KeyRules, Ownership, Stalls
 from synod.framework.state import Store
 from synod.framework.state.admin import StateAdmin
 from synod.framework.state.changes import Watchers
-from synod.framework.state.location import StateOptions, StateReader, open_store, reader_of
+from synod.framework.state.location import LocatedStore, StateOptions, StateReader, open_store, reader_of
 from synod.framework.state.views import PostgresViews, SqliteViews, Views, ViewSpec
+from synod.framework.tables import Catalog
 from synod.system.own_address import LOOPBACK, host_variable, means_loopback, published_address
 from synod.system.version import __version__
 
@@ -44,6 +45,7 @@ from ._edge import EdgeLink, check_service, check_state
 from ._health import Health
 from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
 from ._instance_reports import InstanceReports, Traffic, address_text
+from ._instance_tables import InstanceTables
 from ._instance_views import InstanceViews, check_view_keys
 from ._internal_port import InternalPort
 from ._stored_keys import check_and_record_keys, check_client_keys
@@ -90,7 +92,8 @@ class LocalInstance:
         borrow: serves a loan that an instance asks for.
         version: of the application, for operators.
         traffic: counts the requests without a key.
-        views: what `Service.view` has declared.
+        views: what `Service.view` and `Service.table` have declared.
+        catalog: its tables, if it has any.
 
     Raises:
         UserError: the session timeout or the range of ports is not valid.
@@ -115,6 +118,7 @@ class LocalInstance:
         version: str = "",
         traffic: Traffic | None = None,
         views: Sequence[ViewSpec] = (),
+        catalog: Catalog | None = None,
     ) -> None:
         self.name = f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
         self.peer_client = PeerClient()
@@ -137,6 +141,8 @@ class LocalInstance:
         self._traffic = traffic or Traffic()
         self._pid = os.getpid()
         self._view_specs = views
+        self._catalog = catalog
+        self.tables: InstanceTables | None = None
         self._views: InstanceViews | None = None
         self.preloads_views = False
         """Set this before `start`. Otherwise, the first list loads the views."""
@@ -261,15 +267,9 @@ class LocalInstance:
             check_service(self.ownership.directory, self._rules)
             if self._reader is not None:
                 store = self._reader.located
-                outbox = Outbox(
-                    store,
-                    self.ownership,
-                    self._key_table,
-                    partial(self._deliver, self),
-                    self.call_limits,
-                    self.receivers,
+                self.stateful = StatefulApp(
+                    self.service, store, SESSION_MS / 1000, self._key_table, self._outbox(store)
                 )
-                self.stateful = StatefulApp(self.service, store, SESSION_MS / 1000, self._key_table, outbox)
                 self.stateful.reader = self._reader
             if self.preloads_views:
                 self.views()
@@ -318,6 +318,8 @@ class LocalInstance:
                 await check_client_keys(cell, self.service, self._key_table, may_refuse=needs_cell)
                 self._reader = reader_of(self._state_options, cell, self.service)
                 self.watchers = Watchers(self._reader)
+                if self._catalog is not None:
+                    self._open_tables(self._catalog, self._reader.located, self._outbox(self._reader.located))
                 if (job := current_job()) is not None and job.is_once:
                     # A migration precedes its instance's check. It would skip the hidden keys, and then count as done.
                     await check_and_record_keys(cell, self.service, self._reader, self._key_table, dry_run=True)
@@ -377,20 +379,24 @@ class LocalInstance:
             is_atomic=self.is_atomic,
         )
 
+    def _outbox(self, store: Store, *, is_pipelined: bool = False) -> Outbox:
+        deliver, table = partial(self._deliver, self), self._key_table
+        return Outbox(
+            store, self.ownership, table, deliver, self.call_limits, self.receivers, is_pipelined=is_pipelined
+        )
+
+    def _open_tables(self, catalog: Catalog, located: LocatedStore, outbox: Outbox) -> InstanceTables:
+        assert self._state_options is not None
+        ttl_s = self._state_options.ttl_s
+        self.tables = InstanceTables(catalog, self.store.read, lambda: self.views().engine, located, ttl_s, outbox)
+        return self.tables
+
     async def _open_state(self, cell: Cell) -> None:
         options = self._state_options
         if options is None:
             return
         store = await open_store(options, cell, self.service)
-        outbox = Outbox(
-            store,
-            self.ownership,
-            self._key_table,
-            partial(self._deliver, self),
-            self.call_limits,
-            self.receivers,
-            is_pipelined=options.is_pipelined,
-        )
+        outbox = self._outbox(store, is_pipelined=options.is_pipelined)
         self.stateful = StatefulApp(
             self.service,
             store,
@@ -399,6 +405,10 @@ class LocalInstance:
             outbox,
             is_pipelined=options.is_pipelined,
         )
+        if self._catalog is not None:
+            self.stateful.use_tables(
+                await self._open_tables(self._catalog, store, outbox).open_for_writes(), self._catalog
+            )
         self.watchers = Watchers(store)
         old_shapes = await StateAdmin(cell, self.service).shapes()
         self._release_check = ReleaseCheck(self.ownership, store.calls, self.receivers, old_shapes)
@@ -562,6 +572,8 @@ class LocalInstance:
         port, self._port = self._port, None
         if port is not None:
             await port.close(0.0)
+        if self.tables is not None:
+            self.tables.close()
         if self._views is not None:
             await self._views.stop()
         self.links.close()

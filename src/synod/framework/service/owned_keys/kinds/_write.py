@@ -71,6 +71,8 @@ class Write:
     max_body_bytes: int | None = None
     chain: tuple[str, ...] = ()
     """The keys that the write's callers hold."""
+    needs_owner = True
+    """False for a transaction on tables, which runs where it arrives. Its key only names its stored response."""
     ids: RunIds = NO_IDS
     """Known once the body has been read."""
 
@@ -91,6 +93,8 @@ class Write:
 
     # -- a call or a stored call
     function = ""
+    is_task = False
+    """Whether the function has outside effects, and so is no transaction."""
     delivery: Delivery | None = None
     has_failed_before = False
     error: BaseException | None = None

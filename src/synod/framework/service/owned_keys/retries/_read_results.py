@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 from synod.base import NotApplied, OutcomeUnknown
 from synod.formats.state import StoredCall
 from synod.framework.shards import Run
-from synod.framework.state import Entry, RequestId, Store, unsaved
+from synod.framework.state import Entry, EntryLoader, RequestId, unsaved
 
 from ._stored_response import RESULT_BYTES_MAX, Fingerprint, record_of
 
@@ -75,7 +75,9 @@ class ReadsFirst:
     If the call's own save then fails, they remain, and lead the retry to the same call.
     """
 
-    def __init__(self, entry: Entry, store: Store, run: Run, request: RequestId, results: Sequence[ReadResult]) -> None:
+    def __init__(
+        self, entry: Entry, store: EntryLoader, run: Run, request: RequestId, results: Sequence[ReadResult]
+    ) -> None:
         self.state = entry.state
         self.response = entry.response
         self._entry = entry

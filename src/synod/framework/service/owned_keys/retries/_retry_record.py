@@ -6,7 +6,7 @@ from synod.framework.service.asgi import Send
 from synod.framework.service.owned_keys.kinds import Write
 from synod.framework.service.routes import KeyTable
 from synod.framework.shards import Run
-from synod.framework.state import Entry, Stage, Store
+from synod.framework.state import Entry, EntryLoader, Stage
 
 from ._call_ids import CURRENT_CALLS
 from ._lifetime import Lifetime, request_id
@@ -26,7 +26,7 @@ class RetryRecord:
 
     __slots__ = ("_run", "_store", "_write", "calls", "fingerprint", "request")
 
-    def __init__(self, store: Store, write: Write, run: Run, session_timeout_s: float) -> None:
+    def __init__(self, store: EntryLoader, write: Write, run: Run, session_timeout_s: float) -> None:
         assert run.idempotency_key is not None
         self._store, self._write, self._run = store, write, run
         calls, content = CURRENT_CALLS.get(), run.fingerprint or ""

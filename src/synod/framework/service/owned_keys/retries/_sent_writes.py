@@ -15,7 +15,7 @@ from synod.base import OutcomeUnknown
 from synod.framework.service.asgi import Problem
 from synod.framework.service.owned_keys.kinds import Write
 from synod.framework.shards import GENERATED_KEY_PREFIX, Run
-from synod.framework.state import Store
+from synod.framework.state import EntryLoader
 
 from ._lifetime import request_id
 
@@ -31,7 +31,7 @@ _REPEAT: Final = (
 class SentWrites:
     """The mark of one attempt, which holds its key and has an idempotency key."""
 
-    def __init__(self, store: Store, write: Write, run: Run, session_timeout_s: float) -> None:
+    def __init__(self, store: EntryLoader, write: Write, run: Run, session_timeout_s: float) -> None:
         self._store, self._run, self._is_resent = store, run, write.is_resent
         self._mark = request_id(f"{_PREFIX}{run.idempotency_key}", write, session_timeout_s)
         self._saving: asyncio.Task[None] | None = None

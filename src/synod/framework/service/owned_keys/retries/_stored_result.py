@@ -26,7 +26,7 @@ from synod.framework.service.asgi import Problem
 from synod.framework.service.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import KeyTable, stored_shape
 from synod.framework.shards import Run
-from synod.framework.state import RequestId, Store
+from synod.framework.state import EntryLoader, RequestId
 from synod.framework.state.location import pattern_of
 
 from ._call_ids import LATER, CallId, CallOrder
@@ -40,7 +40,7 @@ REORDER_MAX: Final = 8
 
 
 async def earlier_result(
-    store: Store, run: Run, request: RequestId, call: CallId, fingerprint: Fingerprint, own: Record | None
+    store: EntryLoader, run: Run, request: RequestId, call: CallId, fingerprint: Fingerprint, own: Record | None
 ) -> Record | None:
     """Return the record that answers a call, or None if the function must run. `own` is stored at the call's position.
 
@@ -83,7 +83,7 @@ async def earlier_result(
 
 
 async def with_later_changes(
-    store: Store, run: Run, request: RequestId, call: CallId, table: KeyTable, record: Record
+    store: EntryLoader, run: Run, request: RequestId, call: CallId, table: KeyTable, record: Record
 ) -> Record:
     """Add to a stored result the calls that the retry must repeat in order to succeed.
 
@@ -109,7 +109,7 @@ async def with_later_changes(
     return record._replace(headers=[*record.headers, [LATER.decode(), " ".join(later)]]) if later else record
 
 
-async def renew(store: Store, run: Run, request: RequestId, record: Record) -> None:
+async def renew(store: EntryLoader, run: Run, request: RequestId, record: Record) -> None:
     """Start the lifetime of a call's result again. Its later changes follow, because a refund must outlast its debit.
 
     Raises:
@@ -122,7 +122,7 @@ async def renew(store: Store, run: Run, request: RequestId, record: Record) -> N
             await entry.save(None, entry.response)
 
 
-async def _records(store: Store, run: Run, request: RequestId, keys: list[str]) -> dict[str, Record]:
+async def _records(store: EntryLoader, run: Run, request: RequestId, keys: list[str]) -> dict[str, Record]:
     """Return the stored records of other calls for the same key, by their idempotency keys."""
     entries = await asyncio.gather(*(store.load(run.key, run, request._replace(idempotency_key=key)) for key in keys))
     return {key: Record.of(entry.response, key) for key, entry in zip(keys, entries, strict=True) if entry.response}

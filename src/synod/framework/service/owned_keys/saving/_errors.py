@@ -9,7 +9,8 @@ from synod.framework.service.asgi import Problem
 from synod.framework.service.owned_keys.transactions import OwnKey
 from synod.framework.service.routes import BadKeyArgument
 from synod.framework.shards import KeyTooLong
-from synod.framework.state import cause_of
+from synod.framework.state import BadQuery, cause_of
+from synod.framework.tables import Taken
 
 _log = logging.getLogger("synod.state")
 
@@ -25,11 +26,13 @@ def problem_of(service: str, error: SynodError, *, is_applied: bool) -> Problem:
         )
     if isinstance(error, QuotaExceeded):
         return Problem(507, detail, applied=is_applied)
+    if isinstance(error, BadQuery):
+        return Problem(400, detail, applied=is_applied)
     if isinstance(error, KeyTooLong):
         return Problem(414, detail, applied=is_applied)
     if isinstance(error, BadKeyArgument) and not is_applied:
         return Problem(404, detail)
-    if isinstance(error, OwnKey):
+    if isinstance(error, OwnKey | Taken):
         return Problem(409, detail, applied=is_applied)
     if isinstance(error, UserError | NoAuth):
         _log.error("%s: %s", service, detail)

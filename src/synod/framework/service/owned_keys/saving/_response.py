@@ -16,7 +16,7 @@ from functools import partial
 from typing import Final
 
 from synod.base import OutcomeUnknown, QuotaExceeded, SynodError
-from synod.framework.service.asgi import App, Effects, Message, Send, layer_with
+from synod.framework.service.asgi import App, Effects, Message, Problem, Send, layer_with
 from synod.framework.service.owned_keys.hosting import on_loop
 from synod.framework.service.owned_keys.retries import (
     BODY_BYTES_MAX,
@@ -31,6 +31,7 @@ from synod.framework.service.owned_keys.retries import (
 from synod.framework.service.owned_keys.transactions import Restart, Transaction
 from synod.framework.shards import Run, run_if_any
 from synod.framework.state import KeyState, StateMismatch
+from synod.framework.tables import Taken
 
 from ._decision import Decision, decide
 from ._pipelined_write import PipelinedWrite
@@ -256,10 +257,22 @@ class SavingResponse:
         if not is_stored:
             self._fingerprint = None  # the end of a stream stores nothing either
         record = self._record_of(whole) if self._fingerprint else None
-        await self.state.save(record, is_forced=transaction is not None and transaction.must_commit)
+        try:
+            await self.state.save(record, is_forced=transaction is not None and transaction.must_commit)
+        except Taken as taken:
+            await self._reject(taken)
+            raise
         self.is_saved = whole is not None and self.run is not None
         if transaction is not None:
             transaction.close(is_committed=True)
+
+    async def _reject(self, taken: Taken) -> None:
+        """Treat a unique value that is taken at the commit like a 409 of the handler, which synod's own response replaces."""
+        await self._roll_back(is_sealed=True)
+        if self._fingerprint:
+            self.is_transaction_result = True
+            await self._store_error(Problem(409, str(taken)).messages(), 409)
+        self.state.failure = taken
 
     async def _begin(self, held: list[Message]) -> None:
         self.is_begun = True
@@ -268,7 +281,8 @@ class SavingResponse:
 
     def note_unhandled(self, error: BaseException | None) -> None:
         """Keep an error of synod that the framework's 500 would hide. `error` is None if the framework has swallowed it."""
-        refusal = None if self.transaction is None else self.transaction.refusal
+        refusal, work = (None, None) if self.transaction is None else (self.transaction.refusal, self.transaction.work)
+        refusal = refusal if work is None else refusal or work.refusal
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
         if error is None:
@@ -283,12 +297,12 @@ class SavingResponse:
         if self.transaction is not None:
             self.transaction.close()
 
-    async def _roll_back(self) -> None:
+    async def _roll_back(self, *, is_sealed: bool = False) -> None:
         if self.transaction is not None:
             try:
-                await self.transaction.reject()
+                await (self.transaction.roll_back() if is_sealed else self.transaction.reject())
             except SynodError as error:
-                self.state.failure = self.state.failure or error
+                self.state.failure = error if is_sealed else self.state.failure or error
                 raise
 
     async def _store_error(self, whole: list[Message] | None, status: int) -> None:

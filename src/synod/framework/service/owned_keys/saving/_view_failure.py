@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 from synod.base import NotApplied, OutcomeUnknown
 from synod.framework.service.asgi import Message, Problem
 from synod.framework.service.owned_keys.retries import BODY_BYTES_MAX
+from synod.framework.tables import Taken
 
 _MAY_PASS: Final = (NotApplied, OutcomeUnknown)
 """Errors such as a busy key or an outage, after which a retry may succeed."""
@@ -30,7 +31,9 @@ class ViewFailure(NamedTuple):
     @classmethod
     def of(cls, error: BaseException, status: int | None, route: object, *, has_begun: bool) -> ViewFailure:
         """Classify an exception. `status` is that of a framework's HTTP exception."""
-        if has_begun or isinstance(error, _MAY_PASS) or not isinstance(error, Exception):
+        if isinstance(error, Taken) and not has_begun:
+            status = 409
+        elif has_begun or isinstance(error, _MAY_PASS) or not isinstance(error, Exception):
             status = 500
         elif status is None or status < 400:  # the application's own exception is taken for a rejection
             status = 400

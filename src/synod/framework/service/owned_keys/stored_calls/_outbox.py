@@ -100,6 +100,10 @@ class Outbox:
         self.attempts.note_new_keys()
         self._must_scan.set()
 
+    def scan_soon(self) -> None:
+        """Look for calls that another process has stored."""
+        self._must_scan.set()
+
     def start(self) -> None:
         """Begin to deliver, unless that was done before."""
         if self._scanner is None:

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from typing import Literal
 
 Reason = Literal["contention", "conflict", "test"]
-
-forced_restarts: Final[set[object]] = set()
-"""The test fixtures that currently want every transaction of this process to restart once."""
 
 
 class Restart(BaseException):

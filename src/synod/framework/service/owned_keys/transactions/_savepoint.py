@@ -107,16 +107,20 @@ class Savepoint:
         state = KeyState(key, entry, entry)
         run = self.run.joined(key, loan.token, transaction.idempotency_key_for(name, key))
         inner = Savepoint(transaction, run, {**self.states, key: state}, {**self.changes}, self.calls)
+        mark = None if transaction.work is None else transaction.work.mark()
         before = CURRENT.set(inner)
         try:
             with run.as_current(), state:
                 result = await (function() if run_s is RUN_S else self._within(run_s, name, function))
             async with inner.lock:
                 await self._keep(state)
+            mark = None
         except Exception as error:
             transaction.note_function_error(error)
             raise
         finally:
+            if mark is not None and transaction.work is not None:
+                transaction.work.roll_back(mark)
             inner.is_over = True
             run.lose()
             CURRENT.reset(before)

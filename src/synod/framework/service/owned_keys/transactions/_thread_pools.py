@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from ._savepoint import CURRENT
 
-_VARIABLES: Final = frozenset({"synod_run", "synod_state", "synod_calls", CURRENT.name})
+_VARIABLES: Final = frozenset({"synod_run", "synod_state", "synod_calls", "synod_tables", CURRENT.name})
 
 
 @functools.cache

@@ -38,12 +38,13 @@ from synod.framework.state import (
     StoredEntry,
     unsaved,
 )
+from synod.framework.tables import CheckedEntry, Contention, Work, forced_restarts
 
 from ._borrowing import Borrower
 from ._copies import Copy
 from ._held_keys import HeldKeys, MustNotWait
-from ._restart import Reason, Restart, forced_restarts
-from ._savepoint import CURRENT, Savepoint
+from ._restart import Reason, Restart
+from ._savepoint import CURRENT, Savepoint, current_savepoint
 
 KEYS_MAX: Final = 32
 CHANGED_BYTES_MAX: Final = 512 << 10
@@ -84,7 +85,10 @@ class Transaction:
     run: Run
     state: bytes
     response: bytes | None
-    _entry: StoredEntry | Stage
+    work: Work | None = None
+    """In a service with tables, the records. Its commit also saves the keys."""
+    _contention: Contention | None = None
+    _entry: StoredEntry | Stage | CheckedEntry
     _key_state: KeyState | None = None
     _root: Savepoint | None = None
     _keys: HeldKeys | None = None
@@ -105,15 +109,27 @@ class Transaction:
         self._keyed = keyed
         self._chain = chain
 
-    def begin(self, run: Run, entry: StoredEntry | Stage, outbox: CallSender, *, is_delivery: bool = False) -> None:
+    def begin(
+        self, run: Run, entry: StoredEntry | Stage | CheckedEntry, outbox: CallSender, *, is_delivery: bool = False
+    ) -> None:
         """Take the place of the entry that the write has loaded."""
         self.run, self.state, self.response = run, entry.state, entry.response
         self._entry, self._outbox, self._is_delivery = entry, outbox, is_delivery
+        if type(entry) is CheckedEntry:
+            self.work = entry.work
+            self._contention = entry.work.contention = self._contention or entry.work.contention
 
     def enter(self, state: KeyState) -> Token[Transaction | Savepoint | None]:
         """Let the functions that this context awaits join, until the token is reset. `state` is the write's own."""
         self._key_state = state
+        if type(self._entry) is CheckedEntry:
+            self._entry.share(state)
+            self._entry.work.other_changes = self._changes_of_keys
         return CURRENT.set(self)
+
+    def _changes_of_keys(self) -> object:
+        savepoint = current_savepoint(self.run.service) or self.savepoint()
+        return savepoint.changes, {key: state.encoded() for key, state in savepoint.states.items()}
 
     # -- other keys -----------------------------------------------------------------------------------
 
@@ -168,7 +184,7 @@ class Transaction:
     @property
     def has_read(self) -> bool:
         """Whether the handler has read state, or has awaited a function, which may have. See also `KeyState.is_used`."""
-        return self.is_joined or self._has_looked or bool(self.run.calls)
+        return self.is_joined or self._has_looked or bool(self.run.calls) or self.must_commit
 
     def note_function_error(self, error: Exception) -> None:
         """Remember an exception for which a function's changes were discarded."""
@@ -228,7 +244,7 @@ class Transaction:
         raise Restart
 
     def _restart_for_test(self) -> None:
-        uses_state = self.is_joined or not is_creation_key(self._key)
+        uses_state = self.is_joined or self.must_commit or not is_creation_key(self._key)
         if uses_state and "test" not in self.restarts and self._is_committed is None and self._may_restart:
             self._restart("test")
 
@@ -239,7 +255,10 @@ class Transaction:
         later = Transaction(self._borrower, self._key, self._keyed, self._chain)
         later.restarts = (*self.restarts, self.restart_reason)
         later._keys = self._new_keys({**self._keys.known} if self._keys else {})
-        if self.restart_reason == "conflict":
+        if self._contention is not None:
+            later._contention = self._contention
+            await self._contention.before_attempt()
+        elif self.restart_reason == "conflict":
             await asyncio.sleep(_CONFLICT_PAUSE_S * later.restarts.count("conflict"))
         try:
             await later._keys.take_known(is_own_key_held=False)
@@ -258,18 +277,21 @@ class Transaction:
     @property
     def has_changes(self) -> bool:
         """Whether a function has changed or sent something that is not saved."""
-        return self._root is not None and bool(self._root.changes or self._root.calls)
+        has_records = self.work is not None and self.work.has_changes
+        return has_records or (self._root is not None and bool(self._root.changes or self._root.calls))
 
     @property
     def must_commit(self) -> bool:
-        """Whether there are loans to check, even if the write has nothing of its own to save."""
-        return self._keys is not None and bool(self._keys.used)
+        """Whether there are loans or records to check, even if the write has nothing of its own to save."""
+        return (self._keys is not None and bool(self._keys.used)) or (self.work is not None and self.work.is_used)
 
     async def seal(self) -> None:
         """Prepare the commit of a successful response: wait for the functions that have begun, and admit no others."""
         if self._root is not None:
             async with self._root.lock:
                 pass
+        if self.work is not None:
+            await self.work.seal()
         self.check_open()
         if forced_restarts:
             self._restart_for_test()
@@ -280,10 +302,15 @@ class Transaction:
     async def reject(self) -> None:
         """Roll back for an error response. The response depends on what the handler has read, so check the loans."""
         self.check_open()
+        await self.roll_back()
+
+    async def roll_back(self) -> None:
+        """Do what `reject` does, also after a commit has been refused."""
         self.is_sealed = True
-        # The save of a stored call would delete the call. It is retried anyway.
-        if self._keys is not None and self._keys.used and self._is_settled and not self._is_delivery:
-            await self._commit(None, None, (), [(loan, None) for _, loan in sorted(self._keys.used.items())])
+        if self.must_commit and self._is_settled:
+            loans = [loan for _, loan in sorted(self._keys.used.items())] if self._keys else []
+            assert not isinstance(self._entry, Stage)
+            await self._settle(self._entry.validate(loans), may_save=False)
         self.close()
 
     async def save(self, state: bytes | None, response: bytes | None, calls: Sequence[StoredCall] = ()) -> None:
@@ -326,23 +353,31 @@ class Transaction:
             )
             raise unsaved(UserError, cause, "Pass IDs instead of large values, or send one call that sends the rest.")
 
-    async def _commit(
+    def _commit(
         self, state: bytes | None, response: bytes | None, calls: Sequence[StoredCall], borrowed: Borrowed
-    ) -> None:
-        entry, had_saved = self._entry, self._may_have_saved
+    ) -> Awaitable[None]:
+        if isinstance(entry := self._entry, Stage):
+            return self._settle(entry.save(state, response, calls))
+        return self._settle(entry.save(state, response, calls, borrowed=borrowed))
+
+    async def _settle(self, saving: Awaitable[None], *, may_save: bool = True) -> None:
+        had_saved = self._may_have_saved
         self._may_have_saved, self._is_settled = True, False  # both remain after a cancellation or an unknown outcome
         try:
-            if isinstance(entry, Stage):
-                await entry.save(state, response, calls)
-            else:
-                await entry.save(state, response, calls, borrowed=borrowed)
+            await saving
         except NotApplied as error:
             self._may_have_saved, self._is_settled = had_saved, True
-            is_curable = isinstance(error, Conflict) and self.restarts.count("conflict") < CONFLICTS_MAX
-            if is_curable and self._is_committed is None and self._may_restart:
+            if isinstance(error, Conflict) and self._is_curable and self._may_restart:
                 self._restart("conflict")
             raise
-        self._is_settled = True
+        self._may_have_saved, self._is_settled = had_saved or may_save, True
+
+    @property
+    def _is_curable(self) -> bool:
+        """With tables, `Contention` counts the losses, and another attempt may store its response before a rejection does."""
+        if self.work is not None:
+            return not self._is_committed
+        return self._is_committed is None and self.restarts.count("conflict") < CONFLICTS_MAX
 
     def release_keys(self) -> None:
         """Give the borrowed keys back, and forget them."""
@@ -359,6 +394,10 @@ class Transaction:
             self._function_errors = ()  # and so do their tracebacks
             if self._keys is not None:
                 self._keys.release(is_settled=self._is_settled)
+            if self.work is not None:
+                self.work.close(is_committed=is_committed)
+            if self._contention is not None and self.restart_reason is None:
+                self._contention.close()
             if self._ended is not None:
                 self._ended.set()
 

@@ -55,7 +55,8 @@ async def stored_call_write(instance: LocalInstance, write: Write, function: Han
     stateful = _stateful_of(instance)
     if instance.is_standby and not all(other.standby for other in instance.ownership.directory.instances.values()):
         raise Problem(MISDIRECTED, "this instance has not run the application's lifespan, and is giving up its keys")
-    with_key = partial(transaction_write if instance.is_atomic else plain_write, instance, get_running_loop(), write)
+    is_transaction = instance.is_atomic and not write.is_task
+    with_key = partial(transaction_write if is_transaction else plain_write, instance, get_running_loop(), write)
     await Attempt(stateful.outbox.attempts, write, function, stateful.deliver).serve(with_key, send)
 
 

@@ -92,7 +92,8 @@ class ResponseGuard:
                 if (name := pair[0].lower()) != APPLIED_HEADER:
                     has_length |= name == b"content-length"
                     headers.append(pair)
-            headers.append((_TOKEN_NAME, b"%d" % self._run.token))
+            if self._run.token:
+                headers.append((_TOKEN_NAME, b"%d" % self._run.token))
             message = {**message, "headers": headers}
             self._is_stream = not has_length and status != 500 and not self._turn.why
             if has_length or status in (204, 304):  # the caller does not wait for the last message

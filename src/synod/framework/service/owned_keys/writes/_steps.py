@@ -109,7 +109,8 @@ class Steps:
             Problem: the key did not become free.
         """
         write, ownership = self._write, self._instance.ownership
-        keyed, shard = write.keyed, ownership.shards[shard_of(write.key, len(ownership.shards))]
+        keyed, shards = write.keyed, ownership.shards
+        shard = shards[shard_of(write.key, len(shards))] if write.needs_owner else ownership.unowned
         if not shard.is_wanted and keyed.busy != "share" and (owner := ownership.other_owner(shard)) is not None:
             self.owner, self._moved = owner, None
             return None

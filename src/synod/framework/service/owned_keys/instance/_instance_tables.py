@@ -1,0 +1,63 @@
+"""The engine of the tables in one instance or client. A client joins the state only for its first transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from synod.base import UserError
+from synod.framework.service.owned_keys.stored_calls import Outbox
+from synod.framework.state.cell import CellStore
+from synod.framework.state.location import LocatedStore
+from synod.framework.state.views import Views
+from synod.framework.tables import Catalog, CheckedStore, Engine, Writer
+
+
+class InstanceTables:
+    """Call `close` at the end.
+
+    Args:
+        read: returns the current state of a key.
+        located: the store through which transactions commit.
+        ttl_s: the lifetime of keys that belong to no table.
+        outbox: takes the calls that transactions send.
+    """
+
+    def __init__(
+        self,
+        catalog: Catalog,
+        read: Callable[[str], Awaitable[bytes]],
+        views: Callable[[], Views],
+        located: LocatedStore,
+        ttl_s: float | None,
+        outbox: Outbox,
+    ) -> None:
+        self.engine = Engine(catalog, read, views, self._joined_writer)
+        self._located, self._ttl_s, self._outbox = located, ttl_s, outbox
+        self._writer: Writer | None = None
+
+    async def _joined_writer(self) -> Writer:
+        await self._located.join()
+        if self._writer is None:
+            catalog, outbox = self.engine.catalog, self._outbox
+            self._writer = Writer(catalog, self._located, self._ttl_s, outbox, lambda: outbox.is_running)
+        return self._writer
+
+    async def open_for_writes(self) -> CheckedStore:
+        """Prepare an instance, and return what loads its writes. Raise `UserError` if the store cannot serve its tables."""
+        store = self._located.store
+        expiring = [schema.template for schema in self.engine.catalog.schemas if schema.ttl_s]
+        if expiring and isinstance(store, CellStore) and not store.can_expire:
+            raise UserError(
+                f"ttl_s of the table {expiring[0]} needs znodes with a time to live, which the server lacks. Apache "
+                "ZooKeeper needs extendedTypesEnabled=true."
+            )
+        writer = await self._joined_writer()
+        await writer.committer.backend.repair()
+        writer.follow_calls(self._outbox.scan_soon)
+        return CheckedStore(self.engine, writer)
+
+    def close(self) -> None:
+        """Stop the background work."""
+        self.engine.unsaved.close()
+        if self._writer is not None:
+            self._writer.close()

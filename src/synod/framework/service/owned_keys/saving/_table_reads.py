@@ -1,0 +1,29 @@
+"""Runs a request that is no transaction in a service with tables. If it changes a record, its response becomes a 500."""
+
+from __future__ import annotations
+
+import logging
+
+from synod.framework.service.asgi import App, Effects, Message, Problem, Receive, Scope, Send
+from synod.framework.tables import Engine, Reading
+
+_log = logging.getLogger("synod.state")
+
+
+async def read_tables(engine: Engine, app: App, scope: Scope, receive: Receive, send: Send) -> None:
+    """Call an application, and check its records when its response begins."""
+    reading, is_refused = Reading(engine, is_request=True), False
+
+    async def send_if_unchanged(message: Message) -> None:
+        nonlocal is_refused
+        if message["type"] == "http.response.start" and (error := reading.finish()) and message["status"] < 400:
+            is_refused = True
+            _log.error("%s: %s %s: %s", engine.catalog.service, scope["method"], scope["path"], error)
+            await Effects.of(scope).corrected(Problem(500, str(error))).respond(send)
+        elif not is_refused:
+            await send(message)
+        elif message.get("more_body"):  # the stream may have no end
+            raise ConnectionError("the response was replaced by an error")
+
+    with engine.catalog.entered(reading):
+        await app(scope, receive, send_if_unchanged)
