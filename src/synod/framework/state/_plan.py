@@ -7,10 +7,9 @@ A key's guard depends only on its first segment, so that a process needs no decl
 from __future__ import annotations
 
 import math
+import zlib
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final, NamedTuple, Protocol
-
-import xxhash
 
 from synod.formats.state import StoredCall
 
@@ -26,7 +25,7 @@ Lifetimes = Callable[[str], float | None]
 
 def guard_of(key: str) -> int:
     """Return the guard of a key, or of a key template."""
-    return xxhash.xxh32_intdigest(key[1:].partition("/")[0].encode("utf-8", "surrogatepass")) % GUARDS
+    return zlib.crc32(key[1:].partition("/")[0].encode("utf-8", "surrogatepass")) % GUARDS
 
 
 def is_same_state(one: bytes, other: bytes) -> bool:

@@ -24,10 +24,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+import zlib
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple, Protocol
-
-import xxhash
 
 from synod.base import (
     BadVersion,
@@ -88,7 +87,7 @@ class CellCommits:
         return f"{self._root}/{guard:03x}"
 
     def _stamp_path(self, key: str, *, of_creation: bool) -> str:
-        number = xxhash.xxh32_intdigest(key.encode("utf-8", "surrogatepass")) % STAMPS
+        number = zlib.crc32(key.encode("utf-8", "surrogatepass")) % STAMPS
         return f"{self._root}/{guard_of(key):03x}/{'made' if of_creation else 'gone'}-{number}"
 
     async def _read(self, paths: Sequence[list[str]], what: str, *, is_current: bool = True) -> list[list[Found]]:
