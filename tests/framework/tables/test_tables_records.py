@@ -89,7 +89,7 @@ async def test_a_nested_transaction_that_raises_is_undone_in_place(library):
         ann, cat, dan = [await library.members.get(name) for name in ("ann", "cat", "dan")]
         ann.credit = 1
         library.mail.send("whole")
-        with pytest.raises(ValueError):  # noqa: PT011 -- that of `half`
+        with pytest.raises(ValueError):
             await library.transact(half)
         cat.credit, dan.credit = 3, 4
         return ann.tags
@@ -194,6 +194,20 @@ async def test_a_get_sees_the_transaction_that_it_calls_and_may_decorate_a_recor
         return [before.shelf, (await library.loans.get("ann", 1)).shelf]
 
     assert (await library.request(handler, "GET")).json() == ["a", "b"]
+
+
+@in_cell
+async def test_an_attribute_that_resembles_a_field_is_reported(library, caplog):
+    await library.put(Loan("ann", 1))
+
+    async def handler():
+        loan = await library.loans.get("ann", 1)
+        loan.member_name, loan.shelff = "Ann", "b"
+
+    assert (await library.request(handler)).status_code == 200
+    assert [message for message in caplog.messages if "not a field" in message] == [
+        "Loan.shelff is not a field, so it is not saved. If you mean shelf, correct the name."
+    ]
 
 
 @in_cell

@@ -10,7 +10,16 @@ from typing import Any, Final
 
 from synod.base import UserError
 from synod.client import arguments
-from synod.framework.conversion import Mismatch, class_fields, dump, is_model, load, native_codec, try_load_text
+from synod.framework.conversion import (
+    Mismatch,
+    class_fields,
+    dump,
+    ignore_attributes,
+    is_model,
+    load,
+    native_codec,
+    try_load_text,
+)
 from synod.framework.shards import KeyTooLong
 from synod.framework.state import BadQuery, StateMismatch, as_model, check_model, decode, guard_of, to_text
 from synod.framework.state.location import TTL_S_MAX, TTL_S_MIN
@@ -50,6 +59,7 @@ class Schema:
                 f"is a whole segment, got {template!r:.100}"
             )
         check_model(model)
+        ignore_attributes(model)
         self.template, self.model, self.name, self._spell = template, model, model.__name__, spell
         self.guard = guard_of(template)
         self.ids = _ids_of(template, model)

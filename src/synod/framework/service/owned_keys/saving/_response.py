@@ -16,7 +16,7 @@ from functools import partial
 from typing import Final
 
 from synod.base import OutcomeUnknown, QuotaExceeded, SynodError
-from synod.framework.service.asgi import App, Effects, Message, Problem, Send, layer_with
+from synod.framework.service.asgi import App, Effects, Message, Send, layer_with
 from synod.framework.service.owned_keys.hosting import on_loop
 from synod.framework.service.owned_keys.retries import (
     BODY_BYTES_MAX,
@@ -34,6 +34,7 @@ from synod.framework.state import KeyState, StateMismatch
 from synod.framework.tables import Taken
 
 from ._decision import Decision, decide
+from ._errors import problem_of
 from ._pipelined_write import PipelinedWrite
 from ._view_failure import ViewFailure, storable
 
@@ -270,8 +271,10 @@ class SavingResponse:
         """Treat a unique value that is taken at the commit like a 409 of the handler, which synod's own response replaces."""
         await self._roll_back(is_sealed=True)
         if self._fingerprint:
-            self.is_transaction_result = True
-            await self._store_error(Problem(409, str(taken)).messages(), 409)
+            self.is_transaction_result, had_saved = True, self.state.is_saved
+            problem = problem_of("", taken, is_applied=self.has_applied)
+            await self._store_error(problem.messages(), problem.status)
+            self.state.is_saved = had_saved  # a stored rejection is no effect
         self.state.failure = taken
 
     async def _begin(self, held: list[Message]) -> None:
