@@ -25,8 +25,9 @@ Order = Literal["ends_at", "-price"]
 
 
 class Wallet(BaseModel):
-    """The state of /wallets/{user}. Each top bid of the user is a hold, which is no longer available."""
+    """A user's money. Each top bid of the user is a hold, which is no longer available."""
 
+    user: str
     available: int = 1000
     holds: dict[UUID, int] = {}
 
@@ -39,9 +40,9 @@ class Lot(BaseModel):
 
 
 class Auction(BaseModel):
-    """The state of /auctions/{auction_id}."""
+    """A lot with its bids."""
 
-    id: UUID
+    id: UUID = Field(default_factory=uuid4)
     title: str
     seller: str
     ends_at: float
@@ -55,40 +56,43 @@ class Auction(BaseModel):
 async def restock() -> None:
     """Keep the house's prints on sale. This job runs in one instance at a time."""
     while True:
-        on_sale = await auctions.find(status="open", seller="house")
-        for title in PRINTS - {auction.title for _, auction in on_sale.items}:
-            await open_auction(uuid4(), "house", Lot(title=title, duration_s=random.uniform(45, 300)))
+        for title in PRINTS - {auction.title for auction in await auctions.find(status="open", seller="house")}:
+            await sell("house", Lot(title=title, duration_s=random.uniform(45, 300)))
         await asyncio.sleep(2)
 
 
 api = FastAPI(title="Auction", lifespan=synod.Jobs("auction", restock).lifespan)
-store = os.environ.get("DATABASE_URL") or True
-app = synod.Service("auction", api, key=["/auctions/{auction_id}", "/wallets/{user}"], state=store, atomic=True)
+app = synod.Service("auction", api, state=os.environ.get("DATABASE_URL") or True)
 index = [("status", "ends_at"), ("status", "price"), ("status", "seller"), "bidders"]
-auctions = app.view("/auctions/{auction_id}", Auction, index=index)
+auctions = app.table("/auctions/{id}", Auction, index=index)
+wallets = app.table("/wallets/{user}", Wallet)
+
+
+async def wallet_of(user: str) -> Wallet:
+    """Load a wallet in order to change it. A new user gets a new wallet."""
+    return await wallets.get(user) or await wallets.add(Wallet(user=user))
+
+
+@app.transaction
+async def sell(seller: str, lot: Lot) -> Auction:
+    """Store an auction together with the timer that closes it."""
+    auction = await auctions.add(Auction(title=lot.title, seller=seller, ends_at=time.time() + lot.duration_s))
+    close.send_after(lot.duration_s, auction.id, auction.ends_at)
+    return auction
 
 
 @api.post("/auctions", status_code=201)
-async def sell(user: Name, lot: Lot) -> Auction:
+async def offer(user: Name, lot: Lot) -> Auction:
     """Offer a lot. A retry with the same Idempotency-Key gets the same auction."""
-    return await open_auction(uuid4(), user, lot)
-
-
-@app.writes(key="/auctions/{auction_id}")
-async def open_auction(auction_id: UUID, seller: str, lot: Lot) -> Auction:
-    """Store an auction together with the timer that closes it."""
-    auction = Auction(id=auction_id, title=lot.title, seller=seller, ends_at=time.time() + lot.duration_s)
-    synod.set_state(auction)
-    close.send_after(lot.duration_s, auction_id, auction.ends_at)
-    return auction
+    return await sell(user, lot)
 
 
 @api.post("/auctions/{auction_id}/bids", status_code=204)
 async def bid(auction_id: UUID, user: Name, amount: Dollars) -> None:
     """Take the lead. The auction and both wallets change in one transaction, or nothing changes."""
-    if not synod.state():
+    auction = await auctions.get(auction_id)
+    if auction is None:
         raise HTTPException(404, "There is no such auction.")
-    auction = synod.state(Auction)
     if auction.status == "closed":
         raise HTTPException(409, "This auction has closed.")
     if user == auction.seller:
@@ -96,8 +100,13 @@ async def bid(auction_id: UUID, user: Name, amount: Dollars) -> None:
     if amount <= auction.price:
         raise HTTPException(409, f"Bid more than ${auction.price}.")
     if auction.leader:
-        await credit(auction.leader, await take_hold(auction.leader, auction_id))
-    await hold(user, auction_id, amount)  # if this raises, the refund above is undone
+        outbid = await wallet_of(auction.leader)
+        outbid.available += outbid.holds.pop(auction_id)
+    wallet = await wallet_of(user)
+    if wallet.available < amount:
+        raise HTTPException(402, "You do not have enough money.")  # also undoes the refund above
+    wallet.available -= amount
+    wallet.holds[auction_id] = amount
     auction.leader, auction.price = user, amount
     auction.bidders.add(user)
     if auction.ends_at < time.time() + LAST_CALL_S:  # the others get time to respond
@@ -105,53 +114,30 @@ async def bid(auction_id: UUID, user: Name, amount: Dollars) -> None:
         close.send_after(LAST_CALL_S, auction_id, auction.ends_at)
 
 
-@app.writes(key="/auctions/{auction_id}")
+@app.transaction
 async def close(auction_id: UUID, ends_at: float) -> None:
     """Pay the seller, exactly once. The timer does nothing if a late bid has moved the end."""
-    auction = synod.state(Auction)
-    if auction.ends_at == ends_at:
+    auction = await auctions.get(auction_id)
+    if auction and auction.ends_at == ends_at:
         auction.status = "closed"
         if auction.leader:
-            await credit(auction.seller, await take_hold(auction.leader, auction_id))
-
-
-@app.writes(key="/wallets/{user}")
-async def hold(user: str, auction_id: UUID, amount: int) -> None:
-    """Set money aside for a bid."""
-    wallet = synod.state(Wallet)
-    if wallet.available < amount:
-        raise HTTPException(402, "You do not have enough money.")
-    wallet.available -= amount
-    wallet.holds[auction_id] = amount
-
-
-@app.writes(key="/wallets/{user}")
-async def take_hold(user: str, auction_id: UUID) -> int:
-    """Remove a hold, and return its money."""
-    return synod.state(Wallet).holds.pop(auction_id)
-
-
-@app.writes(key="/wallets/{user}")
-async def credit(user: str, amount: int) -> None:
-    """Add money to a wallet."""
-    synod.state(Wallet).available += amount
+            seller, winner = await wallet_of(auction.seller), await wallet_of(auction.leader)
+            seller.available += winner.holds.pop(auction_id)
 
 
 @api.post("/wallets/{user}/deposits", status_code=204)
 async def deposit(user: Name, amount: Dollars) -> None:
     """Add play money. A retry with the same Idempotency-Key adds nothing."""
-    synod.state(Wallet).available += amount
+    (await wallet_of(user)).available += amount
 
 
 @api.get("/overview")
 async def overview(user: Name, order_by: Order = "ends_at") -> dict[str, object]:
     """Return what a user sees. At any instance, the lists include every write that was acknowledged before."""
-    on_sale = await auctions.find(status="open", order_by=order_by, limit=48)
-    my_bids = await auctions.find(bidders__contains=user, order_by="-ends_at", limit=12)
     return {
-        "on_sale": [auction for _, auction in on_sale.items],
-        "my_bids": [auction for _, auction in my_bids.items],
-        "wallet": await app.state_of(f"/wallets/{user}", Wallet),
+        "on_sale": await auctions.find(status="open", order_by=order_by, limit=48),
+        "my_bids": await auctions.find(bidders__contains=user, order_by="-ends_at", limit=12),
+        "wallet": await wallets.get(user) or Wallet(user=user),
     }
 
 

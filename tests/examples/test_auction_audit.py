@@ -196,25 +196,24 @@ def test_the_books_balance_through_kills_and_a_release(tmp_path, store):
 @pytest.mark.parametrize(
     ("correct", "wrong", "rule"),
     [
-        ("atomic=True", "fenced=True", "holds equal the top bids"),
+        ("outbid.holds.pop(", "outbid.holds.get(", "holds equal the top bids"),
         ("wallet.available -= amount", "pass", "money is conserved"),
-        ("credit(auction.seller,", "credit('third',", "each sale is paid once"),
+        ("wallet_of(auction.seller)", "wallet_of('third')", "each sale is paid once"),
         ("", "", None),
         ("wallet.available < amount", "False", "no wallet is overdrawn"),
         ("amount <= auction.price", "False", "the highest accepted bid leads"),
+        ("    return await sell", "    await sell(user, lot)\n    return await sell", "each lot has one auction"),
         (
-            "    return await open",
-            "    await open_auction(uuid4(), user, lot)\n    return await open",
-            "each lot has one auction",
+            "    return await sell(user, lot)",
+            "    return await sell(user, lot.model_copy(update={'title': 5000 * 'x'}))",  # too large to store
+            "a retry gets the first response",
         ),
-        ("atomic=True", "fenced=True", "a retry gets the first response"),
         ("close.send_after(", "(", "auctions close"),
         ('status="open", order_by', "order_by", "the list agrees with the state"),
         ("auction.bidders.add(user)", "auction.bidders = {user}", "my bids agree with the state"),
     ],
 )
 def test_the_audit_finds_a_bug_in_the_auction(correct, wrong, rule, synod_cell, monkeypatch):
-    """Without `atomic`, a bid that the bidder cannot afford has already refunded the leader."""
     module = imported("auction", {correct: wrong}, monkeypatch)
     module.PRINTS = set()
 

@@ -41,15 +41,15 @@ def test_a_higher_bid_refunds_the_leader(client):
     assert bid(client, lot, "first", 100) == 204
     assert bid(client, lot, "second", 100) == 409
     assert bid(client, lot, "second", 150) == 204
-    assert wallet(client, "first") == {"available": 1000, "holds": {}}
-    assert wallet(client, "second") == {"available": 850, "holds": {lot: 150}}
+    assert wallet(client, "first") == {"user": "first", "available": 1000, "holds": {}}
+    assert wallet(client, "second") == {"user": "second", "available": 850, "holds": {lot: 150}}
 
 
 def test_a_bid_without_the_money_changes_nothing(client):
     lot = sell(client)
     bid(client, lot, "first", 600)
     assert bid(client, lot, "second", 1001) == 402
-    assert wallet(client, "first") == {"available": 400, "holds": {lot: 600}}
+    assert wallet(client, "first") == {"user": "first", "available": 400, "holds": {lot: 600}}
     assert bid(client, lot, "first", 1000) == 204  # a leader pays only the difference
 
 
@@ -60,8 +60,8 @@ def test_a_late_bid_extends_the_auction_and_the_seller_is_paid_once(client):
     assert bid(client, lot, "second", 150) == 204
     asyncio.run(app.run_calls(within_s=LAST_CALL_S))
     assert bid(client, lot, "first", 200) == 409
-    assert wallet(client, "seller") == {"available": 1150, "holds": {}}
-    assert wallet(client, "second") == {"available": 850, "holds": {}}
+    assert wallet(client, "seller") == {"user": "seller", "available": 1150, "holds": {}}
+    assert wallet(client, "second") == {"user": "second", "available": 850, "holds": {}}
 
 
 def test_the_lists_are_sorted_and_current(client):
