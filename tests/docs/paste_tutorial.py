@@ -85,7 +85,6 @@ async def develop(reader: Reader) -> None:
     await reader.started(2)
     await reader.see("transfers-requests")
 
-    bank = re.sub(r"^app = .*\n", reader.block("two-keys"), bank, flags=re.MULTILINE)
     reader.save("bank.py", bank := bank + reader.block("gifts"))
     await reader.started(3)
     await reader.see("gifts-requests")
