@@ -11,6 +11,8 @@
     functions that are transactions, also in one another     `_functions`
     the commit of a write that holds a key                   `_entry`
     records that nothing will save                           `_reading`, `_unsaved`
+    changing all records                                     `_migration`
+    lifetimes under the clock of a test                      `_test_clock`
     progress on popular keys. Safety does not depend on it   `_turns`, `_contention`
 
 `state._committer` has the commit, and the argument that transactions are serializable. Records are ordinary state. This package
@@ -28,6 +30,7 @@ from ._functions import forced_restarts, run_transaction, run_transaction_blocki
 from ._reading import Reading
 from ._schema import Fields, Schema
 from ._table import RecordPage, Table
+from ._test_clock import fixture_lifetimes
 from ._unique import Taken
 from ._work import Level, Work
 
@@ -47,6 +50,7 @@ __all__ = [
     "Taken",
     "Work",
     "Writer",
+    "fixture_lifetimes",
     "forced_restarts",
     "run_transaction",
     "run_transaction_blocking",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import inspect
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar
 
@@ -77,3 +79,24 @@ class BlockingTable(Generic[T]):
     def count(self, /, **filters: object) -> int:
         """Count records: see `Table.count`."""
         return self._wait(self._table.count, **filters)
+
+    def migrate(
+        self,
+        change: Callable[[dict[str, Any]], object],
+        /,
+        *,
+        batch: int = 100,
+        progress: Callable[[int, int], object] | None = None,
+    ) -> int:
+        """Change all records: see `Table.migrate`. The two functions run in a thread, so they can use blocking tables."""
+        return self._wait(
+            self._table.migrate, _in_thread(change), batch=batch, progress=progress and _in_thread(progress)
+        )
+
+
+def _in_thread(function: Callable[..., object]) -> Callable[..., object]:
+    async def call(*args: object) -> object:
+        result = await asyncio.to_thread(function, *args)
+        return await result if inspect.isawaitable(result) else result
+
+    return call

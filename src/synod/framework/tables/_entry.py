@@ -19,6 +19,7 @@ from synod.framework.state import (
 )
 
 from ._engine import Engine, Writer
+from ._test_clock import fixture_lifetimes
 from ._work import Work
 
 
@@ -92,4 +93,6 @@ class CheckedStore:
 
     async def _own(self, key: str) -> Seen | None:
         await self.located.join()
+        if fixture_lifetimes.ended:
+            await fixture_lifetimes.delete_ended(self._engine)
         return None if is_creation_key(key) else (await self._writer.committer.backend.read([key], is_current=True))[0]

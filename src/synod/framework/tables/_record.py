@@ -116,6 +116,12 @@ class Record:
             self._key_state = key_state
         self.value, self._is_put = value, True
 
+    def rewrite(self, state: bytes) -> None:
+        """Replace the stored fields by those of a state that fits, in the model's form."""
+        self._key_state = KeyState(self.key, _Loaded(state))
+        self.value = self._load()
+        self._key_state.replace(self.value)
+
     def delete(self) -> None:
         if self._is_shared:
             assert self._key_state is not None

@@ -14,8 +14,11 @@ from synod.framework.state import BadQuery, unsaved
 from synod.framework.state.views import Selection
 
 from ._catalog import Catalog
+from ._engine import Engine
+from ._migration import Migration
 from ._reading import Reading
 from ._schema import Schema
+from ._test_clock import fixture_lifetimes
 from ._unique import Taken
 from ._work import Work
 
@@ -88,6 +91,8 @@ class Table(Generic[T]):
     async def _run(self, operation: Callable[[Work | Reading], Coroutine[Any, Any, R]]) -> R:
         session = self._catalog.session() or Reading(await self._catalog.engine())
         try:
+            if fixture_lifetimes.ended:
+                await on_loop(session.engine.loop, fixture_lifetimes.delete_ended(session.engine))
             return await on_loop(session.engine.loop, operation(session))
         except NotApplied as error:
             if isinstance(session, Work) and not isinstance(error, Taken | BadQuery):
@@ -270,6 +275,57 @@ class Table(Generic[T]):
             return await session.count(self._schema, Selection(self._schema.spec, filters))
 
         return await self._run(count)
+
+    @must_await
+    async def migrate(
+        self,
+        change: Callable[[dict[str, Any]], object],
+        /,
+        *,
+        batch: int = 100,
+        progress: Callable[[int, int], object] | None = None,
+    ) -> int:
+        """Change all records while the service runs, including those that no longer fit the model.
+
+        Call it outside a transaction: in a script, a job or a task. Each batch is a transaction, so `change` may use tables
+        and send calls, and may run several times for one record. It must do nothing when it gets its own result, which is
+        checked before each commit. So you can simply run an interrupted migration again.
+
+        Every record that exists from the start to the end is converted. If any has changed, a second pass converts those
+        that older instances have written meanwhile. If such instances are still running, migrate again after they stop.
+
+        Example:
+            ```python
+            def split_name(data: dict) -> None:
+                if "name" in data:
+                    data["first"], _, data["last"] = data.pop("name").partition(" ")
+
+
+            await users.migrate(split_name)
+            ```
+
+        Args:
+            change: A `def` or `async def` function. It gets a record's stored JSON as a dict, with the ID, and changes the
+                dict in place or returns the whole new record. `data.clear()` deletes the record. A changed record is
+                stored in the model's form, and its lifetime restarts. Other records are not written.
+            batch: The maximum number of records in a transaction. A batch shrinks if it is too large or keeps colliding.
+            progress: Called after each batch with the numbers of checked and of changed records so far, over both passes.
+                By default, these are logged every five seconds.
+
+        Returns:
+            The number of records that were changed or deleted.
+
+        Raises:
+            UserError: A result does not fit the model or has another ID, or `change` changes its own result again. Earlier
+                batches remain saved, as after any exception.
+            Taken: A result has the unique value of another record.
+        """
+        migration = Migration(self._catalog, self._schema, change, batch, progress)
+        return await migration.run(await self._run(_engine_of))
+
+
+async def _engine_of(session: Work | Reading) -> Engine:
+    return session.engine
 
 
 def _checked(limit: object, limit_max: int) -> int:

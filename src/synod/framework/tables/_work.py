@@ -40,6 +40,7 @@ from ._reading import RECORDS_PER_TURN, Reading
 from ._record import Record, Snapshot
 from ._schema import Schema
 from ._search import TableSearch
+from ._test_clock import fixture_lifetimes
 from ._unique import Claim, claims_of, taken
 
 if TYPE_CHECKING:
@@ -125,6 +126,10 @@ class Work:
             record = Record(schema, key, await self._committer.read(key))
         record.is_checked = True
         return self._records.setdefault(key, record)
+
+    async def records(self, schema: Schema, keys: Sequence[str]) -> list[Record]:
+        """Read keys together, without loading their objects."""
+        return await asyncio.gather(*(self._record(schema, key) for key in keys))
 
     async def get(self, schema: Schema, key: str) -> Any:  # noqa: ANN401 -- an object of the model
         """Return a record, or None."""
@@ -277,11 +282,12 @@ class Work:
     def has_changes(self) -> bool:
         """Whether the attempt has changed or sent something that is not saved."""
         try:
-            return bool(self.calls or self._changes())
+            return bool(self.calls or self.changes())
         except UserError:
             return True
 
-    def _changes(self) -> dict[str, bytes]:
+    def changes(self) -> dict[str, bytes]:
+        """Return the states that a commit would write."""
         records = () if self._is_discarded else self._records.items()
         return {key: state for key, record in records if (state := record.change()) is not None}
 
@@ -312,7 +318,7 @@ class Work:
             raise self.failure
         if self.root.inner is not None and not self._is_discarded:
             raise unsaved(UserError, "a function with @app.transaction is still running", "Save after it has returned.")
-        changes, sent = self._changes(), self.calls[:]
+        changes, sent = self.changes(), self.calls[:]
         reads = {key: self._records[key].seen for key in changes}
         self._merge(others or {}, reads, changes)
         await self._check_unique(reads, changes)
@@ -320,6 +326,8 @@ class Work:
         if sent:
             await self.writer.sender.prepare()
         writes = await self._submit(reads, changes, responses, [*calls, *sent], delivered)
+        if fixture_lifetimes.fixtures:
+            fixture_lifetimes.note_written(self.engine.catalog, writes)
         del self.calls[: len(sent)]
         self._has_saved, self._searches, self._claimed = True, [], set()
         for key, record in self._records.items():

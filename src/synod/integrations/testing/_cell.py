@@ -15,6 +15,7 @@ from typing import Any, Final, Self
 from synod.base import BadArguments, UserError
 from synod.client import BlockingCell, Cell, SystemClock, advance_wall, close_process_cell
 from synod.framework.service.owned_keys.transactions import forced_restarts
+from synod.framework.tables import fixture_lifetimes
 from synod.server.embedded import local
 
 _LOGIN: Final = ("CONFIG", "CELL", "CA", "CERT", "KEY", "USER", "TOKEN_FILE", "SECRET", "SECRET_FILE", "JOIN")
@@ -34,7 +35,8 @@ _closed: Final[dict[str, dict[str, str | None]]] = {}
 class CellClock:
     """The clock that decides when jobs are due, in this process and in the test's cell. Get it as `synod_cell.clock`.
 
-    Moving it does not affect sessions, timeouts, `time.time()` or `datetime.now()`.
+    Moving it also ends the lifetimes of the records that this process has written to tables with `ttl_s`. It does not
+    affect `state_ttl_s`, sessions, timeouts, `time.time()` or `datetime.now()`.
 
     Example:
         ```python
@@ -90,6 +92,7 @@ class CellClock:
         self._cell.local.advance_clock(milliseconds / 1_000)  # first, as schedules compare their clock with the cell's
         self._ahead_ms += milliseconds
         advance_wall(milliseconds)
+        fixture_lifetimes.note_moved()
 
     @contextlib.contextmanager
     def restored(self) -> Iterator[None]:
@@ -141,6 +144,7 @@ class CellFixture:
         os.environ["SYNOD_CELL"] = self.hosts
         os.environ["SYNOD_CONFIG"] = os.devnull  # else a `client.toml` in the home directory would be read
         _open.append(self)
+        fixture_lifetimes.fixtures.add(self)
 
     def connect(self, **options: Any) -> Cell:  # noqa: ANN401 -- those of synod.connect
         """Create an asyncio client for this cell.
@@ -212,6 +216,7 @@ class CellFixture:
         if self not in _open:
             return
         forced_restarts.discard(self)
+        fixture_lifetimes.close(self)
         self._restore_variables()
         self.clock.reset()
         self.local.end_cuts()

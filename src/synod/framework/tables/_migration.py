@@ -1,0 +1,175 @@
+"""`Table.migrate`: lists the keys of a table, and changes their records in ordinary transactions.
+
+A batch runs no query, so only writes to its own records can make it lose. Nothing records how far a migration has come. Instead,
+each batch proves before its commit that another run would leave it alone, by applying the function to its own results.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections.abc import Callable
+from typing import Any, Final, NoReturn
+
+from synod.base import UserError
+from synod.framework._loops import on_loop
+from synod.framework.conversion import Mismatch, dump, is_model, load
+from synod.framework.state import Collision, Progress, StateMismatch, decode, encode, is_same_state
+
+from ._catalog import Catalog
+from ._engine import Engine
+from ._functions import run_transaction
+from ._record import Record
+from ._schema import Schema
+
+_log = logging.getLogger("synod.state")
+
+Change = Callable[[dict[str, Any]], object]
+Report = Callable[[int, int], object]
+
+_REPEATABLE: Final = (
+    "So a migration that is run again would apply it twice. This batch was not saved. Make the function return early for "
+    "a converted record: mark the record, as in data['version'] = 2, or move the value to a new field."
+)
+
+
+class _Stored(dict[str, Any]):
+    """What the function gets. It explains itself to code that expects the model."""
+
+    def __getattr__(self, name: str, *_value: object) -> NoReturn:
+        raise AttributeError(f"migrate passes a dict, because old records may not fit the model. Use data[{name!r}].")
+
+    __setattr__ = __getattr__
+
+
+class Migration:
+    """One call of `Table.migrate`."""
+
+    def __init__(self, catalog: Catalog, schema: Schema, change: Change, batch: int, report: Report | None) -> None:
+        if catalog.work() is not None:
+            raise UserError(
+                "migrate makes its own transactions, so it cannot run in one. Nothing was changed. Call it in a script, "
+                "in a job or in a function with @app.task."
+            )
+        if type(batch) is not int or batch < 1:
+            raise UserError(f"batch must be a positive integer, got {batch!r:.60}")
+        self._catalog, self._schema, self._change, self._report = catalog, schema, change, report
+        self._size = self._size_max = batch
+        self._checked = self._changed = 0
+        self._count = Progress(self._log).step("records checked")
+
+    def _log(self, text: str) -> None:
+        _log.info(
+            "%s: migrating %s: %s, changed: %d", self._catalog.service, self._schema.template, text, self._changed
+        )
+
+    async def run(self, engine: Engine) -> int:
+        """Return the number of changed records. The second pass finds those that were written behind the first."""
+        store, spec = (await on_loop(engine.loop, engine.writer())).located, self._schema.spec
+        try:
+            for _ in range(2):
+                pages, keys = store.keys(spec.shape.partition("{")[0]), list[str]()
+
+                async def next_page() -> list[str] | None:
+                    return await anext(pages, None)  # noqa: B023 -- it is awaited at once
+
+                while (page := await on_loop(engine.loop, next_page())) is not None or keys:
+                    keys += filter(spec.pattern.fullmatch, page or ())
+                    while len(keys) >= (1 if page is None else self._size):
+                        del keys[: await self._commit_some(keys)]
+                if not self._changed:
+                    break
+        except Exception as error:
+            error.add_note(f"The migration has saved {self._changed:,} records of earlier batches. Run it again.")
+            raise
+        return self._changed
+
+    async def _commit_some(self, keys: list[str]) -> int:
+        """Migrate the first keys, and return their number."""
+        attempts, changed = 0, None
+
+        async def attempt() -> None:
+            nonlocal attempts, changed
+            attempts, changed = attempts + 1, None
+            if attempts > 2:
+                self._size = max(1, self._size // 2)
+            changed = await self._convert_all(keys[: self._size])
+
+        while True:
+            try:
+                await run_transaction(self._catalog, "migrate", attempt)
+                break
+            except (UserError, Collision) as error:  # a smaller batch fits into a commit, or shows the record at fault
+                if changed is None:
+                    raise
+                if self._size == 1:
+                    error.add_note(f"The migration has stopped at the record {keys[0]}.")
+                    raise
+                attempts, self._size = 0, max(1, min(self._size, len(keys)) // 2)
+        done, self._size = min(self._size, len(keys)), min(self._size_max, self._size + 1 + self._size // 8)
+        self._checked, self._changed = self._checked + done, self._changed + (changed or 0)
+        if self._report is None:
+            self._count(done)
+        elif inspect.isawaitable(result := self._report(self._checked, self._changed)):
+            await result
+        return done
+
+    async def _convert_all(self, keys: list[str]) -> int:
+        work = self._catalog.work()
+        assert work is not None
+        records = await on_loop(work.engine.loop, work.records(self._schema, keys))
+        for record in records:
+            await self._convert(record)
+        changes, calls = work.changes(), len(work.calls)
+        for record in records if changes or calls else ():
+            try:
+                await self._convert(record)
+            except Exception as error:
+                if error is work.refusal:
+                    raise
+                raise UserError(
+                    f"the function fails for its own result in {record.key}: {error!r}. {_REPEATABLE}"
+                ) from error
+            if len(work.calls) > calls:
+                raise UserError(f"the function sends a call again for its own result in {record.key}. {_REPEATABLE}")
+        for key, state in work.changes().items():
+            if key not in changes or not is_same_state(state, changes[key]):
+                raise UserError(f"the function changes {key} again when it gets its own result. {_REPEATABLE}")
+        return sum(key in changes for key in keys)
+
+    async def _convert(self, record: Record) -> None:
+        if not record.exists:
+            return
+        schema, key = self._schema, record.key
+        before = schema.with_ids(key, record.state())
+        data = _Stored(decode(before))
+        try:
+            if inspect.isawaitable(result := self._change(data)):
+                result = await result
+        except Exception as error:
+            error.add_note(f"The migration has stopped at the record {key}.")
+            raise
+        if result is None or result is data or not (isinstance(result, dict) or is_model(type(result))):
+            if not data:
+                record.delete()
+                return
+            result = data
+        try:
+            form = dump(dict(result) if isinstance(result, dict) else result)
+            if schema.fill_ids(key, form):  # also for a part of the record, as from `lambda data: data.pop("address")`
+                raise UserError(
+                    f"the function has changed or left out the ID of {key}. This batch was not saved. Change the dict in "
+                    "place and return None, or return the whole record. To delete the record, call data.clear()."
+                )
+            load(decode(after := encode(key, form)), schema.model)
+        except Mismatch as cause:
+            raise StateMismatch(
+                f"the record {key} still does not fit {schema.name}: {cause}. This batch was not saved. Make the "
+                "function repair the record, or delete it with data.clear()."
+            ) from None
+        if not is_same_state(after, before):
+            if not record.exists or not is_same_state(schema.with_ids(key, record.state()), before):
+                raise UserError(
+                    f"the function has changed {key} through both its dict and its table. Use only the dict."
+                )
+            record.rewrite(after)
