@@ -100,6 +100,28 @@ def test_a_retried_request_sends_one_mail(client, library):
     assert library.OUTBOX == [("ann@example.com", "Welcome!")]
 
 
+def test_the_migration_changes_an_address_once(client, library, capsys):
+    join(client, "Ann", "bob")
+    for _ in range(2):
+        exec(example(TABLES, "library-migrate"), {})
+    assert capsys.readouterr().out == "changed: 1\nchanged: 0\n"
+    assert library.members.blocking.get("Ann").email == "ann@example.com"
+
+
+def test_a_session_expires_by_the_clock_of_the_fixture(synod_cell, client, library):
+    sessions = library.sessions.blocking
+
+    @library.app.transaction
+    def log_in():
+        sessions.add(library.Session(token="secret", member="ann"))
+
+    log_in()
+    synod_cell.clock.advance(days=13)
+    assert sessions.get("secret").member == "ann"
+    synod_cell.clock.advance(days=2)
+    assert (sessions.get("secret"), sessions.count()) == (None, 0)
+
+
 @pytest.mark.slow
 def test_the_script_returns_the_books(client, tmp_path):
     save([LIBRARY], tmp_path)
