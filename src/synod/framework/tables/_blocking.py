@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar
 
@@ -15,6 +16,16 @@ from ._table import OrderBy, RecordPage, Table
 
 T = TypeVar("T")
 R = TypeVar("R")
+
+
+def _unwrapped(value: Any) -> object:  # noqa: ANN401 -- an object of a framework
+    """Return what a proxy stands for, such as `request.user` in Django or `current_user` in Flask. It may load that now."""
+    if isinstance(value, getattr(sys.modules.get("werkzeug.local"), "LocalProxy", ())):
+        return value._get_current_object()  # noqa: SLF001 -- it is documented
+    if isinstance(value, getattr(sys.modules.get("django.utils.functional"), "LazyObject", ())):
+        _ = value.__class__
+        return getattr(value, "_wrapped", value)
+    return value
 
 
 class BlockingTable(Generic[T]):
@@ -41,6 +52,7 @@ class BlockingTable(Generic[T]):
 
     def _wait(self, method: Callable[..., Coroutine[Any, Any, R]], /, *args: object, **kwargs: object) -> R:
         refuse_event_loop("this table is blocking", "Await the table itself there, without .blocking.")
+        args = tuple(map(_unwrapped, args))
         if (session := self._catalog.session()) is not None:
             return wait_on(session.engine.loop, method(*args, **kwargs))
         with self._catalog.engine_in_thread() as engine, self._catalog.entered(Reading(engine)):

@@ -14,6 +14,8 @@ from typing import Any, Final, Self
 
 from synod.base import BadArguments, UserError
 from synod.client import BlockingCell, Cell, SystemClock, advance_wall, close_process_cell
+from synod.framework.service.owned_keys.adapters import adapt
+from synod.framework.service.owned_keys.instance import close_backgrounds, test_fixtures
 from synod.framework.service.owned_keys.transactions import forced_restarts
 from synod.framework.tables import fixture_lifetimes
 from synod.server.embedded import local
@@ -136,6 +138,8 @@ class CellFixture:
 
     def __init__(self) -> None:
         close_process_cell()
+        close_backgrounds()
+        adapt("tests")
         self.local = local(session_timeout_ms_min=_SESSION_MS_MIN)
         self.hosts = self.local.hosts
         self.clock = CellClock(self)
@@ -145,6 +149,7 @@ class CellFixture:
         os.environ["SYNOD_CONFIG"] = os.devnull  # else a `client.toml` in the home directory would be read
         _open.append(self)
         fixture_lifetimes.fixtures.add(self)
+        test_fixtures.add(self)
 
     def connect(self, **options: Any) -> Cell:  # noqa: ANN401 -- those of synod.connect
         """Create an asyncio client for this cell.
@@ -217,9 +222,11 @@ class CellFixture:
             return
         forced_restarts.discard(self)
         fixture_lifetimes.close(self)
+        test_fixtures.discard(self)
+        self.local.end_cuts()
+        close_backgrounds()
         self._restore_variables()
         self.clock.reset()
-        self.local.end_cuts()
         close_process_cell()
         for client in self._clients:
             client.close()
@@ -261,6 +268,7 @@ def forget_closed_cells() -> None:
 def faults_undone() -> Iterator[None]:
     """Undo the cuts, the restarts and the moves of the clock that one test causes in the cells that outlive it."""
     with contextlib.ExitStack() as stack:
+        stack.callback(close_backgrounds)
         for cell in _open:
             stack.enter_context(cell.clock.restored())
             stack.callback(cell.local.end_cuts)

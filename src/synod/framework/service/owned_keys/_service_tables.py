@@ -5,14 +5,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
-import threading
+import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextvars import Context
 from typing import Any
 
 from synod.base import UserError
-from synod.framework._job_context import current_job
+from synod.framework._loops import running_loop
+from synod.framework.service.asgi import App, Receive, Scope, Send, layers
 from synod.framework.service.routes import Keyed, KeyTable, RouteRule, table_rule
 from synod.framework.tables import Catalog, Engine, Fields, Schema
 
@@ -20,18 +21,30 @@ from ._calls import Calls
 from ._functions import KeyedFunction
 from ._service_keys import ServiceKeys
 from ._table_functions import SENT_KEY, add_senders, as_task, as_transaction, body_of
-from .instance import InstanceLifecycle, ServiceAccess
+from .adapters import BYPASSING, adapt, table_services
+from .instance import InstanceLifecycle, LocalInstance, ServiceAccess, test_fixtures
 from .stored_calls import CallLimits
 
 
 class ServiceTables:
-    """The tables, transaction functions and tasks of one service."""
+    """The tables, transaction functions and tasks of one service. `serve` is that service, and `app` its application."""
 
     def __init__(
-        self, app: object, keys: ServiceKeys, calls: Calls, lifecycle: InstanceLifecycle, access: ServiceAccess
+        self,
+        serve: App,
+        app: object,
+        keys: ServiceKeys,
+        calls: Calls,
+        lifecycle: InstanceLifecycle,
+        access: ServiceAccess,
     ) -> None:
         self.catalog = Catalog(calls.name, self._engine, self._engine_in_thread)
         self._app, self._keys, self._calls, self._lifecycle, self._access = app, keys, calls, lifecycle, access
+        self._serve = serve
+        table_services[id(self)] = self
+        adapt("keys", "tables")
+        if test_fixtures:
+            adapt("tests")
 
     # -- declarations ---------------------------------------------------------------------------------
 
@@ -49,6 +62,7 @@ class ServiceTables:
         rule = table_rule(template)
         self.catalog.add(schema)
         self._keys.table_rules.append(rule)
+        self._access.background.close()  # its client lacks the table
         return schema
 
     def add_function(
@@ -62,11 +76,17 @@ class ServiceTables:
         limits: CallLimits,
     ) -> Callable[..., Any]:
         """Declare a task or a transaction function. The latter needs no name of its own, and no deployment, unless it is sent."""
-        if not callable(function) or inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        if (
+            not hasattr(function, "__name__")
+            or inspect.isgeneratorfunction(function)
+            or inspect.isasyncgenfunction(function)
+        ):
             raise UserError(f"{function!r:.100} must be a `def` or `async def` function without `yield`")
         keyed: KeyedFunction[..., Any] | str
         if is_late:
             keyed = "it was declared after the service had started. Declare it at module level."
+        elif not (name or function.__name__.isidentifier()):
+            keyed = "it has no name. Pass name=."
         elif (name or function.__name__) in self._keys.functions.functions:
             keyed = "the service has another function of that name. Rename one of them, or pass name=."
         else:
@@ -74,6 +94,7 @@ class ServiceTables:
             keyed = KeyedFunction(self._calls, body_of(function, self._app), options, name, limits.checked())
             keyed.is_task = is_task
             self._keys.functions.add(keyed)
+            self._access.background.close()  # its client lacks the function
         if isinstance(keyed, str) and (is_task or name):
             raise UserError(f"cannot add {function.__name__}: {keyed}")
         wrapper = (as_task if is_task else as_transaction)(self.catalog, function)
@@ -83,41 +104,44 @@ class ServiceTables:
     # -- the engine -----------------------------------------------------------------------------------
 
     async def _engine(self) -> Engine:
-        instance = await self._access.for_reading()
-        instance.check_process()
-        assert instance.tables is not None
-        return instance.tables.engine
+        self._refuse_bypass()
+        return _engine_of(await self._access.for_tables())
 
     @contextlib.contextmanager
     def _engine_in_thread(self) -> Iterator[Engine]:
-        instance = self._lifecycle.instance
-        if current_job() is not None:
-            yield asyncio.run(self._engine())
-        elif instance is not None and instance.tables is not None and not instance.is_stranded:
-            instance.check_process()
-            yield instance.tables.engine
-        else:
-            with self._connected() as engine:
-                yield engine
+        self._refuse_bypass()
+        with self._access.for_tables_in_thread() as instance:
+            yield _engine_of(instance)
 
-    @contextlib.contextmanager
-    def _connected(self) -> Iterator[Engine]:
-        """Connect on an event loop in another thread."""
-        opened, done = Future[Engine](), Future[None]()
+    # -- requests that bypass the service -------------------------------------------------------------
 
-        async def connect() -> None:
-            try:
-                async with self._access.connect():
-                    opened.set_result(await self._engine())
-                    await asyncio.wrap_future(done)
-            except Exception as error:  # noqa: BLE001 -- the calling thread raises it
-                if not opened.done():
-                    opened.set_exception(error)
+    def _refuse_bypass(self) -> None:
+        if self.catalog.current.get() is None and (app := BYPASSING.get()) is not None and self.wraps(app):
+            raise UserError(
+                f"this request has bypassed the service {self.catalog.service}, so it cannot use its tables. Nothing was "
+                "read or saved. Serve the synod.Service, not the application in it: use `synod run MODULE:app --reload` "
+                "instead of `manage.py runserver` or `flask run`. In a test, pass the service to TestClient. The test "
+                "clients of Django and Flask need the fixture synod_cell, or synod.testing.CellFixture."
+            )
 
-        thread = threading.Thread(target=Context().run, args=(lambda: asyncio.run(connect()),), daemon=True)
-        thread.start()
-        try:
-            yield opened.result()
-        finally:
-            done.set_result(None)
-            thread.join()
+    def wraps(self, app: object) -> bool:
+        """Return whether this is the service's application. All handlers of Django serve the same project."""
+        django = getattr(sys.modules.get("django.core.handlers.base"), "BaseHandler", ())
+        return any(one is app or (isinstance(one, django) and isinstance(app, django)) for one in layers(self._app))
+
+    def serve_test(self, scope: Scope, receive: Receive, send: Send) -> Future[None]:
+        """Serve the request of a test client that has no event loop. The first request starts the instance."""
+
+        async def serve() -> None:
+            await self._serve(scope, receive, send)
+
+        loop = self._access.test_loop
+        if loop is not running_loop():
+            Context().run(asyncio.run_coroutine_threadsafe, self._lifecycle.joined(), loop).result()
+        return asyncio.run_coroutine_threadsafe(serve(), loop)
+
+
+def _engine_of(instance: LocalInstance) -> Engine:
+    instance.check_process()
+    assert instance.tables is not None
+    return instance.tables.engine

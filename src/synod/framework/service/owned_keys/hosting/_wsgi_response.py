@@ -150,7 +150,8 @@ class ThreadResponse:
         self._channel.check()
         body = application(environ, self._start_response)
         try:
-            is_unsized = isinstance(body, list) and b"content-length" not in dict(self._headers)
+            is_whole = isinstance(body, list) or getattr(body, "streaming", True) is False  # Django's response
+            is_unsized = is_whole and b"content-length" not in dict(self._headers)
             if is_unsized and (size := sum(map(len, body))):  # a stream is not stored for a retry
                 self._headers.append((b"content-length", b"%d" % size))
             for part in body:

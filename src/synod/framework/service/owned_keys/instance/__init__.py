@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ._access import ServiceAccess
+from ._background import Background, close_backgrounds, test_fixtures
 from ._edge import EdgeLink
 from ._instance import LocalInstance
 from ._instance_options import internal_ports_of, session_timeout_of
@@ -12,14 +13,17 @@ from ._stored_keys import recorded_spellings
 from ._websocket_start import WebSocketStart
 
 __all__ = [
+    "Background",
     "EdgeLink",
     "InstanceLifecycle",
     "LocalInstance",
     "ServiceAccess",
     "Traffic",
     "WebSocketStart",
+    "close_backgrounds",
     "internal_ports_of",
     "recorded_spellings",
     "respond_to_health_check",
     "session_timeout_of",
+    "test_fixtures",
 ]

@@ -5,6 +5,7 @@
     in a process whose instance has joined     that instance
     in `Service.connect`, or in a job          a client: it follows the service, owns no keys and records nothing
     in a job that no instance can outlast      a temporary owner: it joins for that run, and serves only that process
+    elsewhere, and uses a table                the client of `_background`. An async script must connect instead
 
 A temporary owner exists because the first instance joins after its lifespan has started, and the lifespan waits for the `once`
 jobs. It refuses all requests from outside, so none is served without the lifespan. Start with `ServiceAccess.call`.
@@ -20,7 +21,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import Final
 
 from synod.base import UserError
@@ -31,6 +32,7 @@ from synod.framework.service.owned_keys.hosting import StartupGate, has_lifespan
 from synod.framework.service.peers import MISDIRECTED
 from synod.framework.shards import WAIT_S
 
+from ._background import Background, test_fixtures
 from ._instance import LocalInstance
 from ._lifecycle import InstanceLifecycle
 
@@ -59,6 +61,7 @@ class ServiceAccess:
         self._make = make
         self._blocks: dict[asyncio.AbstractEventLoop, _Connection] = {}
         self._jobs: dict[JobContext, _Connection] = {}
+        self.background = Background(lifecycle, lambda: make(_refuse), lambda: self._is_starting)
 
     @contextlib.asynccontextmanager
     async def connect(self) -> AsyncIterator[None]:
@@ -84,6 +87,38 @@ class ServiceAccess:
             return await on_loop(connection.loop, connection.client(needs_cell=IS_JOBS_PROCESS.get()))
         instance = self._started()
         return await self._lifecycle.start() if instance.is_stranded else instance
+
+    async def for_tables(self) -> LocalInstance:
+        """Return the instance or client whose tables to use. Unlike a keyed function, a table needs no instance."""
+        if current_job() is not None or self._block is not None:
+            return await self.for_reading()
+        if (instance := self._running) is not None:
+            return instance
+        if not (test_fixtures or self._is_in_lifespan or self._is_starting or self._lifecycle.instance):
+            self._started()
+
+        def connect() -> LocalInstance:
+            with self.for_tables_in_thread() as client:
+                return client
+
+        return await asyncio.to_thread(connect)
+
+    @contextlib.contextmanager
+    def for_tables_in_thread(self) -> Iterator[LocalInstance]:
+        """Do that for blocking code."""
+        if current_job() is not None:
+            yield asyncio.run(self.for_reading())
+        elif (instance := self._running) is not None:
+            yield instance
+        else:
+            is_server = self._is_in_lifespan or self._is_starting or self._lifecycle.instance is not None
+            with self.background.client(needs_cell=not is_server) as client:
+                yield client
+
+    @property
+    def test_loop(self) -> asyncio.AbstractEventLoop:
+        """The event loop for a request of a test client that has none."""
+        return (self._running and self._running.loop) or self.background.thread().loop
 
     async def call(self, serve: Callable[[LocalInstance, Send], Awaitable[None]], send: Send) -> None:
         """Call a keyed function with `serve`, which passes the response to its second argument."""
@@ -148,6 +183,12 @@ class ServiceAccess:
     def _instance(self) -> LocalInstance | None:
         instance = self._lifecycle.instance
         return None if instance is None or instance.is_abandoned or instance.is_discarded else instance
+
+    @property
+    def _running(self) -> LocalInstance | None:
+        """The instance, unless its event loop is paused, as that of a test may be."""
+        instance = self._instance
+        return instance if instance is not None and instance.loop is not None and instance.loop.is_running() else None
 
     @property
     def _is_starting(self) -> bool:

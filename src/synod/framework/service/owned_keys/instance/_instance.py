@@ -496,10 +496,11 @@ class LocalInstance:
             return False
         if self.stateful is not None:  # every request uses the store, whose connections belong to that loop
             return True
-        return self._cell is None or self._cell.lease_deadline <= self._cell.now() or self._has_other_cell
+        return self._cell is None or self._cell.lease_deadline <= self._cell.now() or self.has_other_cell
 
     @property
-    def _has_other_cell(self) -> bool:
+    def has_other_cell(self) -> bool:
+        """Whether another cell is configured by now."""
         return find_credentials(self._hosts).named != self._named_cell
 
     async def discard(self) -> None:
@@ -511,7 +512,7 @@ class LocalInstance:
         cell, loop = self._cell, self.loop
         if loop is not None and not loop.is_closed():  # if that loop runs again, the instance must not rejoin
             loop.call_soon_threadsafe(lambda: loop.create_task(self.stop()))
-        if cell is not None and not self._has_other_cell:
+        if cell is not None and not self.has_other_cell:
             with contextlib.suppress(SynodError, TimeoutError):  # it has expired, or will
                 async with asyncio.timeout(READY_S), self._client(cell.session):
                     pass

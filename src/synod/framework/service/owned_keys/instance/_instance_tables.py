@@ -34,12 +34,16 @@ class InstanceTables:
         self.engine = Engine(catalog, read, views, self._joined_writer)
         self._located, self._ttl_s, self._outbox = located, ttl_s, outbox
         self._writer: Writer | None = None
+        self._is_prepared = False
 
     async def _joined_writer(self) -> Writer:
         await self._located.join()
         if self._writer is None:
             catalog, outbox = self.engine.catalog, self._outbox
             self._writer = Writer(catalog, self._located, self._ttl_s, outbox, lambda: outbox.is_running)
+        if not self._is_prepared:  # a script may precede the first instance
+            await self._writer.committer.backend.repair()
+            self._is_prepared = True
         return self._writer
 
     async def open_for_writes(self) -> CheckedStore:
@@ -52,7 +56,6 @@ class InstanceTables:
                 "ZooKeeper needs extendedTypesEnabled=true."
             )
         writer = await self._joined_writer()
-        await writer.committer.backend.repair()
         writer.follow_calls(self._outbox.scan_soon)
         return CheckedStore(self.engine, writer)
 
