@@ -11,6 +11,7 @@
     functions that are transactions, also in one another     `_functions`
     the commit of a write that holds a key                   `_entry`
     records that nothing will save                           `_reading`, `_unsaved`
+    records that are older than their `unique=`              `_duplicates`
     changing all records                                     `_migration`
     lifetimes under the clock of a test                      `_test_clock`
     progress on popular keys. Safety does not depend on it   `_turns`, `_contention`
@@ -24,6 +25,7 @@ from __future__ import annotations
 from ._blocking import BlockingTable
 from ._catalog import Catalog
 from ._contention import Contention
+from ._duplicates import report_duplicates
 from ._engine import Engine, Writer
 from ._entry import CheckedEntry, CheckedStore
 from ._functions import forced_restarts, run_transaction, run_transaction_blocking
@@ -52,6 +54,7 @@ __all__ = [
     "Writer",
     "fixture_lifetimes",
     "forced_restarts",
+    "report_duplicates",
     "run_transaction",
     "run_transaction_blocking",
 ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 
 from synod.base import UserError
-from synod.framework.state import unsaved
+from synod.framework.state import EMPTY, BadQuery, decode, unsaved
 
 from ._schema import Schema
 
@@ -47,3 +47,19 @@ def claims_of(schema: Schema, form_of: Callable[[str], object]) -> dict[Claim, d
         if None not in values:
             claims[fields, values] = {f"{name}__eq": form for name, form in zip(fields, forms, strict=True)}
     return claims
+
+
+def stored_claims(schema: Schema, key: str, state: bytes) -> dict[Claim, dict[str, object]]:
+    """Return the unique values of a state. An old value that does not fit its field is None, so that it can be repaired."""
+    if state == EMPTY:
+        return {}
+    form_of = schema.spec.forms(key, decode(state))
+
+    def comparable(name: str) -> object:
+        try:
+            schema.spec.value(name, form := form_of(name))
+        except BadQuery:
+            return None
+        return form
+
+    return claims_of(schema, comparable)

@@ -14,6 +14,7 @@ must run on the engine's event loop.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -41,7 +42,7 @@ from ._record import Record, Snapshot
 from ._schema import Schema
 from ._search import TableSearch
 from ._test_clock import fixture_lifetimes
-from ._unique import Claim, claims_of, taken
+from ._unique import Claim, claims_of, stored_claims, taken
 
 if TYPE_CHECKING:
     from ._engine import Engine, Writer
@@ -227,10 +228,9 @@ class Work:
     def _new_claims(
         self, schema: Schema, key: str, old: bytes, form_of: Callable[[str], object]
     ) -> dict[Claim, dict[str, object]]:
-        """A record with a lifetime claims its old values too: it may expire, and lose them, just before the commit."""
         if not schema.unique:
             return {}
-        before = {} if old == EMPTY or schema.ttl_s else claims_of(schema, schema.spec.forms(key, decode(old)))
+        before = stored_claims(schema, key, old)
         return {claim: filters for claim, filters in claims_of(schema, form_of).items() if claim not in before}
 
     async def _search_holders(self, schema: Schema, claim: Claim, filters: dict[str, object]) -> None:
@@ -243,19 +243,37 @@ class Work:
     async def _check_unique(self, reads: Mapping[str, Seen], changes: Mapping[str, bytes]) -> None:
         """Raise `Taken` if the new states would repeat a unique value. Two records may swap theirs."""
         claims: dict[Schema, dict[Claim, tuple[str, dict[str, object]]]] = {}
+        kept: dict[Schema, dict[str, dict[Claim, dict[str, object]]]] = {}
         for key, state in changes.items():
             if state != EMPTY and (schema := self.engine.catalog.schema_of(key)) and schema.unique:
                 new = self._new_claims(schema, key, reads[key].state, schema.spec.forms(key, decode(state)))
                 for claim, filters in new.items():
                     if claims.setdefault(schema, {}).setdefault(claim, (key, filters))[0] != key:
                         raise taken(schema, claim[0])
+                if schema.ttl_s:
+                    held = stored_claims(schema, key, state)
+                    kept.setdefault(schema, {})[key] = {claim: held[claim] for claim in held if claim not in new}
+        for schema, by_key in kept.items():
+            await self._check_kept(schema, by_key)
         for schema, wanted in claims.items():
             await asyncio.gather(*(self._search_holders(schema, claim, one[1]) for claim, one in wanted.items()))
             for record in self._known(schema):
                 state = changes.get(record.key, record.seen.state)
-                for claim in () if state == EMPTY else claims_of(schema, schema.spec.forms(record.key, decode(state))):
+                for claim in stored_claims(schema, record.key, state):
                     if claim in wanted and wanted[claim][0] != record.key:
                         raise taken(schema, claim[0])
+
+    async def _check_kept(self, schema: Schema, kept: dict[str, dict[Claim, dict[str, object]]]) -> None:
+        """Changed records may expire, and lose their values, just before the commit. Older duplicates are still there."""
+        await asyncio.gather(
+            *(self._search_holders(schema, *one) for claims in kept.values() for one in claims.items())
+        )
+        known = {one.key: stored_claims(schema, one.key, one.seen.state) for one in self._known(schema)}
+        holders = Counter(claim for claims in (known | kept).values() for claim in claims)
+        if shared := [key for key, claims in kept.items() if any(holders[claim] > 1 for claim in claims)]:
+            for key, now in zip(shared, await self._committer.backend.read(shared, is_current=True), strict=True):
+                if now.state == EMPTY:
+                    raise Collision(key)
 
     # -- functions that have joined -------------------------------------------------------------------
 

@@ -217,6 +217,8 @@ class StateAdmin:
                 await self._check_import_fits(KEYS, wanted.values(), replaced)
                 await self._check_import_fits(CALLS, new_calls, [])
             await self.locator.record(location._replace(unfinished=_IMPORT))
+            with contextlib.suppress(NoNode):  # the next start searches the new keys for duplicates
+                await self._cell.delete(self.locator.layout.unique)
             # Keys that shrink go first, so that the quota is not exceeded on the way.
             shrinking = [
                 wanted.pop(old.key)

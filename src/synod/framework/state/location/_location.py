@@ -276,6 +276,12 @@ class LocatedStore:
             CellCommits(store, self, lifetimes) if isinstance(store, CellStore) else PostgresCommits(store, lifetimes)
         )
 
+    async def has_others_from_before(self, zxid: int) -> bool:
+        """Return whether another process has been using the state since before a change to the cell."""
+        paths = {f"{self._locator.clients_path}/{name}" for name in await self._locator.clients()} - {self._path}
+        stats = await asyncio.gather(*map(self._cell.exists, paths))
+        return any(stat is not None and stat.ephemeral_owner and stat.czxid < zxid for stat in stats)
+
     async def _watch_clients(self) -> None:
         while not self._cell.is_closed:
             with contextlib.suppress(SynodError):

@@ -24,6 +24,8 @@ _log = logging.getLogger("synod.state")
 GROUP_KEYS_MAX: Final = 100
 """`duplicates` returns no more keys of one group."""
 
+_VALUES_PER_PAGE: Final = 2000
+
 _SMALL_RECORDS: Final = 1000
 _QUIET_S: Final = 60.0
 """With fewer records, a query is slow for another reason than an index. The size is checked once in this time."""
@@ -55,18 +57,24 @@ async def count(engine: Views, selection: Selection, without: Collection[str] = 
 
 async def duplicates(engine: Views, spec: TableSpec, fields: tuple[str, ...], limit: int) -> list[list[str]]:
     """Return up to `limit` groups of keys that have equal values in these fields, none of which is None."""
-    query = _query(engine, spec)
-    query.limit = limit * GROUP_KEYS_MAX
-    source = _source(query, Selection(spec, {f"{name}__ne": None for name in fields}), ())
-    columns = ", ".join(query.dialect.columns[name] for name in fields)
-    rows = await engine.fetch(
-        f"SELECT number, key FROM (SELECT key, dense_rank() OVER (ORDER BY {columns}) AS number, "
-        f"row_number() OVER (PARTITION BY {columns} ORDER BY {query.dialect.columns['']}) AS place, "
-        f"count(*) OVER (PARTITION BY {columns}) AS size FROM {source}) AS ranked "
-        f"WHERE size > 1 AND place <= {GROUP_KEYS_MAX} ORDER BY number, place LIMIT {query.bind(query.limit)}",
-        query,
-    )
-    return [[_key(key) for _, key in group] for _, group in groupby(rows, lambda row: row[0])][:limit]
+    selection = Selection(spec, {f"{name}__ne": None for name in fields})
+    groups: list[list[str]] = []
+    rows: list[Any] = []
+    while True:  # in pages, so that no statement holds up other queries or exceeds its time limit
+        query = _query(engine, spec)
+        query.limit, columns = _VALUES_PER_PAGE, ", ".join(query.dialect.columns[name] for name in fields)
+        behind = f" AND ({columns}) > ({', '.join(map(query.bind, rows[-1][1:]))})" if rows else ""
+        rows = await engine.fetch(
+            f"SELECT count(*), {columns} FROM {_source(query, selection, (), behind)} GROUP BY {columns} "
+            f"ORDER BY {columns} LIMIT (SELECT CAST({query.bind(query.limit)} AS integer))",
+            query,
+        )
+        for row in [row for row in rows if row[0] > 1][: limit - len(groups)]:
+            equal = Selection(spec, {})
+            equal.conditions = [Condition(name, "eq", value) for name, value in zip(fields, row[1:], strict=True)]
+            groups.append([key for key, _ in await select(engine, equal, GROUP_KEYS_MAX)])
+        if len(groups) == limit or len(rows) < _VALUES_PER_PAGE:
+            return [keys for keys in groups if len(keys) > 1]
 
 
 def _key(text: str) -> str:
@@ -81,9 +89,9 @@ def _query(engine: Views, spec: TableSpec) -> Query:
     return Query(spec, dialect, {})
 
 
-def _source(query: Query, selection: Selection, without: Collection[str]) -> str:
-    """Return what follows FROM."""
-    dialect, lists, where = query.dialect, "", ""
+def _source(query: Query, selection: Selection, without: Collection[str], where: str = "") -> str:
+    """Return what follows FROM. `where` has further conditions."""
+    dialect, lists = query.dialect, ""
     if selection.after:  # first, because SQLite seeks to the first bound of a column
         where += f" AND {_behind_cursor(query, selection)}"
     for condition in selection.conditions:

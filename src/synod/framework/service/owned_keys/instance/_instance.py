@@ -259,6 +259,8 @@ class LocalInstance:
             raise
         self._has_started = True
         self._start_deliveries()
+        if self.tables is not None:
+            self.tables.note_started()
 
     async def _start_at_edge(self) -> None:
         """Serve requests as a client of the service. The cell never learns of this instance, so nothing there waits for it."""

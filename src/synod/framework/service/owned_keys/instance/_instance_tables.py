@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
+from contextvars import Context
 
 from synod.base import UserError
 from synod.framework.service.owned_keys.stored_calls import Outbox
 from synod.framework.state.cell import CellStore
 from synod.framework.state.location import LocatedStore
 from synod.framework.state.views import Views
-from synod.framework.tables import Catalog, CheckedStore, Engine, Writer
+from synod.framework.tables import Catalog, CheckedStore, Engine, Writer, report_duplicates
 
 
 class InstanceTables:
@@ -35,6 +37,7 @@ class InstanceTables:
         self._located, self._ttl_s, self._outbox = located, ttl_s, outbox
         self._writer: Writer | None = None
         self._is_prepared = False
+        self._checks: asyncio.Task[None] | None = None
 
     async def _joined_writer(self) -> Writer:
         await self._located.join()
@@ -59,8 +62,15 @@ class InstanceTables:
         writer.follow_calls(self._outbox.scan_soon)
         return CheckedStore(self.engine, writer)
 
+    def note_started(self) -> None:
+        """Start the checks that must not delay an instance."""
+        cell = self._located.locator.cell
+        self._checks = Context().run(cell.run_in_background, report_duplicates(self.engine, self._located))
+
     def close(self) -> None:
         """Stop the background work."""
+        if self._checks is not None:
+            self._checks.cancel()
         self.engine.unsaved.close()
         if self._writer is not None:
             self._writer.close()
