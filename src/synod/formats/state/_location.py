@@ -13,6 +13,9 @@ POSTGRESQL: Final = "postgresql"
 RESTORE: Final = "restore"
 """Begins the mark of an unfinished `synod restore`."""
 
+_HAS_TABLES: Final = "(it has tables: upgrade this program to synod 0.6.0 or later)"
+"""Is stored as an unfinished command, because every earlier version then refuses the state, and shows this text."""
+
 
 class Location(NamedTuple):
     """Where a state is.
@@ -23,16 +26,19 @@ class Location(NamedTuple):
         state_id: the state's id in that database, which identifies the database even if its address changes.
         unfinished: the option of a `synod state` command that has begun to change the state, and has not finished;
             or `restore --below PATH`.
+        has_tables: whether clients with tables may be using the state. A command that is unfinished hides this.
     """
 
     store: str
     database: str = ""
     state_id: str = ""
     unfinished: str = ""
+    has_tables: bool = False
 
     def encode(self) -> bytes:
         """Return the value of the znode."""
-        return json.dumps({name: value for name, value in self._asdict().items() if value}).encode()
+        fields = self._asdict() | {"unfinished": self.unfinished or _HAS_TABLES * self.has_tables, "has_tables": False}
+        return json.dumps({name: value for name, value in fields.items() if value}).encode()
 
     @classmethod
     def decode(cls, data: bytes) -> Location:
@@ -40,7 +46,9 @@ class Location(NamedTuple):
         fields = read_object(data)
         if "store" not in fields:
             raise ValueError("expected the field `store`")
-        return cls(*(str(fields.get(name) or "") for name in cls._fields))
+        store, database, state_id, unfinished = (str(fields.get(name) or "") for name in cls._fields[:4])
+        has_tables = unfinished == _HAS_TABLES
+        return cls(store, database, state_id, "" if has_tables else unfinished, has_tables)
 
     @classmethod
     def of(cls, data: bytes) -> Location | None:

@@ -1,4 +1,4 @@
-"""Commits the transactions of one process, in groups.
+"""Commits the writes of one process, in groups.
 
 There is one rule: *a transaction applies only if everything that it has read is the same at its place in the order.* States are
 compared by value, so it does not matter where one came from: a stale replica, a view, or a commit that is still waiting.
@@ -9,6 +9,7 @@ compared by value, so it does not matter where one came from: a stale replica, a
     3. The store applies the net result in one atomic write, if those states and guards are still the same.
     4. If they are not, they are read again, and step 1 repeats. Only the losers run their handlers again.
 
+A write that holds keys adds their fences as conditions (`_entry`).
 So all transactions of a group take effect at that write, before their responses. One group is in flight at a time, and the next
 one collects meanwhile. Start with `Committer.submit`.
 """
@@ -16,19 +17,19 @@ one collects meanwhile. Start with `Committer.submit`.
 from __future__ import annotations
 
 import asyncio
-import itertools
+import contextlib
 from collections import deque
 from collections.abc import Collection, Sequence
 from contextvars import Context
 from typing import Final, Protocol
 
-from synod.base import NotApplied, OutcomeUnknown, SynodError, UserError, state_znode_name
+from synod.base import LockLost, NotApplied, OutcomeUnknown, SynodError, UserError, state_znode_name
 from synod.client import Unavailable
 from synod.formats.state import StoredCall
 
 from ._errors import Conflict, unsaved
-from ._plan import Backend, Plan, Seen, guard_of, is_same_state
-from ._store import Slot
+from ._plan import Backend, Fence, Plan, Seen, guard_of, is_same_state
+from ._store import Holder, Slot
 
 COMMIT_BYTES_MAX: Final = 900_000
 """Of a commit, and of a group. A request to the cell may have 1 MiB."""
@@ -88,10 +89,22 @@ class Crowded(Collision):
         self.guards = frozenset(tables)
 
 
-class Commit:
-    """What one transaction asks for. Every key in `writes` is also in `reads`."""
+class FenceLost(Collision):
+    """A key that the transaction holds was taken over, or its loan was revoked."""
 
-    __slots__ = ("calls", "delivered", "ended", "reads", "responses", "searches", "size", "writes")
+
+class Commit:
+    """What one transaction asks for.
+
+    Attributes:
+        reads: include every key of `writes`.
+        holder: of the transaction's own key, if it has one. Its fence is a condition, and so are `fences`.
+    """
+
+    __slots__ = ("calls", "delivered", "ended", "fences", "holder", "reads", "responses", "searches", "size", "writes")
+
+    ended: asyncio.Future[None]
+    size: int
 
     def __init__(
         self,
@@ -101,15 +114,21 @@ class Commit:
         responses: Sequence[tuple[Slot, bytes]] = (),
         calls: Sequence[StoredCall] = (),
         delivered: Sequence[str] = (),
+        holder: Holder | None = None,
     ) -> None:
         self.reads, self.writes, self.searches = reads, writes, searches
         self.responses, self.calls, self.delivered = responses, calls, delivered
-        self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.size = (
-            sum([2 * (_PATH_BYTES + len(state_znode_name(key))) for key in reads])
-            + sum([_VALUE_BYTES + len(seen.state) for seen in writes.values()])
-            + sum([_RECORD_BYTES + len(value) for _, value in (*responses, *calls)])
-        )
+        self.holder = holder
+        self.fences: tuple[Fence, ...] = ()
+
+    @property
+    def has_effects(self) -> bool:
+        """Whether it does more than check what was read."""
+        return bool(self.writes or self.responses or self.calls or self.delivered)
+
+    def all_fences(self) -> tuple[Fence, ...]:
+        """Return its fences as they are now, because a run that outlives its shard gets another. Raise `LockLost` if it has none."""
+        return self.fences if self.holder is None else (*self.fences, (self.holder.fence(), -1))
 
 
 _Outcomes = dict[Commit, SynodError | None]
@@ -153,15 +172,22 @@ class Committer:
 
     def submit(self, commit: Commit) -> asyncio.Future[None]:
         """Queue a commit, and return its outcome: one of the errors of `Backend.write`, with `Collision` for a conflict."""
-        if commit.size > COMMIT_BYTES_MAX:
-            cause = (
-                f"a commit may have {COMMIT_BYTES_MAX:,} bytes, and this one has {commit.size:,} for "
-                f"{len(commit.reads):,} records and {len(commit.calls):,} calls"
-            )
-            raise unsaved(UserError, cause, "Split the work into several transactions, or use Table.migrate.")
+        size = 0
         for key, seen in commit.reads.items():
             if (newer := self.pending.get(key, seen)) is not seen and not is_same_state(newer.state, seen.state):
                 raise Collision(key)
+            size += 2 * (_PATH_BYTES + len(state_znode_name(key)))
+        for seen in commit.writes.values():
+            size += _VALUE_BYTES + len(seen.state)
+        for _, value in (*commit.responses, *commit.calls):
+            size += _RECORD_BYTES + len(value)
+        if size > COMMIT_BYTES_MAX:
+            cause = (
+                f"a commit may have {COMMIT_BYTES_MAX:,} bytes, and this one has {size:,} for "
+                f"{len(commit.reads):,} records and {len(commit.calls):,} calls"
+            )
+            raise unsaved(UserError, cause, "Split the work into several transactions, or use Table.migrate.")
+        commit.size, commit.ended = size, self._loop.create_future()
         self.pending.update(commit.writes)
         self._waiting.append(commit)
         self._sender = self._sender or self._loop.create_task(self._send_all(), context=Context())
@@ -170,18 +196,21 @@ class Committer:
     async def drain(self) -> None:
         """Wait for the commits that have been submitted so far."""
         if self._sender is not None:
-            await self.submit(Commit({}, {}))
+            await asyncio.wait([outcome := self.submit(Commit({}, {}))])
+            outcome.exception()  # that of its group
 
     async def _send_all(self) -> None:
         try:
             while self._waiting:
-                sizes = itertools.accumulate(commit.size for commit in self._waiting)
-                await self._send([self._waiting.popleft() for size in [*sizes] if size <= COMMIT_BYTES_MAX])
+                group, size = [], 0
+                while self._waiting and (size := size + self._waiting[0].size) <= COMMIT_BYTES_MAX:
+                    group.append(self._waiting.popleft())
+                await self._send(group)
         finally:
             self._sender = None
 
     async def _send(self, group: list[Commit]) -> None:
-        outcomes: _Outcomes = {commit: None for commit in group if commit.ended.cancelled()}
+        outcomes: _Outcomes = {}
         try:
             await self._apply(group, outcomes)
         except Exception as error:  # noqa: BLE001 -- nobody may wait forever
@@ -205,12 +234,14 @@ class Committer:
         versions: dict[int, object] = {}
         refusals = 0
         while refusals < _REFUSALS_MAX:
-            plan, winners, losers = _play([commit for commit in group if commit not in outcomes], stored)
+            plan, winners, losers = _play(group, stored, outcomes)
             if await self._read_terms(plan, stored) or not await self._repeat(winners, plan, versions, outcomes):
                 continue
             try:
-                if plan.base or plan.guards or plan.responses or plan.calls or plan.delivered:
+                if plan.writes or plan.responses or plan.calls or plan.delivered:
                     await self.backend.write(plan)
+                elif plan.base or plan.guards:
+                    await self._check(plan, stored, versions)
             except Conflict:
                 refusals += 1
                 moved = await self._read_again(plan, stored, versions)
@@ -224,6 +255,11 @@ class Committer:
                 outcomes.update(dict.fromkeys(winners) | losers)
                 return
         raise Collision
+
+    async def _check(self, plan: Plan, stored: dict[str, Seen], versions: dict[int, object]) -> None:
+        """Check a plan that changes nothing by reading its conditions again. If none has moved, all held in between."""
+        if any(await asyncio.gather(self._read_again(plan, stored, versions), self.backend.lost_fences(plan.fences))):
+            raise Conflict("a condition has moved")
 
     async def _read_terms(self, plan: Plan, stored: dict[str, Seen]) -> bool:
         """Read the keys whose terms the store cannot check. Return whether there were any."""
@@ -272,11 +308,12 @@ class Committer:
     ) -> bool:
         """Fail the commits that would keep the others from passing, and return whether there were any."""
         before = len(outcomes)
+        await self._remove_unfenced(winners, outcomes)
         with_records = [commit for commit in winners if commit.responses or commit.delivered]
         checks = [self.backend.has_changed([slot for slot, _ in one.responses], one.delivered) for one in with_records]
         for commit, has_changed in zip(with_records, await asyncio.gather(*checks), strict=True):
             if has_changed:  # another attempt of the same request or call was faster
-                outcomes[commit] = Collision()
+                outcomes.setdefault(commit, Collision())
         for commit in winners if crowded else ():
             moved = [key for key in commit.reads if key in crowded]
             changed = [key for key in moved if not is_same_state(stored[key].state, commit.reads[key].state)]
@@ -286,12 +323,29 @@ class Committer:
                 outcomes.setdefault(commit, Collision(changed[0]) if changed else Crowded(tables))
         return len(outcomes) > before
 
+    async def _remove_unfenced(self, winners: list[Commit], outcomes: _Outcomes) -> None:
+        fences: dict[Commit, tuple[Fence, ...]] = {}
+        with contextlib.suppress(LockLost, Conflict):  # the next round finds these itself
+            for commit in winners:
+                fences[commit] = commit.all_fences()
+            lost = await self.backend.lost_fences({fence for some in fences.values() for fence in some})
+            for commit in winners:
+                if lost.intersection(commit.all_fences()):
+                    outcomes[commit] = FenceLost()
 
-def _play(group: list[Commit], stored: dict[str, Seen]) -> tuple[Plan, list[Commit], _Outcomes]:
+
+def _play(group: list[Commit], stored: dict[str, Seen], decided: _Outcomes) -> tuple[Plan, list[Commit], _Outcomes]:
     """Return the net result of a group, its winners and its losers. `stored` has newer states than those that were read."""
-    plan, winners, losers = Plan({}, {}, {}, [], [], [], []), [], _Outcomes()
+    plan, winners, losers = Plan({}, {}, {}, [], [], [], set()), [], _Outcomes()
     for commit in group:
-        if (collision := _collision_of(commit, plan, stored)) is not None:
+        if commit in decided:
+            continue
+        try:
+            fences = commit.all_fences()
+        except LockLost:
+            losers[commit] = FenceLost()
+            continue
+        if collision := Collision() if commit.ended.done() else _collision_of(commit, plan, stored):  # done: canceled
             losers[commit] = collision
             continue
         for key, seen in commit.reads.items():
@@ -301,7 +355,7 @@ def _play(group: list[Commit], stored: dict[str, Seen]) -> tuple[Plan, list[Comm
         plan.responses.extend(commit.responses)
         plan.calls.extend(commit.calls)
         plan.delivered.extend(commit.delivered)
-        plan.admitted.extend(() if commit.delivered else commit.calls)
+        plan.fences.update(fences)
         winners.append(commit)
     return plan, winners, losers
 

@@ -1,4 +1,4 @@
-"""What a store must provide for checked commits, which `_committer` builds.
+"""What a store must provide for commits, which `_committer` builds.
 
 A *guard* is a counter that every write to a table advances. While it stands still, no query of that table can get another result.
 A key's guard depends only on its first segment, so that a process needs no declaration to find it.
@@ -14,10 +14,13 @@ from typing import Any, Final, NamedTuple, Protocol
 from synod.formats.state import StoredCall
 
 from ._encoding import decode, to_text
-from ._store import Slot
+from ._store import Holder, Identity, Loan, Slot
 
 GUARDS: Final = 1024
 """The numbers of the guards are stored, so this must never change. Tables that share a guard only delay each other."""
+
+Fence = tuple[str, int]
+"""A znode that must exist, and its version or -1."""
 
 Lifetimes = Callable[[str], float | None]
 """Returns the lifetime in seconds that a write gives to a key."""
@@ -57,7 +60,7 @@ class Plan(NamedTuple):
         responses: to store, in slots that must be unchanged.
         calls: to store.
         delivered: the names of the calls to delete, which must all exist.
-        admitted: those of `calls` that requests have sent. Other calls may fill the whole quota.
+        fences: by which the commits hold their keys.
     """
 
     base: dict[str, Seen]
@@ -66,7 +69,7 @@ class Plan(NamedTuple):
     responses: list[tuple[Slot, bytes]]
     calls: list[StoredCall]
     delivered: list[str]
-    admitted: list[StoredCall]
+    fences: set[Fence]
 
 
 class Backend(Protocol):
@@ -74,6 +77,34 @@ class Backend(Protocol):
 
     async def read(self, keys: Sequence[str], *, is_current: bool = False) -> list[Seen]:
         """Read keys. With `is_current`, terms that equal those of earlier reads prove that all held at one moment."""
+        ...
+
+    async def load(self, key: str, identity: Identity | None) -> tuple[Seen, Slot | None]:
+        """Read the current state of a key, and then the record of a write to it."""
+        ...
+
+    async def look_up(self, key: str, identities: Sequence[Identity]) -> list[Slot]:
+        """Read the records of several writes to a key."""
+        ...
+
+    async def lend(self, key: str, holder: Holder, token: int) -> Loan:
+        """See `Store.lend`."""
+        ...
+
+    async def revoke(self, loan: Loan) -> None:
+        """See `Store.revoke`."""
+        ...
+
+    def borrow(self, loan: Loan) -> tuple[Seen, tuple[Fence, ...]]:
+        """Return the conditions of a commit that uses a loan."""
+        ...
+
+    async def admit(self, calls: Sequence[StoredCall]) -> None:
+        """Raise `QuotaExceeded` if a request may not send these calls. Stored calls may fill the whole quota."""
+        ...
+
+    async def lost_fences(self, fences: Collection[Fence]) -> set[Fence]:
+        """Return those of the fences that do not hold. Raise `Conflict` if fences no longer protect their keys."""
         ...
 
     async def guards(self, guards: Collection[int]) -> dict[int, object]:

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from itertools import zip_longest
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NoReturn
 
 from synod.base import UserError
 from synod.framework.state import guard_of
@@ -50,6 +50,11 @@ class Catalog:
         self.schemas: list[Schema] = []
         self.current: Final[ContextVar[Level | Reading | None]] = ContextVar("synod_tables", default=None)
         self._by_guard: dict[int, list[Schema]] = {}
+
+    @classmethod
+    def empty(cls, service: str) -> Catalog:
+        """Return the catalog of a service without tables. No code asks it for an engine."""
+        return cls(service, _no_engine, _no_engine)
 
     def add(self, schema: Schema) -> None:
         """Add a table, or raise `UserError` if a key could belong to two."""
@@ -87,6 +92,10 @@ class Catalog:
         """Return the transaction or the read request of the calling code."""
         current = self.current.get()
         return current if isinstance(current, Reading) else self.work()
+
+
+def _no_engine() -> NoReturn:
+    raise AssertionError("the service has no tables")
 
 
 def _may_overlap(shape: str, other: str) -> bool:

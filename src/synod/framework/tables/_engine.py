@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from synod.base import SynodError
 from synod.formats.state import StoredCall
-from synod.framework.state import CallSender, Committer
+from synod.framework.state import CallSender
 from synod.framework.state.location import LocatedStore
 from synod.framework.state.views import Views
 
@@ -29,7 +29,6 @@ class Writer:
     """What transactions need in order to commit.
 
     Args:
-        ttl_s: the lifetime of keys that belong to no table.
         sender: takes the calls that they send.
         delivers: returns whether `sender` also delivers them.
     """
@@ -38,13 +37,13 @@ class Writer:
         self,
         catalog: Catalog,
         located: LocatedStore,
-        ttl_s: float | None,
         sender: CallSender,
         delivers: Callable[[], bool],
     ) -> None:
         self.located, self.sender, self._delivers = located, sender, delivers
         self._cell, self._path = located.locator.cell, f"{located.locator.layout.root}/turns"
-        self.committer = Committer(located.backend(lambda key: one.ttl_s if (one := catalog.schema_of(key)) else ttl_s))
+        self.committer, other_keys = located.committer, located.lifetimes
+        located.lifetimes = lambda key: schema.ttl_s if (schema := catalog.schema_of(key)) else other_keys(key)
         self.popularity = Popularity(Turns(self._cell, self._path))
         self._following: asyncio.Task[None] | None = None
 

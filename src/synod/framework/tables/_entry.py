@@ -5,17 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from synod.formats.state import RequestId, StoredCall
-from synod.framework.shards import is_creation_key
+from synod.framework.shards import Run, is_creation_key
 from synod.framework.state import (
-    EMPTY,
     Borrowed,
     Collision,
+    Commit,
     Delivery,
-    Holder,
     KeyState,
     Loan,
-    Seen,
-    Slot,
+    StoredEntry,
 )
 
 from ._engine import Engine, Writer
@@ -26,73 +24,75 @@ from ._work import Work
 class CheckedEntry:
     """An `Entry` whose save also commits the records of `work`."""
 
-    def __init__(self, work: Work, key: str, seen: Seen | None, slot: Slot | None, delivered: Sequence[str]) -> None:
-        self.work, self.slot = work, slot
-        self.state = EMPTY if seen is None else seen.state
-        self.response = None if slot is None else slot.value
-        self._key, self._seen, self._delivered = key, seen, delivered
+    def __init__(self, work: Work, entry: StoredEntry) -> None:
+        self.work, self._entry, self.state, self.response = work, entry, entry.state, entry.response
 
     def share(self, state: KeyState) -> None:
         """Let a table use the request's own state as the record of its key."""
-        if self._seen is not None:
-            self.work.own = self._seen, state
+        if self._entry.seen is not None:
+            self.work.own = self._entry.seen, state
 
     async def save(
-        self,
-        state: bytes | None,
-        response: bytes | None,
-        calls: Sequence[StoredCall] = (),
-        *,
-        borrowed: Borrowed = (),
+        self, state: bytes | None, response: bytes | None, calls: Sequence[StoredCall] = (), *, borrowed: Borrowed = ()
     ) -> None:
         """Commit the write's own key, the borrowed keys and the records."""
         if response is None:
             await self._check_slot()
-        others = self._others(state, borrowed)
-        responses = [] if response is None or self.slot is None else [(self.slot, response)]
-        writes = await self.work.commit(others, responses, calls, self._delivered)
-        self._seen, self._delivered = writes.get(self._key, self._seen), ()
-        if self._seen is not None and self.work.own is not None:
-            self.work.own = self._seen, self.work.own[1]
+        await self.work.commit(commit := self._commit_of(state, response, calls, borrowed))
+        self._entry.note_saved(commit)
+        if self.work.own is not None:
+            self.share(self.work.own[1])
 
     async def validate(self, loans: Sequence[Loan]) -> None:
         """Check what an attempt has read before it was rejected."""
         self.work.discard()
         await self._check_slot()
-        await self.work.commit(self._others(None, [(loan, None) for loan in loans]))
+        commit = self._commit_of(None, None, (), [(loan, None) for loan in loans])
+        commit.delivered = ()
+        await self.work.commit(commit)
 
-    def _others(self, state: bytes | None, borrowed: Borrowed) -> dict[str, tuple[Seen, bytes | None]]:
-        others = {loan.key: (Seen(loan.state), new) for loan, new in borrowed}
-        if self._seen is not None and (state is not None or self.work.is_committed is None):
-            others[self._key] = self._seen, state
-        return others
+    def _commit_of(
+        self, state: bytes | None, response: bytes | None, calls: Sequence[StoredCall], borrowed: Borrowed
+    ) -> Commit:
+        entry = self._entry
+        commit = entry.commit_of(state, response, calls, borrowed)
+        if entry.seen is not None and self.work.is_used:
+            commit.reads[entry.key] = entry.seen
+        return commit
 
     async def _check_slot(self) -> None:
         """Another attempt of the request may have committed since the load. Its changes would explain a rejection."""
-        backend, slot = self.work.writer.committer.backend, self.slot
+        backend, slot = self._entry.committer.backend, self._entry.slot
         if slot is not None and slot.version is None and await backend.has_changed([slot], ()):
             raise Collision
 
 
 class CheckedStore:
-    """The `EntryLoader` of an instance with tables."""
+    """The `EntryLoader` of an instance whose state has tables."""
 
     def __init__(self, engine: Engine, writer: Writer) -> None:
-        self._engine, self._writer, self.located = engine, writer, writer.located
+        self._engine, self._writer, self._located = engine, writer, writer.located
 
-    async def load(self, key: str, holder: Holder, request: RequestId | None) -> CheckedEntry:
+    async def load(self, key: str, holder: Run, request: RequestId | None) -> CheckedEntry:
         """Begin a write. Without a key and an `Idempotency-Key`, there is nothing to read."""
-        slot = None if request is None else (await self.located.load(key, holder, request)).slot
-        return CheckedEntry(Work(self._engine, self._writer), key, await self._own(key), slot, ())
-
-    async def load_for_call(self, key: str, holder: Holder, call: Delivery) -> CheckedEntry | None:
-        """Begin a stored call, unless it is gone."""
-        if await self.located.load_for_call(key, holder, call) is None:
-            return None
-        return CheckedEntry(Work(self._engine, self._writer), key, await self._own(key), None, (call.name,))
-
-    async def _own(self, key: str) -> Seen | None:
-        await self.located.join()
         if fixture_lifetimes.ended:
             await fixture_lifetimes.delete_ended(self._engine)
-        return None if is_creation_key(key) else (await self._writer.committer.backend.read([key], is_current=True))[0]
+        if not is_creation_key(key):
+            return self._checked(await self._located.load(key, holder, request))
+        committer = self._writer.committer
+        if self._located.member is None:
+            await self._located.join()
+        slot = None if request is None else (await committer.backend.look_up(key, [request]))[0]
+        return self._checked(StoredEntry(committer, key, holder if holder.token else None, None, slot))
+
+    async def load_for_call(self, key: str, holder: Run, call: Delivery) -> CheckedEntry | None:
+        """Begin a stored call, unless it is gone."""
+        if fixture_lifetimes.ended:
+            await fixture_lifetimes.delete_ended(self._engine)
+        if (entry := await self._located.load_for_call(key, holder, call)) is None:
+            return None
+        entry.seen = None if is_creation_key(key) else entry.seen
+        return self._checked(entry)
+
+    def _checked(self, entry: StoredEntry) -> CheckedEntry:
+        return CheckedEntry(Work(self._engine, self._writer), entry)

@@ -92,6 +92,7 @@ class _Joined:
     async def begin(self) -> Level:
         self._has_lock = await self._caller.lock.acquire()
         self._work.check_open()
+        self._work.is_joined = True
         self._others, self._mark = self._other_changes(), self._work.mark()
         self._caller.inner = self._level
         return self._level

@@ -90,6 +90,8 @@ class Table(Generic[T]):
 
     async def _run(self, operation: Callable[[Work | Reading], Coroutine[Any, Any, R]]) -> R:
         session = self._catalog.session() or Reading(await self._catalog.engine())
+        if isinstance(session, Work):
+            session.is_joined = True
         try:
             if fixture_lifetimes.ended:
                 await on_loop(session.engine.loop, fixture_lifetimes.delete_ended(session.engine))

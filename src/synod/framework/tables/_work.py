@@ -29,7 +29,6 @@ from synod.framework.state import (
     Crowded,
     KeyState,
     Seen,
-    Slot,
     decode,
     is_same_state,
     unsaved,
@@ -49,9 +48,6 @@ if TYPE_CHECKING:
 
 _HOLDERS_MAX: Final = 1000
 """How many records that already share a unique value are considered."""
-
-Others = Mapping[str, tuple[Seen, bytes | None]]
-"""The keys that a request has used apart from tables, each with its new state, or with None if it was only read."""
 
 
 class Level:
@@ -96,6 +92,9 @@ class Work:
     failure: NotApplied | None = None
     own: tuple[Seen, KeyState] | None = None
     other_changes: Callable[[], object] | None = None
+    has_written = False
+    is_joined = False
+    """Whether the code has used a table or a transaction function, and so knows that it may run again."""
     _is_discarded = _has_saved = False
     _ended: asyncio.Event | None = None
 
@@ -240,12 +239,12 @@ class Work:
                 self._records.setdefault(key, Record(schema, key, Seen(state)))
             self._claimed.add((schema, claim))
 
-    async def _check_unique(self, reads: Mapping[str, Seen], changes: Mapping[str, bytes]) -> None:
+    async def _check_unique(self, reads: Mapping[str, Seen], writes: Mapping[str, Seen]) -> None:
         """Raise `Taken` if the new states would repeat a unique value. Two records may swap theirs."""
         claims: dict[Schema, dict[Claim, tuple[str, dict[str, object]]]] = {}
         kept: dict[Schema, dict[str, dict[Claim, dict[str, object]]]] = {}
-        for key, state in changes.items():
-            if state != EMPTY and (schema := self.engine.catalog.schema_of(key)) and schema.unique:
+        for key, seen in writes.items():
+            if (state := seen.state) != EMPTY and (schema := self.engine.catalog.schema_of(key)) and schema.unique:
                 new = self._new_claims(schema, key, reads[key].state, schema.spec.forms(key, decode(state)))
                 for claim, filters in new.items():
                     if claims.setdefault(schema, {}).setdefault(claim, (key, filters))[0] != key:
@@ -258,7 +257,7 @@ class Work:
         for schema, wanted in claims.items():
             await asyncio.gather(*(self._search_holders(schema, claim, one[1]) for claim, one in wanted.items()))
             for record in self._known(schema):
-                state = changes.get(record.key, record.seen.state)
+                state = writes.get(record.key, record.seen).state
                 for claim in stored_claims(schema, record.key, state):
                     if claim in wanted and wanted[claim][0] != record.key:
                         raise taken(schema, claim[0])
@@ -318,14 +317,8 @@ class Work:
         """Forget all changes. A commit then only checks what was read."""
         self.is_open, self._is_discarded, self.calls, self.failure = False, True, [], None
 
-    async def commit(
-        self,
-        others: Others | None = None,
-        responses: Sequence[tuple[Slot, bytes]] = (),
-        calls: Sequence[StoredCall] = (),
-        delivered: Sequence[str] = (),
-    ) -> dict[str, Seen]:
-        """Save the changes, and return the states that were written.
+    async def commit(self, commit: Commit | None = None) -> None:
+        """Save the changes. `commit` has what the request saves apart from tables, and gets the rest.
 
         Raises:
             Collision: the handler must run again, after `contention.before_attempt`.
@@ -336,17 +329,26 @@ class Work:
             raise self.failure
         if self.root.inner is not None and not self._is_discarded:
             raise unsaved(UserError, "a function with @app.transaction is still running", "Save after it has returned.")
-        changes, sent = self.changes(), self.calls[:]
-        reads = {key: self._records[key].seen for key in changes}
-        self._merge(others or {}, reads, changes)
-        await self._check_unique(reads, changes)
-        reads |= {key: record.seen for key, record in self._records.items() if record.is_checked}
+        commit, changes, sent = commit or Commit({}, {}), self.changes(), self.calls[:]
+        self._check_one_use(commit, changes)
+        reads, writes = commit.reads, commit.writes
+        for key, state in changes.items():
+            reads.setdefault(key, self._records[key].seen)
+            writes.setdefault(key, Seen(state))
+        await self._check_unique(reads, writes)
+        for key, record in self._records.items():
+            if record.is_checked:
+                reads.setdefault(key, record.seen)
+        commit.searches, commit.calls = self._searches, [*commit.calls, *sent]
         if sent:
             await self.writer.sender.prepare()
-        writes = await self._submit(reads, changes, responses, [*calls, *sent], delivered)
+        if commit.calls and not commit.delivered:
+            await self._committer.backend.admit(commit.calls)
+        await self._submit(commit)
         if fixture_lifetimes.fixtures:
             fixture_lifetimes.note_written(self.engine.catalog, writes)
         del self.calls[: len(sent)]
+        self.has_written |= bool(changes)
         self._has_saved, self._searches, self._claimed = True, [], set()
         for key, record in self._records.items():
             record.is_checked = False
@@ -354,48 +356,40 @@ class Work:
                 record.note_saved(writes[key])
         if sent:
             await self.writer.note_sent(sent)
-        return writes
 
-    def _merge(self, others: Others, reads: dict[str, Seen], changes: dict[str, bytes]) -> None:
-        for key, (seen, state) in others.items():
-            is_own, schema = self.own is not None and key == self.own[1].key, self.engine.catalog.schema_of(key)
-            is_used = key in self._records or any(schema and one.what == schema.template for one in self._searches)
-            if is_used and not is_own and (state is not None or key in changes):
+    def _check_one_use(self, commit: Commit, changes: Mapping[str, bytes]) -> None:
+        """A borrowed key has a state of its own in the transaction, which its table does not see."""
+        for key, seen in commit.reads.items():
+            if self.own is not None and key == self.own[1].key:
+                continue
+            record, schema = self._records.get(key), self.engine.catalog.schema_of(key)
+            is_used = record is not None or any(schema and one.what == schema.template for one in self._searches)
+            if is_used and (key in commit.writes or key in changes):
                 cause = f"{key} was used through its table, and also through a keyed function or state_of"
                 raise unsaved(UserError, cause, "Use only the table in one transaction.")
-            if key in self._records and not is_own and not is_same_state(seen.state, self._records[key].seen.state):
+            if record is not None and not is_same_state(seen.state, record.seen.state):
                 raise Collision(key)
-            reads[key] = seen
-            if state is not None:
-                changes[key] = state
 
-    async def _submit(
-        self,
-        reads: dict[str, Seen],
-        changes: dict[str, bytes],
-        responses: Sequence[tuple[Slot, bytes]],
-        calls: Sequence[StoredCall],
-        delivered: Sequence[str],
-    ) -> dict[str, Seen]:
+    async def _submit(self, commit: Commit) -> None:
         committer, contention, searches = self._committer, self.contention, self._searches
-        if not (changes or responses or calls or delivered) and await committer.are_current(reads, searches):
-            return {}
-        attempt_s = await contention.before_commit(changes, searches)
+        if not commit.has_effects and await committer.are_current(commit.reads, searches):
+            return
+        attempt_s = await contention.before_commit(commit.writes, searches)
         while True:
-            writes, began = {key: Seen(state) for key, state in changes.items()}, self.engine.loop.time()
+            began = self.engine.loop.time()
             try:
-                outcome = committer.submit(Commit(reads, writes, searches, responses, calls, delivered))
+                outcome = committer.submit(commit)
                 if contention.ticket is not None:
                     contention.ticket.pass_on()
                 await outcome
             except Crowded as crowded:
                 await contention.after_crowding(crowded, crowded.guards, self.engine.loop.time() - began)
             except Collision as collision:
-                contention.after_loss(collision, reads, searches, attempt_s)
+                contention.after_loss(collision, commit.reads, searches, attempt_s)
                 raise
             else:
                 contention.close()
-                return writes
+                return
 
     def close(self, *, is_committed: bool = False, outer: Reading | None = None) -> None:
         """End the attempt, unless it has ended. `outer` is the read request that gets the records."""

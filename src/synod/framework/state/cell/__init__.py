@@ -2,9 +2,9 @@
 
 subject                                          module
 -----------------------------------------------  --------------
-the store, and why it is safe                    `_cell_store`
-commits of several keys, and why they are safe   `_cell_loans`
-checked commits, and why they are safe           `_cell_commits`
+the directories, and reads                       `_cell_store`
+commits, and why they are safe                   `_cell_commits`
+loans of keys                                    `_cell_loans`
 stored calls                                     `_cell_calls`
 keys that have expired but still exist           `_cell_expiry`
 the quotas of the znodes                         `_quotas`
@@ -16,7 +16,7 @@ all znodes of a state                            `_cell_rows`
 from __future__ import annotations
 
 from ._batches import REQUEST_S
-from ._cell_commits import CellCommits
+from ._cell_commits import CellCommits, Member
 from ._cell_expiry import expires_at, has_expired, is_offline
 from ._cell_rows import CellRows, expiry_of
 from ._cell_store import CellStore
@@ -27,6 +27,7 @@ __all__ = [
     "CellCommits",
     "CellRows",
     "CellStore",
+    "Member",
     "Quotas",
     "expires_at",
     "expiry_of",

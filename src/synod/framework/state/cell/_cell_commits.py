@@ -1,6 +1,7 @@
-"""A group of checked commits as one transaction of the cell. It needs nothing that Apache ZooKeeper lacks.
+"""A group of commits as one transaction of the cell. It needs nothing that Apache ZooKeeper lacks.
 
     set            this session's znode below `clients`, at its version: the receipt
+    check          the fences of the writes that hold keys
     check          the guard of each queried table, and the stamp of each key that exists
     check or set   each key that exists, at its version; or delete it
     create         each new key. A key that must remain absent is created and deleted
@@ -11,6 +12,9 @@ A znode that is created again starts at version 0, so a key's version counts onl
 of its table's keys has in common. A key without a lifetime can vanish only by a deletion, which advances its stamp `gone`. An
 expiry advances nothing, so a key with a lifetime uses the stamp `made`, which every creation advances. A stamp that another key
 has advanced costs a read, not a restart.
+
+While a state has no tables, every write holds its keys, so their fences make stamps and guards unnecessary. The transaction then
+checks the version of the location instead, which changes before the first transaction on a table.
 
 A command that replaces the state resets all versions. It can run only while no session is below `clients`, so versions count
 only within the session that has read them.
@@ -23,6 +27,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import math
 import zlib
 from collections.abc import Collection, Iterator, Sequence
@@ -30,6 +35,7 @@ from typing import Final, NamedTuple, Protocol
 
 from synod.base import (
     BadVersion,
+    LockLost,
     NodeExists,
     NoNode,
     NotApplied,
@@ -41,44 +47,92 @@ from synod.base import (
     error_for_code,
 )
 from synod.client import Unavailable
-from synod.formats.state import ID_DIGITS, StateValue
-from synod.framework.state import EMPTY, Conflict, Lifetimes, Plan, Seen, Slot, guard_of, unsaved
-from synod.wire import OP_ERROR, Change, Check, Create, Delete, Multi, Reader, SetData, take_multi
+from synod.formats.state import HAS_CALLS, ID_DIGITS, StateValue, StoredCall
+from synod.framework.state import (
+    EMPTY,
+    Conflict,
+    Delivery,
+    Fence,
+    Holder,
+    Identity,
+    Lifetimes,
+    Loan,
+    Plan,
+    Seen,
+    Slot,
+    guard_of,
+    kept_s_of,
+    unsaved,
+)
+from synod.wire import CREATE_TTL, OP_ERROR, Change, Check, Create, Delete, Multi, Reader, SetData, take_multi
 
 from ._batches import REQUEST_S, Batches, Found
 from ._cell_expiry import has_expired
-from ._cell_store import FRESH_S, SAVE_ATTEMPTS, CellStore, create_znode
+from ._cell_loans import LoanTerms, revoke
+from ._cell_store import CellStore
+from ._reaper import GRACE_S
 
 STAMPS: Final = 32
 """How many stamps of each kind a guard has. Their names are stored, so this must never change."""
 
+FRESH_S: Final = 0.1
+"""A key with a lifetime that was read longer ago is read again before its commit, which would revive an expired key."""
+
+_PROBES_MAX: Final = 3
+"""How often the outcome of a transaction is asked for."""
+
+_BATCHED_CALL_BYTES_MAX: Final = 4096
+"""A larger call is not read with its key, because a batch has only the space of a stored response for it."""
+
+_RECORDS_PER_READ: Final = 4
+"""So many of the largest HTTP responses take the space of one state in a batch."""
+
+
+class Member(NamedTuple):
+    """A process as a user of the state, in one session.
+
+    Attributes:
+        path: its ephemeral znode below `clients`.
+        without_tables: the location at a version that says that the state has no tables, or None if it may have some.
+    """
+
+    path: str
+    without_tables: Fence | None
+
 
 class Membership(Protocol):
-    """The ephemeral znode by which a process counts as a user of the state."""
+    """Keeps a `Member` current. `member` is None until the session has joined."""
 
-    async def join(self) -> str:
-        """Return its path in the current session, or raise `NotApplied`."""
+    @property
+    def member(self) -> Member | None: ...
+
+    async def join(self) -> Member:
+        """Return the member of the current session, or raise `NotApplied`."""
+        ...
+
+    async def refresh(self) -> None:
+        """Read the location again."""
         ...
 
 
 class _Terms(NamedTuple):
-    """`version` is None if the key has no znode. `member` is the znode of the session that has read them."""
+    """`version` is None if the key has no znode, and `stamp` is None in a state without tables."""
 
     path: str
     version: int | None
     ttl_ms: int | None
     is_expired: bool
-    stamp: str
-    stamp_version: int
-    member: str
+    stamp: Fence | None
+    member: Member
 
 
 class CellCommits:
-    """The `Backend` of a state in the cell. The version of a guard is a session's znode and the version of the guard's."""
+    """The `Backend` of a state in the cell. The version of a guard is a `Member` and the version of the guard's znode."""
 
     def __init__(self, store: CellStore, membership: Membership, lifetimes: Lifetimes) -> None:
         self._store, self._cell, self._membership, self._lifetimes = store, store.cell, membership, lifetimes
-        self._root = f"{store.layout.root}/guards"
+        self._layout, self._root = store.layout, f"{store.layout.root}/guards"
+        self._now = asyncio.get_running_loop().time
         self._unsynced = Batches(store.cell, syncs=False)
         self._receipt: tuple[str, int] | None = None
         self._created: set[int] = set()  # the guards that are known to exist
@@ -90,6 +144,8 @@ class CellCommits:
         number = zlib.crc32(key.encode("utf-8", "surrogatepass")) % STAMPS
         return f"{self._root}/{guard_of(key):03x}/{'made' if of_creation else 'gone'}-{number}"
 
+    # -- reading --------------------------------------------------------------------------------------
+
     async def _read(self, paths: Sequence[list[str]], what: str, *, is_current: bool = True) -> list[list[Found]]:
         read = (self._store.batches if is_current else self._unsynced).read
         try:
@@ -98,34 +154,109 @@ class CellCommits:
             self._store.raise_unread(what, error)
 
     async def read(self, keys: Sequence[str], *, is_current: bool = False) -> list[Seen]:
-        """Read each key after its stamp."""
-        member = await self._membership.join()
-        expires = [self._lifetimes(key) is not None for key in keys]
-        while True:
-            paths = [
-                [self._stamp_path(key, of_creation=has_lifetime), self._store.layout.key_path(key)]
-                for key, has_lifetime in zip(keys, expires, strict=True)
-            ]
-            fresh_until = self._store.clock() + FRESH_S
-            found = await self._read(paths, keys[0], is_current=is_current)
-            seen = [self._seen(*pair, member, fresh_until) for pair in zip(paths, found, strict=True)]
-            actual = [
-                guess if one.terms.version is None else one.terms.ttl_ms is not None
-                for guess, one in zip(expires, seen, strict=True)
-            ]
-            if actual == expires:
-                return seen
-            expires = actual  # another release has written a key
+        """Read keys."""
+        if len(keys) == 1:
+            return [(await self._read_key(keys[0], [], is_current=is_current))[0]]
+        return [
+            seen for seen, _ in await asyncio.gather(*[self._read_key(key, [], is_current=is_current) for key in keys])
+        ]
 
-    def _seen(self, paths: list[str], found: list[Found], member: str, fresh_until: float) -> Seen:
-        (stamp, path), (stamped, value) = paths, found
-        stamp_version = 0 if stamped is None else stamped[1]
-        if value is None:
-            return Seen(EMPTY, _Terms(path, None, None, False, stamp, stamp_version, member))
-        _, ttl_ms, state = StateValue.of(path, value[0])
-        is_expired = has_expired(self._cell, value)
-        terms = _Terms(path, value[1], ttl_ms, is_expired, stamp, stamp_version, member)
-        return Seen(EMPTY if is_expired else state, terms, math.inf if ttl_ms is None else fresh_until)
+    async def _read_key(self, key: str, others: list[str], *, is_current: bool = True) -> tuple[Seen, list[Found]]:
+        """Read a key after its stamp, and then other znodes."""
+        member = self._membership.member or await self._membership.join()
+        path, fresh_until = self._layout.key_path(key), self._now() + FRESH_S
+        has_lifetime = None if member.without_tables else self._lifetimes(key) is not None
+        while True:
+            stamps = [] if has_lifetime is None else [self._stamp_path(key, of_creation=has_lifetime)]
+            [found] = await self._read([[*stamps, path, *others]], key, is_current=is_current)
+            stamp = (stamps[0], 0 if (stamped := found.pop(0)) is None else stamped[1]) if stamps else None
+            if (value := found.pop(0)) is None:
+                return Seen(EMPTY, _Terms(path, None, None, False, stamp, member)), found
+            _, ttl_ms, state = StateValue.of(path, value[0])
+            if has_lifetime in (None, ttl_ms is not None):
+                is_expired = ttl_ms is not None and has_expired(self._cell, value)
+                terms = _Terms(path, value[1], ttl_ms, is_expired, stamp, member)
+                return Seen(EMPTY if is_expired else state, terms, math.inf if ttl_ms is None else fresh_until), found
+            has_lifetime = not has_lifetime  # another release has written the key
+
+    async def load(self, key: str, identity: Identity | None) -> tuple[Seen, Slot | None]:
+        """Read a key, and then its record: a transaction between the two reads is either found, or fails the commit."""
+        if identity is None:
+            return (await self._read_key(key, []))[0], None
+        if isinstance(identity, Delivery) and identity.size > _BATCHED_CALL_BYTES_MAX:
+            return (await self._read_key(key, []))[0], (await self.look_up(key, [identity]))[0]
+        slot = self._slot(key, identity)
+        seen, [found] = await self._read_key(key, [slot.path])
+        return seen, _filled(slot, found)
+
+    def _slot(self, key: str, identity: Identity) -> Slot:
+        if isinstance(identity, Delivery):
+            return Slot(self._layout.call_path(identity.name), 0.0)
+        return Slot(self._layout.response_path(key, identity), kept_s_of(identity))
+
+    async def look_up(self, key: str, identities: Sequence[Identity]) -> list[Slot]:
+        """Read the records of several writes to a key."""
+        slots = [self._slot(key, identity) for identity in identities]
+        are_large = (
+            one.size > _BATCHED_CALL_BYTES_MAX if isinstance(one, Delivery) else one.is_call for one in identities
+        )
+        step, paths = 1 if any(are_large) else _RECORDS_PER_READ, [slot.path for slot in slots]
+        parts = await self._read([paths[at : at + step] for at in range(0, len(paths), step)], key)
+        return [*map(_filled, slots, itertools.chain(*parts))]
+
+    async def lend(self, key: str, holder: Holder, token: int) -> Loan:
+        """Load a key for a transaction. The loan is valid while the holder's fence keeps its present version."""
+        tried = None
+        with contextlib.suppress(LockLost):
+            while (fence := holder.fence()) != tried:  # a run that outlives its shard gets another fence
+                seen, [held] = await self._read_key(key, [fence])
+                if held is None:
+                    tried = fence
+                elif seen.terms.is_expired:  # the terms of a loan cannot say that
+                    await self._delete_expired(key, seen, fence)
+                else:
+                    terms = LoanTerms(fence, held[1], held[0].decode("latin-1"), seen.terms.version, seen.terms.ttl_ms)
+                    return Loan(key, seen.state, token, terms)
+        raise unsaved(NotApplied, f"another process has taken over {key}", retry=True)
+
+    async def _delete_expired(self, key: str, seen: Seen, fence: str) -> None:
+        """A rejection is no error: either the server was faster, or the fence is gone."""
+        terms = seen.terms
+        checks = [Check(*one) for one in ((fence, -1), terms.stamp or terms.member.without_tables)]
+        try:
+            with contextlib.suppress(NoNode, BadVersion):
+                await self._cell.multi([*checks, Delete(terms.path, terms.version)], timeout=REQUEST_S)
+                return
+            await (self._create_guards({guard_of(key)}) if terms.stamp else self._membership.refresh())
+        except SynodError as error:
+            self._store.raise_unread(key, error)
+
+    async def revoke(self, loan: Loan) -> None:
+        """Make a late commit with this loan fail."""
+        await revoke(self._cell, LoanTerms(*loan.terms))
+
+    def borrow(self, loan: Loan) -> tuple[Seen, tuple[Fence, ...]]:
+        """Return the conditions of a loan. It has no stamp, so in a state with tables the commit reads the key again."""
+        fence, fence_version, _, version, ttl_ms = loan.terms
+        seen = Seen(loan.state)
+        if (member := self._membership.member) is not None and member.without_tables and ttl_ms is None:
+            seen.terms = _Terms(self._layout.key_path(loan.key), version, None, False, None, member)
+        return seen, ((fence, fence_version),)
+
+    async def admit(self, calls: Sequence[StoredCall]) -> None:
+        """Raise `QuotaExceeded` if a request may not send these calls."""
+        await self._store.calls.admit(calls)
+
+    async def lost_fences(self, fences: Collection[Fence]) -> set[Fence]:
+        """Return those of the fences that do not hold."""
+        location = (await self._membership.join()).without_tables
+        wanted = [*fences, location] if location else [*fences]
+        found = await self._read([[path] for path, _ in wanted], "a transaction") if wanted else []
+        lost = {fence for fence, [one] in zip(wanted, found, strict=True) if not one or fence[1] not in (-1, one[1])}
+        if location in lost:
+            await self._membership.refresh()
+            raise Conflict("the state has got tables")
+        return lost
 
     async def guards(self, guards: Collection[int]) -> dict[int, object]:
         """Return the current versions of guards."""
@@ -145,35 +276,56 @@ class CellCommits:
         self._created.clear()
         with _as_unavailable():
             await self._store.prepare()
+            if await self._cell.exists(self._layout.root + "/clients/" + HAS_CALLS):
+                await self._store.calls.prepare()
+
+    # -- writing --------------------------------------------------------------------------------------
 
     async def write(self, plan: Plan) -> None:
         """Apply a plan."""
-        store = self._store
-        write, fresh_until = b"%0*x" % (ID_DIGITS, next(store.write_ids)), store.clock() + FRESH_S
-        guards: dict[int, tuple[str, int]] = plan.guards  # type: ignore[assignment]
-        checks = {Check(self._guard_path(guard), version) for guard, (_, version) in guards.items()}
-        written = {*map(guard_of, plan.writes)}
-        advanced = {*map(self._guard_path, written)}
-        changes: list[Change] = []
-        after: list[tuple[Seen, _Terms]] = []
+        member = self._membership.member or await self._membership.join()
+        write, fresh_until = b"%0*x" % (ID_DIGITS, next(self._store.write_ids)), self._now() + FRESH_S
+        guards: dict[int, tuple[Member, int]] = plan.guards  # type: ignore[assignment]
+        checks, changes, after, advanced = {*plan.fences}, list[Change](), list[tuple[Seen, _Terms]](), set[str]()
         for key, seen in plan.base.items():
-            if seen.terms.version is not None:
-                checks.add(Check(seen.terms.stamp, seen.terms.stamp_version))
-            new = plan.writes.get(key)
-            if (terms := self._change(key, seen.terms, new, write, changes, advanced)) and new:
+            terms, new = seen.terms, plan.writes.get(key)
+            if terms.member != member:
+                raise Conflict("a key was read in an earlier session, or before the state had tables")
+            if terms.stamp and terms.version is not None:
+                checks.add(terms.stamp)
+            if (terms := self._change(key, terms, new, write, changes, advanced)) and new:
                 after.append((new, terms))
-        changes += store.calls.changes(plan.delivered, plan.calls)
-        changes += [store.response_change(slot, write + value) for slot, value in plan.responses]
-        if plan.admitted:
-            await store.calls.admit(plan.admitted)
-        members = {seen.terms.member for seen in plan.base.values()} | {member for member, _ in guards.values()}
-        whole = [*sorted(checks), *changes, *[SetData(path, b"", -1) for path in sorted(advanced)]]
-        await self._commit(write, whole, members, {*guards, *map(guard_of, plan.base)})
+        if plan.calls or plan.delivered:
+            changes += self._store.calls.changes(plan.delivered, plan.calls)
+        for slot, value in plan.responses:
+            changes.append(self._response_change(slot, write + value))
+        if member.without_tables:
+            checks.add(member.without_tables)
+            await self._commit(member, write, [*itertools.starmap(Check, sorted(checks)), *changes], set())
+        else:
+            if any(reader != member for reader, _ in guards.values()):
+                raise Conflict("a guard was read in an earlier session")
+            written = {*map(guard_of, plan.writes)}
+            checks.update((self._guard_path(guard), version) for guard, (_, version) in guards.items())
+            changes += [SetData(path, b"", -1) for path in sorted({*advanced, *map(self._guard_path, written)})]
+            used = {*guards, *map(guard_of, plan.base)}
+            await self._commit(member, write, [*itertools.starmap(Check, sorted(checks)), *changes], used)
+            guards.update({guard: (member, version + (guard in written)) for guard, (_, version) in guards.items()})
         for new, terms in after:
-            new.terms = terms._replace(stamp_version=terms.stamp_version + 1) if terms.stamp in advanced else terms
+            is_stamped = terms.stamp is not None and terms.stamp[0] in advanced
+            new.terms = (
+                terms._replace(stamp=(terms.stamp[0], terms.stamp[1] + 1)) if terms.stamp and is_stamped else terms
+            )
             new.fresh_until = math.inf if terms.ttl_ms is None else fresh_until
-        guards.update({guard: (member, version + (guard in written)) for guard, (member, version) in guards.items()})
-        store.note_stored(plan.responses)
+        for slot, _ in plan.responses:
+            if slot.version is None or slot.value is not None:  # new, or renewed by a later attempt
+                self._store.reaper.add(slot)
+            slot.version = 0 if slot.version is None else slot.version + 1
+
+    def _response_change(self, slot: Slot, value: bytes) -> Change:
+        if slot.version is not None:
+            return SetData(slot.path, value, slot.version)
+        return _create(slot.path, value, round((slot.kept_s + GRACE_S) * 1000) if self._store.can_expire else None)
 
     def _change(
         self, key: str, terms: _Terms, new: Seen | None, write: bytes, changes: list[Change], advanced: set[str]
@@ -181,7 +333,7 @@ class CellCommits:
         """Add the operations for one key, and return the terms of its new state if they are known."""
         path, version = terms.path, terms.version
         if version is None and (new is None or new.state == EMPTY):
-            changes += (Create(path), Delete(path))
+            changes += (Create(path), Delete(path)) if terms.stamp else ()
             return None
         if new is None and version is not None and not terms.is_expired:
             changes.append(Check(path, version))
@@ -192,56 +344,57 @@ class CellCommits:
         if version is not None:
             if state != EMPTY and ttl_ms == terms.ttl_ms and not terms.is_expired:
                 changes.append(SetData(path, value, version))
-                return terms._replace(version=version + 1)
+                return _Terms(path, version + 1, ttl_ms, False, terms.stamp, terms.member)
             changes.append(Delete(path, version))  # also if expired: a late commit must not revive it
             advanced.add(self._stamp_path(key, of_creation=False))
         if state != EMPTY:
-            changes.append(create_znode(path, value, ttl_ms))
+            changes.append(_create(path, value, ttl_ms))
             advanced.add(self._stamp_path(key, of_creation=True))
         return terms._replace(version=0, ttl_ms=ttl_ms) if version is None else None
 
-    async def _commit(self, write: bytes, changes: list[Change], members: set[str], guards: set[int]) -> None:
-        """Send a transaction until its outcome is known."""
-        for _ in range(SAVE_ATTEMPTS):
-            path, version = receipt = await self._prepare(guards)
-            if members - {path}:
-                raise Conflict("the keys were read in an earlier session")
-            self._receipt = None
-            try:
-                request = Multi((SetData(path, write, version), *changes))
-                code = await self._cell.submit(request, path, _take_error, timeout=REQUEST_S)
-            except OutcomeUnknown:
-                if await self._was_applied(path, version, write):
-                    return
-            except NotApplied as error:
-                kind = UserError if isinstance(error, UserError) and not self._cell.is_closed else Unavailable
-                raise unsaved(kind, "the commit could not be sent to the cell", retry=True, source=error) from error
-            else:
-                self._receipt = receipt if code else (path, version + 1)
-                if code:
-                    raise await self._explained(code, changes)
-                return
-        raise _unavailable()
+    async def _commit(self, member: Member, write: bytes, changes: list[Change], guards: set[int]) -> None:
+        """Send a transaction, and find out its outcome."""
+        if (receipt := self._receipt) is None or receipt[0] != member.path or not guards <= self._created:
+            receipt = await self._prepare(member, guards)
+        (path, version), self._receipt = receipt, None
+        try:
+            request = Multi((SetData(path, write, version), *changes))
+            code = await self._cell.submit(request, path, _take_error, timeout=REQUEST_S)
+        except OutcomeUnknown:
+            if not await self._was_applied(path, version, write, changes):
+                raise Conflict("the transaction was lost, and can never apply") from None
+        except NotApplied as error:
+            kind = UserError if isinstance(error, UserError) and not self._cell.is_closed else Unavailable
+            raise unsaved(kind, "the write could not be sent to the cell", retry=True, source=error) from error
+        else:
+            self._receipt = receipt if code else (path, version + 1)
+            if code:
+                raise await self._explained(code, changes)
 
-    async def _prepare(self, guards: set[int]) -> tuple[str, int]:
+    async def _prepare(self, member: Member, guards: set[int]) -> tuple[str, int]:
         """Create missing guards, and return the receipt. If its version is unknown, advance it, which voids earlier attempts."""
-        path = await self._membership.join()
         with _as_unavailable():
-            if self._receipt is None or self._receipt[0] != path:
+            if (receipt := self._receipt) is None or receipt[0] != member.path:
                 self._created.clear()
-                self._receipt = path, (await self._cell.set(path, b"", timeout=REQUEST_S)).version
-            for guard in sorted(guards - self._created):
-                if await self._cell.exists(directory := self._guard_path(guard), timeout=REQUEST_S) is None:
-                    await self._cell.ensure_path(self._root, timeout=REQUEST_S)
-                    stamps = [f"{directory}/{kind}-{number}" for kind in ("made", "gone") for number in range(STAMPS)]
-                    with contextlib.suppress(NodeExists):
-                        await self._cell.multi([*map(Create, (directory, *stamps))], timeout=REQUEST_S)
-                self._created.add(guard)
-        return self._receipt
+                receipt = self._receipt = (
+                    member.path,
+                    (await self._cell.set(member.path, b"", timeout=REQUEST_S)).version,
+                )
+            await self._create_guards(guards)
+        return receipt
 
-    async def _was_applied(self, path: str, version: int, write: bytes) -> bool:
+    async def _create_guards(self, guards: set[int]) -> None:
+        for guard in sorted(guards - self._created):
+            if await self._cell.exists(directory := self._guard_path(guard), timeout=REQUEST_S) is None:
+                await self._cell.ensure_path(self._root, timeout=REQUEST_S)
+                stamps = [f"{directory}/{kind}-{number}" for kind in ("made", "gone") for number in range(STAMPS)]
+                with contextlib.suppress(NodeExists):
+                    await self._cell.multi([*map(Create, (directory, *stamps))], timeout=REQUEST_S)
+            self._created.add(guard)
+
+    async def _was_applied(self, path: str, version: int, write: bytes, changes: list[Change]) -> bool:
         """Decide the outcome of a transaction. An error of these requests says nothing about that outcome."""
-        for _ in range(SAVE_ATTEMPTS):
+        for _ in range(_PROBES_MAX):
             try:
                 with contextlib.suppress(BadVersion):
                     await self._cell.set(path, b"", version=version, timeout=REQUEST_S)
@@ -249,11 +402,17 @@ class CellCommits:
                 return (await self._cell.get(path, timeout=REQUEST_S))[0] == write
             except (OutcomeUnknown, Unavailable):
                 continue
-            except NotApplied:  # the session has ended
+            except NotApplied:  # the session has ended, but a znode may still have the ID
+                marked = [
+                    change.path for change in changes if isinstance(change, Create | SetData) and write in change.data
+                ]
+                with contextlib.suppress(SynodError):
+                    if any(one and write in one[0] for [one] in await self._read([[one] for one in marked], "")):
+                        return True
                 break
         raise OutcomeUnknown(
-            "the cell did not confirm whether the transaction was saved. Retry the request with the same "
-            "Idempotency-Key, or read the records to find out."
+            "the cell did not confirm whether the write was saved. Retry the request with the same Idempotency-Key, or "
+            "read the state to find out."
         )
 
     async def _explained(self, code: int, changes: list[Change]) -> SynodError:
@@ -261,8 +420,18 @@ class CellCommits:
         if isinstance(error, NoNode | NodeExists | BadVersion):
             return Conflict("a condition of the commit does not hold")
         if isinstance(error, QuotaExceeded):
-            return await self._store.quota_error("the transaction", error, changes)
+            return await self._store.quota_error("the write", error, changes)
         return unsaved(NotApplied, f"the cell refused the commit ({type(error).__name__})")
+
+
+def _create(path: str, value: bytes, ttl_ms: int | None) -> Create:
+    return Create(path, value) if ttl_ms is None else Create(path, value, flags=CREATE_TTL, ttl_ms=ttl_ms)
+
+
+def _filled(slot: Slot, found: Found) -> Slot:
+    if found is not None:
+        slot.value, slot.version = found[0][ID_DIGITS:], found[1]
+    return slot
 
 
 def _unavailable() -> Unavailable:

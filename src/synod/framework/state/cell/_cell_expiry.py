@@ -6,23 +6,19 @@
     Apache ZooKeeper  its `mtime` plus its lifetime has passed. The server also judges by the wall clock
     synod, offline    either is true. Cell time stands still at a replica that is cut off, which a read-only client reads
 
-Readers treat such a key as absent. Only the holder of the key deletes the znode early, under its fence: the version
-alone could belong to a key that was created since.
+Readers treat such a key as absent. A commit that relies on its absence deletes the znode early.
 """
 
 from __future__ import annotations
 
-import contextlib
 import time
 from typing import Final
 
-from synod.base import BadVersion, LockLost, NoNode, UserError
+from synod.base import UserError
 from synod.client import Cell
 from synod.formats.state import StateValue
-from synod.framework.state import Holder
-from synod.wire import Check, Delete
 
-from ._batches import REQUEST_S, Found
+from ._batches import Found
 
 OFFLINE_S: Final = 5.0
 """The age of a replica's data above which its client judges lifetimes by the wall clock. Until then, a wrong clock hides no key."""
@@ -51,12 +47,3 @@ def has_expired(cell: Cell, found: Found) -> bool:
         return owner < 0
     end = expires_at(data, mtime_ms)
     return end is not None and end < time.time()
-
-
-async def delete_expired(cell: Cell, holder: Holder, path: str, version: int) -> None:
-    """Delete the znode of an expired key, so that its holder can create the key again.
-
-    A rejection is no error: either the server was faster, or the holder's commit is rejected too.
-    """
-    with contextlib.suppress(NoNode, BadVersion, LockLost):
-        await cell.multi([Check(holder.fence()), Delete(path, version)], timeout=REQUEST_S)

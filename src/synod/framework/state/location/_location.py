@@ -9,6 +9,10 @@ An instance first creates its znode, and then checks the location. A command cre
 deletes and recreates `clients`, which fails if a client is in it. So an existing location changes only while no instance
 has a session. An instance that gets a new session checks the location again before it uses the state.
 
+Transactions on tables hold no keys, so every other writer must advance stamps and guards (see the stores). A client with tables
+therefore marks the location before its first transaction. The commits of this version notice the mark. Earlier versions refuse a
+marked location when they join, and the client lists the others after the mark, so one of the two sides always sees the other.
+
 The database is recognized by an ID in its tables, so it can change its address or be restored on another server.
 """
 
@@ -16,16 +20,27 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Callable
 from contextvars import Context
+from functools import cached_property
 from typing import Final
 
-from synod.base import NodeExists, NoNode, NotEmpty, OutcomeUnknown, SynodError, UserError
+from synod.base import BadVersion, NodeExists, NoNode, NotEmpty, OutcomeUnknown, SessionExpired, SynodError, UserError
 from synod.client import Cell, State, Unavailable
 from synod.client._internal import barrier
 from synod.formats.state import CELL, HAS_CALLS, POSTGRESQL, Layout, Location, RequestId
-from synod.framework.state import UNCHANGED, Backend, CallTable, Delivery, Holder, Lifetimes, Loan, StoredEntry, unsaved
-from synod.framework.state.cell import REQUEST_S, CellCommits, CellStore
+from synod.framework.state import (
+    UNCHANGED,
+    CallTable,
+    Committer,
+    Delivery,
+    Holder,
+    Lifetimes,
+    Loan,
+    StoredEntry,
+    unsaved,
+)
+from synod.framework.state.cell import REQUEST_S, CellCommits, CellStore, Member
 from synod.framework.state.postgres import CallReport, PostgresCommits, PostgresRows, PostgresStore
 from synod.wire import ACL, OPEN_ACL, Check, Create, Delete, SetData
 
@@ -35,8 +50,8 @@ _MAINTENANCE: Final = "With --join, restart each machine with --instances 0, whi
 _COMMAND: Final = "command"
 
 _WITH_TABLES: Final = "tables-"
-_OPERATOR: Final = "operator-"
-"""Begin the names of the clients that use checked commits, and of those that change no key."""
+_WITHOUT_TABLES: Final = "keys-"
+"""Begin the names of clients. Those of earlier versions have neither."""
 
 _LEAVE_S: Final = 1.0
 """Maximum wait for the deletion of a client's znode, which also ends with its session."""
@@ -62,14 +77,54 @@ class Locator:
 
     async def read(self) -> Location | None:
         """Return the location, or None if the cell knows of no such state."""
+        return (await self.read_version())[0]
+
+    async def read_version(self) -> tuple[Location | None, int]:
+        """Return the location with the version of its znode."""
         await barrier(self.cell)
         try:
-            data, _ = await self.cell.get(self.path)
+            data, stat = await self.cell.get(self.path)
         except NoNode:
-            return None
+            return None, 0
         if (location := Location.of(data)) is None:
             raise UserError(f"the znode {self.path} was not written by synod. Restore it from a backup.")
-        return location
+        return location, stat.version
+
+    async def mark_tables(self) -> None:
+        """Record that the state has tables, for a client that has created its znode.
+
+        Raises:
+            UserError: an earlier version uses the state.
+        """
+        await self._refuse_earlier_versions()  # before the mark too, which would stop them at their next session
+        await self.cell.set(self.clients_path, b"")  # fails an `unmark_tables` that has not seen this client
+        while (found := await self.read_version())[0] is not None and not found[0].has_tables:
+            with contextlib.suppress(BadVersion):
+                await self.cell.set(self.path, found[0]._replace(has_tables=True).encode(), version=found[1])
+        await self._refuse_earlier_versions()
+
+    async def _refuse_earlier_versions(self) -> None:
+        names = set(await self.clients()) - {_COMMAND, HAS_CALLS}
+        if not all(name.startswith((_WITH_TABLES, _WITHOUT_TABLES)) for name in names):
+            raise unsaved(
+                UserError,
+                f"{self.name} has tables, and another of its instances runs a version of synod before 0.6.0",
+                "First upgrade all instances, without tables. One that was killed counts until its session expires.",
+                outcome=UNCHANGED,
+            )
+
+    async def unmark_tables(self) -> bool:
+        """Remove that mark if no client has tables any more, as after a rollback. Return whether it was removed."""
+        location, version = await self.read_version()
+        if location is None or not location.has_tables:
+            return False
+        names, stat = await self.cell.children_stat(self.clients_path)
+        if not any(name.startswith(_WITH_TABLES) for name in names):
+            with contextlib.suppress(BadVersion):
+                unmarked = SetData(self.path, location._replace(has_tables=False).encode(), version)
+                await self.cell.multi([Check(self.clients_path, stat.version), unmarked])
+                return True
+        return False
 
     async def clients(self) -> list[str]:
         """Return the names of the clients' znodes."""
@@ -131,7 +186,7 @@ class Locator:
     async def shared(self) -> AsyncIterator[str]:
         """Count as an instance, so that `exclusive` fails, and yield that znode. Raise `UserError` if a command is running."""
         await self.cell.ensure_path(self.clients_path)
-        path = f"{self.clients_path}/{_OPERATOR}{self.cell.draw_name()}"
+        path = f"{self.clients_path}/{_WITHOUT_TABLES}{self.cell.draw_name()}"
         await self.cell.create(path, ephemeral=True)
         try:
             if _COMMAND in await self.clients():
@@ -200,13 +255,18 @@ class LocatedStore:
     Args:
         store: the store that the application has chosen; not opened yet.
         locator: of its state.
-        has_tables: whether this process saves through `backend`. Other processes trust their fences and advance no guard,
-            so the two kinds must not share a state.
+        has_tables: whether this process runs transactions that hold no keys.
+
+    Attributes:
+        lifetimes: of the keys that this process writes.
+        on_tables: is called once if the state has tables, or gets them.
     """
 
     def __init__(self, store: CellStore | PostgresStore, locator: Locator, *, has_tables: bool = False) -> None:
         self._has_tables = has_tables
-        self._is_mixed = False
+        self._member: Member | None = None
+        self.lifetimes: Lifetimes = lambda _: store.ttl_s
+        self.on_tables: Callable[[], object] | None = None
         self._watching: asyncio.Task[None] | None = None
         self.store = store
         self.calls: CallTable = store.calls
@@ -214,7 +274,7 @@ class LocatedStore:
         self._preparing = asyncio.Lock()
         self._locator = locator
         self._cell = locator.cell
-        self._client_name = _WITH_TABLES * has_tables + self._cell.draw_name()[:16]
+        self._client_name = (_WITH_TABLES if has_tables else _WITHOUT_TABLES) + self._cell.draw_name()[:16]
         self._session_id: int | None = None
         """The session in which the location was checked."""
         self._path: str | None = None
@@ -231,10 +291,14 @@ class LocatedStore:
         try:
             await self._join()
             await self.store.open()
+            if not self._has_tables and await self._locator.unmark_tables():
+                await self._note_location()
         except BaseException:
             await self.close()
             raise
         self._cell.add_listener(self._on_state)
+        if not self._has_tables:
+            self._watching = Context().run(self._cell.run_in_background, self._watch_location())
         if self._report is not None:
             self._report.start()
 
@@ -260,21 +324,21 @@ class LocatedStore:
         """The ephemeral znode that keeps `synod state` from changing the state; None until this session is checked."""
         return self._path if self._cell.session_id == self._session_id else None
 
-    async def join(self) -> str:
-        """Count as an instance, as a script must before it commits, and return `session_path`."""
-        while (path := self.session_path) is None:
-            await self._rejoin()
-        if self._is_mixed:  # an earlier version does not know that it must not start
-            raise unsaved(Unavailable, *self._mixture())
-        return path
+    @property
+    def member(self) -> Member | None:
+        """What the commits of this session depend on; None until it has joined."""
+        return self._member if self._cell.session_id == self._session_id else None
 
-    def backend(self, lifetimes: Lifetimes) -> Backend:
-        """Return the store's side of checked commits. Call `join` before each transaction."""
-        self._watching = self._watching or Context().run(self._cell.run_in_background, self._watch_clients())
-        store = self.store
-        return (
-            CellCommits(store, self, lifetimes) if isinstance(store, CellStore) else PostgresCommits(store, lifetimes)
-        )
+    async def join(self) -> Member:
+        """Count as an instance, as a script must before it commits."""
+        while (member := self.member) is None:
+            await self._rejoin()
+        return member
+
+    async def refresh(self) -> None:
+        """Find out whether the state has got tables."""
+        async with _in_time(self._locator.name):
+            await self._note_location()
 
     async def has_others_from_before(self, zxid: int) -> bool:
         """Return whether another process has been using the state since before a change to the cell."""
@@ -282,23 +346,28 @@ class LocatedStore:
         stats = await asyncio.gather(*map(self._cell.exists, paths))
         return any(stat is not None and stat.ephemeral_owner and stat.czxid < zxid for stat in stats)
 
-    async def _watch_clients(self) -> None:
+    async def _note_location(self) -> None:
+        path, (location, version) = self._path, await self._locator.read_version()
+        if path is not None and path == self._path:
+            has_tables = self._has_tables or location is None or location.has_tables
+            self._member = Member(path, None if has_tables else (self._locator.path, version))
+
+    async def _watch_location(self) -> None:
         while not self._cell.is_closed:
             with contextlib.suppress(SynodError):
-                async for change in self._cell.watch(self._locator.clients_path, children=True):
-                    self._is_mixed = self._has_other_kind(change.children or ())
+                async for change in self._cell.watch(self._locator.path):
+                    if (location := Location.of(change.data or b"")) and location.has_tables and self.on_tables:
+                        on_tables, self.on_tables = self.on_tables, None
+                        on_tables()
             await asyncio.sleep(_LEAVE_S)
 
-    def _has_other_kind(self, clients: Collection[str]) -> bool:
-        names = [name for name in clients if name not in (_COMMAND, HAS_CALLS) and not name.startswith(_OPERATOR)]
-        return any(name.startswith(_WITH_TABLES) != self._has_tables for name in names)
-
-    def _mixture(self) -> tuple[str, str]:
-        others = "without" if self._has_tables else "with"
-        return (
-            f"a release of {self._locator.name} {others} tables is running, and the two cannot share a state",
-            f"Stop all of its instances first. One that was killed counts until its session expires. {_MAINTENANCE}",
-        )
+    @cached_property
+    def committer(self) -> Committer:
+        """Saves the writes of this process."""
+        store, lifetimes = self.store, lambda key: self.lifetimes(key)
+        if isinstance(store, CellStore):
+            return Committer(CellCommits(store, self, lifetimes))
+        return Committer(PostgresCommits(store, lifetimes, has_tables=self._has_tables))
 
     async def read(self, key: str) -> bytes:
         """Return the current state of a key."""
@@ -309,26 +378,32 @@ class LocatedStore:
         return state
 
     async def load(self, key: str, holder: Holder, request: RequestId | None) -> StoredEntry:
-        """Load a key for a write."""
-        if self._cell.session_id != self._session_id:
-            await self._rejoin()
-        return await self.store.load(key, holder, request)
+        """Load a key for a write. The read is current, because the owner may have lost the key without knowing."""
+        if self._cell.session_id != self._session_id or key in self.committer.pending:
+            await self._settle(key)
+        return StoredEntry(self.committer, key, holder, *await self.committer.backend.load(key, request))
 
     async def load_for_call(self, key: str, holder: Holder, call: Delivery) -> StoredEntry | None:
         """Load a key for a stored call, which the save then deletes. Return None if the call is gone."""
-        if self._cell.session_id != self._session_id:
-            await self._rejoin()
-        return await self.store.load_for_call(key, holder, call)
+        await self._settle(key)
+        seen, slot = await self.committer.backend.load(key, call)
+        assert slot is not None
+        return None if slot.value is None else StoredEntry(self.committer, key, holder, seen, None, (call.name,))
 
     async def lend(self, key: str, holder: Holder, token: int) -> Loan:
         """Load a key for a transaction."""
-        if self._cell.session_id != self._session_id:
-            await self._rejoin()
-        return await self.store.lend(key, holder, token)
+        await self._settle(key)
+        return await self.committer.backend.lend(key, holder, token)
+
+    async def _settle(self, key: str) -> None:
+        """Join, and wait for a write to the key that is still in flight, as that of a canceled request may be."""
+        await self.join()
+        if key in self.committer.pending:
+            await self.committer.drain()
 
     async def revoke(self, loan: Loan) -> None:
         """Make a late commit with this loan harmless."""
-        await self.store.revoke(loan)
+        await self.committer.backend.revoke(loan)
 
     async def prepare_calls(self) -> None:
         """Create the place for calls and the marker `HAS_CALLS`, before the first send."""
@@ -367,17 +442,9 @@ class LocatedStore:
                 await self._rejoin()
 
     async def _rejoin(self) -> None:
-        try:
-            async with asyncio.timeout(REQUEST_S), self._joining:
-                if self._cell.session_id != self._session_id:
-                    await self._join()
-        except (TimeoutError, OutcomeUnknown):
-            raise unsaved(
-                Unavailable,
-                f"the state of {self._locator.name} could not be read, because the cell is not responding",
-                "Try again later.",
-                outcome=UNCHANGED,
-            ) from None
+        async with _in_time(self._locator.name), self._joining:
+            if self._cell.session_id != self._session_id:
+                await self._join()
 
     async def _join(self) -> None:
         await self._cell.ensure_path(self._locator.clients_path)
@@ -387,6 +454,9 @@ class LocatedStore:
             await self._cell.create(self._path, ephemeral=True)
         try:
             await self.check(settles=True)
+            if self._has_tables:
+                await self._locator.mark_tables()
+            await self._note_location()
         except UserError:
             await self._leave()
             raise
@@ -410,8 +480,6 @@ class LocatedStore:
             raise UserError(
                 f"a restore or `synod state` is changing the state of {name}. Start it when that command has finished."
             )
-        if settles and self._has_other_kind(clients):
-            raise unsaved(UserError, *self._mixture(), outcome=UNCHANGED)
         location = await locator.read()
         if location is None and not settles:
             return False
@@ -442,3 +510,13 @@ class LocatedStore:
         if not isinstance(self.store, PostgresStore) or await self._cell.exists(Layout(self._locator.name).keys):
             return Location(CELL)
         return Location(POSTGRESQL, self.store.rows.database.address, await self.store.rows.ensure_id())
+
+
+@contextlib.asynccontextmanager
+async def _in_time(name: str) -> AsyncIterator[None]:
+    try:
+        async with asyncio.timeout(REQUEST_S):
+            yield
+    except (TimeoutError, OutcomeUnknown, SessionExpired):
+        cause = f"the state of {name} could not be read, because the cell is not responding"
+        raise unsaved(Unavailable, cause, "Try again later.", outcome=UNCHANGED) from None

@@ -2,9 +2,8 @@
 
 subject                                         module
 ----------------------------------------------  -----------------------------------------------------
-the store, and why it is safe                   `_postgres_store`
-commits of several keys, and why they are safe  `_postgres_loans`
-checked commits, and the guards of tables       `_postgres_commits`
+reads, and the deletion of expired rows         `_postgres_store`
+commits, and why they are safe                  `_postgres_commits`, `_postgres_save`
 stored calls, and their summary in the cell     `_postgres_calls`, `_call_report`
 the tables, and the indexes of views            `_postgres_tables`, `_view_postgres_indexes`
 connections, URLs and connection poolers        `_postgres_pool`, `_postgres_url`, `_postgres_pooler`

@@ -1,8 +1,17 @@
-"""A group of checked commits as one statement of PostgreSQL: the upsert of `_postgres_loans`, after that of the guards.
+"""A group of commits as one statement of PostgreSQL, which `_postgres_save` builds.
+
+The statement locks and compares the row of every key that was read. So it needs no fence, and a late commit with a loan needs no
+revocation. No transaction stays open between statements, so a paused process holds no row locks. Behind a pooler, it holds them
+for a limited time: see `_postgres_pooler`.
 
 A guard is `_SLOTS` rows of the table `synod_state_guards`. A writer advances only the row of its process, so that writers rarely
 wait for each other. A commit with a query locks and compares all rows of its guard. So it waits for the writes in flight, and
-fails after one of them, while later writes wait for it. No transaction stays open between statements.
+fails after one of them, while later writes wait for it. The first process with tables creates that table, once the writes in
+flight have ended. Until then, each statement checks that it is missing.
+
+A statement is never sent twice. A delayed duplicate that expects an absent key could otherwise bring back a key that was
+deleted in the meantime. When its response is lost, the rows are read: its write id there proves that it was applied, and in every
+other case the outcome is reported as unknown.
 """
 
 from __future__ import annotations
@@ -10,154 +19,229 @@ from __future__ import annotations
 import contextlib
 import secrets
 from collections.abc import Collection, Sequence
-from typing import Any, Final
+from typing import Final
 
-from synod.base import NotApplied, OutcomeUnknown, SynodError, UserError
+from synod.base import NotApplied, OutcomeUnknown, QuotaExceeded, SynodError, UserError
 from synod.client import Unavailable
-from synod.framework.state import EMPTY, RESPONSES, Conflict, Lifetimes, Plan, Seen, Slot, guard_of, unsaved
+from synod.formats.state import StoredCall
+from synod.framework.state import (
+    EMPTY,
+    UNCHANGED,
+    Conflict,
+    Delivery,
+    Fence,
+    Holder,
+    Identity,
+    Lifetimes,
+    Loan,
+    Plan,
+    Seen,
+    Slot,
+    guard_of,
+    kept_s_of,
+    unsaved,
+)
 
-from ._postgres_loans import UsedKey
-from ._postgres_store import IS_HERE, PostgresStore, Save, is_conflict, refusal_of, unread
+from ._postgres_pool import RejectedStatement
+from ._postgres_save import ABSENT, Save
+from ._postgres_store import IS_HERE, PostgresStore
 from ._postgres_tables import IS_LIVE, id_of
 
 _SLOTS: Final = 8
 """The rows are stored, so this must never change."""
 
+_CONFLICTS: Final = ("22012", "40001", "40P01")
+"""The division by zero with which a statement rolls itself back, a serialization failure, and a deadlock."""
+
+_DISK_FULL: Final = "53100"
+
 CREATE_GUARDS: Final = (
     "CREATE TABLE IF NOT EXISTS synod_state_guards (name text NOT NULL, id integer NOT NULL, version bigint NOT NULL, "
     "PRIMARY KEY (name, id))"
 )
+_HAS_GUARDS: Final = "coalesce(has_table_privilege(to_regclass('synod_state_guards'), 'UPDATE'), false)"
+"""Another service in the same schema may have created the table, with another role."""
 
-_READ: Final = f"""
-    SELECT state.id, state.write_id, convert_to(state.value::text, 'UTF8') FROM (SELECT {IS_HERE}) AS here
-    LEFT JOIN (SELECT * FROM synod_state WHERE name = $1 AND id = ANY ($3::bytea[]) AND {IS_LIVE}) AS state ON true
+_INSTALL: Final = f"""
+    SELECT pg_advisory_xact_lock({int.from_bytes(b"synod")}); SET LOCAL lock_timeout = '1500ms';
+    LOCK TABLE synod_state IN SHARE MODE; {CREATE_GUARDS}
 """
-_GUARDS: Final = "SELECT id, version FROM synod_state_guards WHERE name = $1 AND id = ANY ($2::int[])"
-_RESPONSES: Final = (
-    f"SELECT id, write_id FROM synod_state_responses WHERE name = $1 AND id = ANY ($2::bytea[]) AND {IS_LIVE}"
+
+
+def _select(columns: str, table: str, condition: str) -> str:
+    return f"SELECT {columns} FROM (SELECT {IS_HERE}) AS here LEFT JOIN {table} AS found ON name = $1 AND {condition}"
+
+
+_STATE: Final = "write_id, convert_to(value::text, 'UTF8')"
+_IS_WANTED: Final = f"id = ANY ($3::bytea[]) AND {IS_LIVE}"
+_READ: Final = _select(f"id, {_STATE}", "synod_state", _IS_WANTED)
+_RESPONSES: Final = _select("id, write_id, value", "synod_state_responses", _IS_WANTED)
+_CALLS: Final = _select("call, NULL, ''::bytea", "synod_state_calls", "call = ANY ($3::text[])")
+_GUARDS: Final = _select("id, version", "synod_state_guards", "id = ANY ($3::int[])")
+_LOAD: Final = f"""
+    SELECT * FROM ({_select(_STATE, "synod_state", f"id = $3 AND {IS_LIVE}")}) AS state LEFT JOIN ({{}}) AS record ON true
+"""
+_LOAD_WITH_RESPONSE: Final = _LOAD.format(
+    f"SELECT write_id, value FROM synod_state_responses WHERE name = $1 AND id = $4 AND {IS_LIVE}"
 )
+_LOAD_WITH_CALL: Final = _LOAD.format("SELECT NULL, ''::bytea FROM synod_state_calls WHERE name = $1 AND call = $4")
 _HAS_WRITE: Final = """
     SELECT FROM synod_state WHERE name = $1 AND id = ANY ($2::bytea[]) AND write_id = $4
     UNION ALL SELECT FROM synod_state_responses WHERE name = $1 AND id = ANY ($3::bytea[]) AND write_id = $4
 """
-_ADVANCE: Final = """
-    INSERT INTO synod_state_guards AS stored SELECT $1, * FROM unnest({0}::int[], {1}::int8[]) ORDER BY 2
-    ON CONFLICT (name, id) DO UPDATE SET version = stored.version + excluded.version
-    WHERE stored.version = coalesce(({2}::int8[])[array_position({0}, stored.id)], stored.version) RETURNING 1
-"""
-
-_ABSENT: Final = b"-"
 
 
 class PostgresCommits:
-    """The `Backend` of a state in PostgreSQL. The terms of a key are its write id, or `_ABSENT`."""
+    """The `Backend` of a state in PostgreSQL."""
 
-    def __init__(self, store: PostgresStore, lifetimes: Lifetimes) -> None:
-        self._store, self._lifetimes = store, lifetimes
+    def __init__(self, store: PostgresStore, lifetimes: Lifetimes, *, has_tables: bool) -> None:
+        self._store, self._lifetimes, self._has_tables = store, lifetimes, has_tables
         self._database, self._name = store.rows.database, store.rows.name
         self._slot = secrets.randbelow(_SLOTS)
-        self._has_table = False
+        self._has_guards: bool | None = None
 
-    async def _fetch(self, what: str, sql: str, *values: object) -> list[Any]:
-        try:
-            return await self._database.read(sql, *values)
-        except NotApplied as error:
-            raise unread(what, error) from None
+    # -- reading --------------------------------------------------------------------------------------
 
     async def read(self, keys: Sequence[str], *, is_current: bool = False) -> list[Seen]:  # noqa: ARG002 -- it always is
         """Read keys from one snapshot."""
         ids = [*map(id_of, keys)]
-        if not (rows := await self._fetch(keys[0], _READ, self._name, self._store.state_id, ids)):
-            raise self._store.moved()
-        found = {row_id: Seen(state, write_id) for row_id, write_id, state in rows}
-        return [found.get(row_id) or Seen(EMPTY, _ABSENT) for row_id in ids]
+        found = {
+            row_id: Seen(state, write_id) for row_id, write_id, state in await self._store.fetch(keys[0], _READ, ids)
+        }
+        return [found.get(row_id) or Seen(EMPTY, ABSENT) for row_id in ids]
+
+    def _slot_of(self, key: str, identity: Identity) -> tuple[Slot, str | bytes]:
+        """Return the slot of a record, and the value by which its row is found."""
+        if isinstance(identity, Delivery):
+            return Slot(identity.name, 0.0), identity.name
+        layout = self._store.layout
+        path = layout.response_path(key, identity).removeprefix(f"{layout.root}/")
+        return Slot(path, kept_s_of(identity)), id_of(path)
+
+    async def load(self, key: str, identity: Identity | None) -> tuple[Seen, Slot | None]:
+        """Read a key and a record from one snapshot."""
+        slot, row_id = (None, None) if identity is None else self._slot_of(key, identity)
+        sql = _LOAD_WITH_CALL if isinstance(identity, Delivery) else _LOAD_WITH_RESPONSE
+        [[write_id, state, version, value]] = await self._store.fetch(key, sql, id_of(key), row_id)
+        if slot is not None:
+            slot.version, slot.value = version, value
+        return Seen(state or EMPTY, write_id or ABSENT), slot
+
+    async def look_up(self, key: str, identities: Sequence[Identity]) -> list[Slot]:
+        """Read the records of several writes to a key."""
+        pairs = [self._slot_of(key, identity) for identity in identities]
+        for sql, kind in ((_RESPONSES, bytes), (_CALLS, str)):
+            if slots := {row_id: slot for slot, row_id in pairs if type(row_id) is kind}:
+                for row_id, version, value in await self._store.fetch(key, sql, [*slots]):
+                    if row_id is not None:
+                        slots[row_id].version, slots[row_id].value = version, value
+        return [slot for slot, _ in pairs]
+
+    async def lend(self, key: str, holder: Holder, token: int) -> Loan:  # noqa: ARG002 -- of `Backend`
+        """Load a key for a transaction. The loan is valid while the row keeps its write id."""
+        seen, _ = await self.load(key, None)
+        return Loan(key, seen.state, token, None if seen.terms == ABSENT else seen.terms.hex())
+
+    async def revoke(self, loan: Loan) -> None:
+        """Do nothing."""
+
+    def borrow(self, loan: Loan) -> tuple[Seen, tuple[Fence, ...]]:
+        """Return the condition of a loan."""
+        return Seen(loan.state, bytes.fromhex(loan.terms) if loan.terms else ABSENT), ()
+
+    async def admit(self, calls: Sequence[StoredCall]) -> None:
+        """Accept all calls, because the database has no quota."""
+
+    async def lost_fences(self, fences: Collection[Fence]) -> set[Fence]:  # noqa: ARG002 -- of `Backend`
+        """Return none, because no statement checks a fence."""
+        return set()
 
     async def guards(self, guards: Collection[int]) -> dict[int, object]:
         """Return the versions of the rows of each guard."""
         await self.repair()
         ids = [row_id for guard in guards for row_id in _rows_of(guard)]
-        found = dict(await self._fetch("a table", _GUARDS, self._name, ids))
+        found = dict(await self._store.fetch("a table", _GUARDS, ids))
         return {guard: tuple(found.get(row_id, 0) for row_id in _rows_of(guard)) for guard in guards}
 
     async def has_changed(self, slots: Sequence[Slot], delivered: Sequence[str]) -> bool:
         """Return whether one of these slots has another version, or one of these calls is gone."""
         ids = [id_of(slot.path) for slot in slots]
-        found = dict(await self._fetch("a request", _RESPONSES, self._name, ids)) if ids else {}
-        is_replaced = [*map(found.get, ids)] != [slot.version for slot in slots]
+        found = {row[0]: row[1] for row in await self._store.fetch("a request", _RESPONSES, ids)} if ids else {}
+        is_replaced = any(
+            found.get(row_id, slot.version) != slot.version for row_id, slot in zip(ids, slots, strict=True)
+        )
         return is_replaced or len(await self._store.calls.read(delivered)) < len(delivered)
 
     async def repair(self) -> None:
-        """Create the table of the guards, unless it exists."""
-        if self._has_table:
+        """Find out whether there are guards. A process with tables creates them."""
+        if self._has_guards:
             return
-        [[exists]] = await self._fetch("a table", "SELECT to_regclass($1) IS NOT NULL", "synod_state_guards")
-        try:
-            if not exists:
-                await self._database.read(f"SELECT pg_advisory_xact_lock({int.from_bytes(b'synod')}); {CREATE_GUARDS}")
-        except Unavailable:
-            raise
-        except NotApplied as error:
-            raise unsaved(
-                UserError,
-                f"transactions need the table synod_state_guards, which could not be created ({error})",
-                f"Have an administrator run `{CREATE_GUARDS}`, and grant the same privileges as on synod_state.",
-            ) from None
-        self._has_table = True
+        [[self._has_guards]] = await self._store.fetch("a table", f"SELECT {_HAS_GUARDS} {IS_HERE}")
+        if self._has_tables and not self._has_guards:
+            self._has_guards = None
+            try:
+                await self._database.read(_INSTALL)
+            except Unavailable:
+                raise
+            except NotApplied as error:
+                raise unsaved(
+                    UserError,
+                    f"transactions need the table synod_state_guards, which could not be created ({error})",
+                    f"Have an administrator run `{CREATE_GUARDS}`, and grant the same privileges as on synod_state.",
+                ) from None
+            self._has_guards = True
+
+    # -- writing --------------------------------------------------------------------------------------
 
     async def write(self, plan: Plan) -> None:
         """Apply a plan."""
-        await self.repair()
-        write_id = secrets.token_bytes(16)
-        save = Save(self._store, write_id)
-        after = self._change_guards(save, plan)
-        states = {key: seen.state for key, seen in plan.writes.items()}
-        used = [
-            UsedKey.of(key, None if seen.terms == _ABSENT else seen.terms, states.get(key), self._lifetimes(key))
-            for key, seen in plan.base.items()
-        ]
-        if used:
-            save.change_keys(used)
-        if new := [(slot, value) for slot, value in plan.responses if slot.version is None]:
-            save.create_responses(new)
-        for slot, value in plan.responses:
-            if slot.version is not None:
-                save.change(RESPONSES, slot.path, slot.version, value, slot.kept_s)
+        if self._has_guards is None:
+            await self.repair()
+        save = Save(self._store)
+        guards: dict[int, tuple[int, ...]] = plan.guards  # type: ignore[assignment]
+        expected = {row: one for guard in guards for row, one in zip(_rows_of(guard), guards[guard], strict=True)}
+        advanced = {_rows_of(guard_of(key))[self._slot] for key in plan.writes} if self._has_guards else set()
+        if expected or advanced:
+            save.change_guards(expected, advanced)
+        if plan.base:
+            save.change_keys(plan.base, plan.writes, self._lifetimes)
+        if plan.responses:
+            save.change_responses(plan.responses)
         save.change_calls(plan.delivered, plan.calls)
+        if not self._has_guards:
+            save.require(f"NOT {_HAS_GUARDS}")
         try:
             await self._database.write(save.sql(), *save.values)
         except NotApplied as error:
-            raise (
-                Conflict("a row has changed") if is_conflict(error) else refusal_of("the transaction", error)
-            ) from None
+            raise _explained(error) from None
         except OutcomeUnknown as error:
-            await self._confirm(write_id, used, plan, error)
-        plan.guards.update(after)
+            await self._confirm(save.write_id, plan, error)
+        guards.update({guard: tuple(expected[row] + (row in advanced) for row in _rows_of(guard)) for guard in guards})
         for seen in plan.writes.values():
-            seen.terms = _ABSENT if seen.state == EMPTY else write_id
+            seen.terms = ABSENT if seen.state == EMPTY else save.write_id
         for slot, _ in plan.responses:
-            slot.version = write_id
+            slot.version = save.write_id
 
-    def _change_guards(self, save: Save, plan: Plan) -> dict[int, object]:
-        """Check and advance guards, and return the versions that the checked ones will have."""
-        guards: dict[int, tuple[int, ...]] = plan.guards  # type: ignore[assignment]
-        expected = {row: one for guard in guards for row, one in zip(_rows_of(guard), guards[guard], strict=True)}
-        advanced = {_rows_of(guard_of(key))[self._slot] for key in plan.writes}
-        if ids := [*expected.keys() | advanced]:
-            columns = ids, [int(row_id in advanced) for row_id in ids], [*map(expected.get, ids)]
-            save.change_rows(_ADVANCE.format(*map(save.bind, columns)), len(ids))
-        return {guard: tuple(expected[row] + (row in advanced) for row in _rows_of(guard)) for guard in guards}
-
-    async def _confirm(self, write_id: bytes, used: list[UsedKey], plan: Plan, error: OutcomeUnknown) -> None:
+    async def _confirm(self, write_id: bytes, plan: Plan, error: OutcomeUnknown) -> None:
         """Raise `OutcomeUnknown` unless a row proves that a statement was applied."""
-        keys, slots = [key.row_id for key in used], [id_of(slot.path) for slot, _ in plan.responses]
+        keys, slots = [*map(id_of, plan.base)], [id_of(slot.path) for slot, _ in plan.responses]
         with contextlib.suppress(SynodError):
             if await self._database.read(_HAS_WRITE, self._name, keys, slots, write_id):
                 return
         raise OutcomeUnknown(
-            "the database did not confirm whether the transaction was saved. Retry the request with the same "
-            f"Idempotency-Key, or read the records to find out. ({error})"
+            "the database did not confirm whether the write was saved. Retry the request with the same "
+            f"Idempotency-Key, or read the state to find out. ({error})"
         ) from None
 
 
 def _rows_of(guard: int) -> range:
     return range(guard * _SLOTS, (guard + 1) * _SLOTS)
+
+
+def _explained(error: NotApplied) -> NotApplied:
+    sqlstate = error.sqlstate if isinstance(error, RejectedStatement) else ""
+    if sqlstate in _CONFLICTS:
+        return Conflict("a condition of the commit does not hold")
+    kind = next(one for one in (UserError, Unavailable, NotApplied) if isinstance(error, one))
+    cause = "the write could not be saved"
+    return unsaved(QuotaExceeded if sqlstate == _DISK_FULL else kind, cause, f"({error})", outcome=UNCHANGED)

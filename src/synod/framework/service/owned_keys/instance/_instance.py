@@ -137,6 +137,8 @@ class LocalInstance:
         self._deliver = deliver
         self._borrow = borrow
         self.is_atomic = state is not None and state.is_atomic
+        self.has_transactions = self.is_atomic or catalog is not None
+        """Whether each write is a `Transaction`. Only with `is_atomic` do keyed functions join it."""
         self._version = version
         self._traffic = traffic or Traffic()
         self._pid = os.getpid()
@@ -381,6 +383,11 @@ class LocalInstance:
             is_atomic=self.is_atomic,
         )
 
+    def _meet_tables(self, store: LocatedStore, stateful: StatefulApp) -> None:
+        """Let this release's transactions take turns with those of a release that has tables, and ignores owners."""
+        catalog = Catalog.empty(self.service)
+        stateful.use_tables(self._open_tables(catalog, store, stateful.outbox).checked_store(), catalog)
+
     def _outbox(self, store: Store, *, is_pipelined: bool = False) -> Outbox:
         deliver, table = partial(self._deliver, self), self._key_table
         return Outbox(
@@ -388,9 +395,7 @@ class LocalInstance:
         )
 
     def _open_tables(self, catalog: Catalog, located: LocatedStore, outbox: Outbox) -> InstanceTables:
-        assert self._state_options is not None
-        ttl_s = self._state_options.ttl_s
-        self.tables = InstanceTables(catalog, self.store.read, lambda: self.views().engine, located, ttl_s, outbox)
+        self.tables = InstanceTables(catalog, self.store.read, lambda: self.views().engine, located, outbox)
         return self.tables
 
     async def _open_state(self, cell: Cell) -> None:
@@ -411,6 +416,8 @@ class LocalInstance:
             self.stateful.use_tables(
                 await self._open_tables(self._catalog, store, outbox).open_for_writes(), self._catalog
             )
+        elif options.is_atomic and not options.is_pipelined:
+            store.on_tables = partial(self._meet_tables, store, self.stateful)
         self.watchers = Watchers(store)
         old_shapes = await StateAdmin(cell, self.service).shapes()
         self._release_check = ReleaseCheck(self.ownership, store.calls, self.receivers, old_shapes)

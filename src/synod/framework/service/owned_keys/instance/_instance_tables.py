@@ -20,7 +20,6 @@ class InstanceTables:
     Args:
         read: returns the current state of a key.
         located: the store through which transactions commit.
-        ttl_s: the lifetime of keys that belong to no table.
         outbox: takes the calls that transactions send.
     """
 
@@ -30,23 +29,25 @@ class InstanceTables:
         read: Callable[[str], Awaitable[bytes]],
         views: Callable[[], Views],
         located: LocatedStore,
-        ttl_s: float | None,
         outbox: Outbox,
     ) -> None:
         self.engine = Engine(catalog, read, views, self._joined_writer)
-        self._located, self._ttl_s, self._outbox = located, ttl_s, outbox
+        self._located, self._outbox = located, outbox
         self._writer: Writer | None = None
         self._is_prepared = False
         self._checks: asyncio.Task[None] | None = None
 
     async def _joined_writer(self) -> Writer:
         await self._located.join()
+        if not self._is_prepared:  # a script may precede the first instance
+            await self._located.committer.backend.repair()
+            self._is_prepared = True
+        return self._writer_now()
+
+    def _writer_now(self) -> Writer:
         if self._writer is None:
             catalog, outbox = self.engine.catalog, self._outbox
-            self._writer = Writer(catalog, self._located, self._ttl_s, outbox, lambda: outbox.is_running)
-        if not self._is_prepared:  # a script may precede the first instance
-            await self._writer.committer.backend.repair()
-            self._is_prepared = True
+            self._writer = Writer(catalog, self._located, outbox, lambda: outbox.is_running)
         return self._writer
 
     async def open_for_writes(self) -> CheckedStore:
@@ -60,7 +61,11 @@ class InstanceTables:
             )
         writer = await self._joined_writer()
         writer.follow_calls(self._outbox.scan_soon)
-        return CheckedStore(self.engine, writer)
+        return self.checked_store()
+
+    def checked_store(self) -> CheckedStore:
+        """Return what loads the writes of an instance."""
+        return CheckedStore(self.engine, self._writer_now())
 
     def note_started(self) -> None:
         """Start the checks that must not delay an instance."""

@@ -228,7 +228,7 @@ class SavingResponse:
                 return
         if status == 500:
             self.note_unhandled(sys.exception())
-        elif self.status >= 400 and transaction is not None:
+        elif self.status >= 400 and transaction is not None and transaction.is_repeatable:
             self.is_transaction_result = transaction.has_read or self.state.is_used
         if self.pipelined is not None and is_whole:
             self.pipelined.defer()

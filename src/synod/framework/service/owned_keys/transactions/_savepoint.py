@@ -30,7 +30,9 @@ def current_savepoint(service: str) -> Savepoint | None:
     current = CURRENT.get()
     if current is None or current.run is not run_if_any() or current.run.service != service:
         return None
-    return current if isinstance(current, Savepoint) else current.savepoint()
+    if isinstance(current, Savepoint):
+        return current
+    return current.savepoint() if current.is_atomic else None
 
 
 def note_state_read() -> None:

@@ -73,6 +73,8 @@ class Transaction:
         key: the write's own key.
         keyed: the write's options.
         chain: the keys that the write's callers hold.
+        is_atomic: False in a service that only has tables. Keyed functions then commit separately, and a handler runs again
+            only if it has used a table.
     """
 
     # Most writes use no other key, and change few of these defaults.
@@ -102,7 +104,8 @@ class Transaction:
     _is_over_limit = False
     _ended: asyncio.Event | None = None
 
-    def __init__(self, borrower: Borrower, key: str, keyed: Keyed, chain: tuple[str, ...]) -> None:
+    def __init__(self, borrower: Borrower, key: str, keyed: Keyed, chain: tuple[str, ...], *, is_atomic: bool) -> None:
+        self.is_atomic = is_atomic
         self.loop, self.table = borrower.loop, borrower.table
         self._borrower = borrower
         self._key = key
@@ -236,7 +239,12 @@ class Transaction:
     @property
     def _may_restart(self) -> bool:
         is_replacing = self._keyed.busy == "replace"  # a second attempt would cancel a newer request
-        return not self.has_effects and not is_replacing and len(self.restarts) < KEYS_MAX
+        return self.is_repeatable and not self.has_effects and not is_replacing and len(self.restarts) < KEYS_MAX
+
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether the handler was written as a transaction."""
+        return self.is_atomic or (self.work is not None and self.work.is_joined)
 
     def _restart(self, reason: Reason) -> NoReturn:
         self.restart_reason = reason
@@ -252,7 +260,7 @@ class Transaction:
         """Return the attempt after a restart, with the keys that precede its own."""
         assert self.restart_reason is not None
         measure("transaction.restarts", service=self.run.service, reason=self.restart_reason)
-        later = Transaction(self._borrower, self._key, self._keyed, self._chain)
+        later = Transaction(self._borrower, self._key, self._keyed, self._chain, is_atomic=self.is_atomic)
         later.restarts = (*self.restarts, self.restart_reason)
         later._keys = self._new_keys({**self._keys.known} if self._keys else {})
         if self._contention is not None:

@@ -47,7 +47,7 @@ def keyed_write(
     if stateful is None:
         return plain_write(instance, loop, write, handler, send)
     with_state = partial(stateful.write, write, handler)
-    return (transaction_write if instance.is_atomic else plain_write)(instance, loop, write, with_state, send)
+    return (transaction_write if instance.has_transactions else plain_write)(instance, loop, write, with_state, send)
 
 
 async def stored_call_write(instance: LocalInstance, write: Write, function: Handler, send: Send) -> None:
@@ -55,7 +55,7 @@ async def stored_call_write(instance: LocalInstance, write: Write, function: Han
     stateful = _stateful_of(instance)
     if instance.is_standby and not all(other.standby for other in instance.ownership.directory.instances.values()):
         raise Problem(MISDIRECTED, "this instance has not run the application's lifespan, and is giving up its keys")
-    is_transaction = instance.is_atomic and not write.is_task
+    is_transaction = instance.has_transactions and not write.is_task
     with_key = partial(transaction_write if is_transaction else plain_write, instance, get_running_loop(), write)
     await Attempt(stateful.outbox.attempts, write, function, stateful.deliver).serve(with_key, send)
 
@@ -95,7 +95,7 @@ async def transaction_write(
 ) -> None:
     """Run a write as a transaction, as often as it restarts."""
     steps, scope = Steps(instance, loop, write, send), write.scope
-    transaction = Transaction(instance.borrower, write.key, write.keyed, write.chain)
+    transaction = Transaction(instance.borrower, write.key, write.keyed, write.chain, is_atomic=instance.is_atomic)
     original = {**scope}  # routers change the scope
     try:
         await steps.read_body()
