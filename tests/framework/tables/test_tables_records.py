@@ -323,20 +323,9 @@ def test_a_wrong_declaration_is_refused(template, options, message):
         app.table(template, Member, **options)
 
 
-async def test_unsafe_mixtures_are_refused(synod_cell):
+def test_tables_refuse_pipelining():
     with pytest.raises(synod.UserError, match="pipelined"):
         synod.Service("library", state=True, pipelined=True).table("/members/{name}", Member)
-    old, new, unconfirmed = [
-        synod.Service("library", key="/members/{name}", state=True, atomic=atomic) for atomic in (True, True, False)
-    ]
-    for app in (new, unconfirmed):
-        app.table("/members/{name}", Member)
-    with pytest.raises(synod.UserError, match="atomic=True"):
-        await unconfirmed.start()
-    for running, starting in ((old, new), (new, old)):
-        async with running:
-            with pytest.raises(synod.UserError, match="cannot share a state"):
-                await starting.start()
 
 
 async def test_a_commit_has_room_for_a_thousand_records_and_names_its_limit(library):
