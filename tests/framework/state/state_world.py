@@ -1,12 +1,15 @@
 """Shared by the tests of state: a small shop, and a client that calls a service in this event loop."""
 
+import asyncio
 import contextlib
+from functools import partial
 
 import httpx2
 from fastapi import FastAPI, HTTPException
 
 import synod
 from client.client_systems import PATIENCE_S
+from synod.wire import OP_MULTI
 
 
 def shop_api():
@@ -46,6 +49,19 @@ async def serving(service, app=None, **options):
     transport = httpx2.ASGITransport(app or service, **options)
     async with service, httpx2.AsyncClient(transport=transport, base_url="http://test", timeout=PATIENCE_S) as client:
         yield client
+
+
+def intercept_next_commit(cell, send):
+    """Let `send` handle the next commit of a client. Its argument sends that commit."""
+    submit = cell.submit
+
+    def intercepted(request, path, *arguments, **options):
+        if request.op != OP_MULTI or "/clients/" not in path:
+            return submit(request, path, *arguments, **options)
+        cell.submit = submit
+        return asyncio.ensure_future(send(partial(submit, request, path, *arguments, **options)))
+
+    cell.submit = intercepted
 
 
 def once(key="one"):

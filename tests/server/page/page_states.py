@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from types import SimpleNamespace
 
 import synod
+from synod.formats.state import ID_DIGITS, StateValue
 from synod.framework.state import RequestId
 from synod.framework.state.cell import CellStore
-
-HOLDER = SimpleNamespace(fence=lambda: "/state")
 
 
 async def stored(cell: synod.Cell, name: str, states: dict[str, str], *, with_responses: bool = False) -> CellStore:
@@ -18,8 +16,10 @@ async def stored(cell: synod.Cell, name: str, states: dict[str, str], *, with_re
     await store.prepare()
 
     async def save(key: str, state: str) -> None:
-        entry = await store.load(key, HOLDER, RequestId(key, None) if with_responses else None)
-        await entry.save(state.encode(), b"response" if with_responses else None)
+        write = b"0" * ID_DIGITS
+        await cell.create(store.layout.key_path(key), StateValue(write, None, state.encode()).encoded())
+        if with_responses:
+            await cell.create(store.layout.response_path(key, RequestId(key, None)), write + b"response")
 
     await asyncio.gather(*(save(key, state) for key, state in states.items()))
     return store

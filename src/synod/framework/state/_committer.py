@@ -220,7 +220,9 @@ class Committer:
                 for commit in rest:  # none may fail because of another
                     await self._send([commit])
             else:
-                outcomes.update(dict.fromkeys(rest, failure))
+                unchecked = unsaved(Unavailable, "what this request has read could not be confirmed", retry=True)
+                for commit in rest:  # a commit that only checks has no outcome to be unsure of
+                    outcomes[commit] = failure if commit.has_effects or isinstance(failure, NotApplied) else unchecked
         for commit, outcome in outcomes.items():
             for key, seen in commit.writes.items():
                 if self.pending.get(key) is seen:
@@ -267,8 +269,8 @@ class Committer:
         keys = [
             key for key, seen in plan.base.items() if key not in stored and (not seen.terms or seen.fresh_until < now)
         ]
-        if keys:
-            stored.update(zip(keys, await self.backend.read(keys), strict=True))
+        if keys:  # a loan may be newer than this replica's state, and a holder's handler may be unable to run again
+            stored.update(zip(keys, await self.backend.read(keys, is_current=bool(plan.fences)), strict=True))
         return bool(keys)
 
     async def _repeat(

@@ -15,6 +15,7 @@ from collections.abc import Sequence
 
 from synod.base import NotApplied
 from synod.formats.state import StoredCall
+from synod.framework.shards import is_creation_key
 
 from ._committer import Collision, Commit, Committer, FenceLost
 from ._errors import conflict_of, unsaved
@@ -53,7 +54,9 @@ class StoredEntry:
     ) -> Commit:
         """Return what a save asks for. Without another key or a change, the write takes effect at its load."""
         commit = Commit({}, {}, (), (), calls, self.delivered, self.holder)
-        if self.seen is not None and (state is not None or borrowed):
+        # Only the attempts of one request use a creation's key, and its stored response keeps those apart.
+        is_read = borrowed and not (is_creation_key(self.key) and self.seen and self.seen.state == EMPTY)
+        if self.seen is not None and (state is not None or is_read):
             commit.reads[self.key] = self.seen
         if state is not None:
             commit.writes[self.key] = Seen(state)

@@ -10,8 +10,8 @@ import synod
 from synod.base import NoAuth, state_znode_name
 from synod.client import ACL, PERM_ADMIN
 from synod.framework.state import STATE_BYTES_MAX, KeyState, RequestId
-from synod.framework.state.cell import CellStore
 from synod.framework.state.cell._batches import MEMBERS_MAX
+from synod.framework.state.location import StateOptions, open_store
 from synod.wire import FRAME_BYTES_MAX, OP_MULTI, OP_MULTI_READ, OP_SYNC
 
 KEYS = [f"/items/{number}" for number in range(MEMBERS_MAX)]
@@ -21,34 +21,35 @@ HOLDER = SimpleNamespace(fence=lambda: "/fence")
 @pytest.fixture
 async def store(synod_cell):
     async with synod.Cell(synod_cell.hosts, session_timeout_ms=30_000) as cell:
-        store = CellStore(cell, "shop")
-        await store.prepare()
+        store = await open_store(StateOptions(None, None), cell, "shop")
         await cell.create("/fence")
+        await (await store.load("/first", HOLDER, None)).save(b'{"a":1}', None)  # which also prepares the receipt
         yield store
+        await store.close()
 
 
 async def outcomes(calls):
     return await asyncio.gather(*calls, return_exceptions=True)
 
 
-async def test_concurrent_writes_of_the_largest_size_share_three_requests(store, monkeypatch):
+async def test_concurrent_writes_of_the_largest_size_share_their_requests(store, monkeypatch):
     def state_of(key):
         return b'{"a":"%s"}' % key.encode().ljust(STATE_BYTES_MAX - 8)
 
     def load_all():
         return asyncio.gather(*(store.load(key, HOLDER, RequestId("one")) for key in KEYS))
 
-    sent, submit = [], store.cell.submit
+    sent, submit = [], store.store.cell.submit
 
     def counting(request, *arguments, **options):
         sent.append(request.op)
         return submit(request, *arguments, **options)
 
-    monkeypatch.setattr(store.cell, "submit", counting)
+    monkeypatch.setattr(store.store.cell, "submit", counting)
     written = [(state_of(key), key.encode().ljust(16_384)) for key in KEYS]
     await asyncio.gather(*(entry.save(*both) for entry, both in zip(await load_all(), written, strict=True)))
     assert [(entry.state, entry.response) for entry in await load_all()] == written
-    assert sent == [OP_SYNC, OP_MULTI_READ, OP_MULTI, OP_SYNC, OP_MULTI_READ]
+    assert sent == [OP_SYNC, OP_MULTI_READ, OP_MULTI, OP_MULTI, OP_SYNC, OP_MULTI_READ], "they exceed one commit"
 
 
 async def test_a_rejected_save_does_not_fail_the_others_and_is_not_applied_with_them(store):
@@ -61,7 +62,7 @@ async def test_a_rejected_save_does_not_fail_the_others_and_is_not_applied_with_
 
 
 async def test_a_key_that_cannot_be_read_does_not_fail_the_others(store):
-    await store.cell.create(store.layout.key_path("/hidden"), acl=[ACL(PERM_ADMIN, "world", "anyone")])
+    await store.store.cell.create(store.store.layout.key_path("/hidden"), acl=[ACL(PERM_ADMIN, "world", "anyone")])
     first, hidden, last = await outcomes(map(store.read, ["/a", "/hidden", "/b"]))
     assert (first, type(hidden), last) == (b"{}", NoAuth, b"{}")
     first, too_long = await outcomes(map(store.read, ["/a", "/" + "x" * FRAME_BYTES_MAX]))

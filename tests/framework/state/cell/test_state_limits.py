@@ -8,13 +8,13 @@ from fastapi import HTTPException
 
 import synod
 from client.client_systems import wait_until
-from framework.state.state_world import once, problem, serving, shop, shop_api
+from framework.state.state_world import intercept_next_commit, once, problem, serving, shop, shop_api
 from synod.formats.state import Layout
 from synod.framework.service.owned_keys.retries import _lifetime
 from synod.framework.shards._shard import Shard
+from synod.framework.state import _store
 from synod.framework.state.admin import StateAdmin
-from synod.framework.state.cell import Quotas, _batches, _cell_store
-from synod.framework.state.cell._batches import Batches
+from synod.framework.state.cell import Quotas, _batches, _cell_commits, _cell_store
 
 LAYOUT = Layout("shop")
 
@@ -104,26 +104,26 @@ async def test_a_write_that_is_canceled_for_its_lost_fence_saves_neither_state_n
 
 
 @pytest.mark.usefixtures("synod_cell")
-@pytest.mark.parametrize(("losses", "is_applied"), [(1, True), (1, False), (3, True), (3, False)])
-async def test_a_lost_confirmation_is_resolved_or_gets_502_and_a_retry_is_applied_once(losses, is_applied, monkeypatch):
+@pytest.mark.parametrize("is_resolved", [True, False])
+@pytest.mark.parametrize("is_applied", [True, False])
+async def test_a_lost_confirmation_is_resolved_or_gets_502_and_a_retry_is_applied_once(
+    is_resolved, is_applied, monkeypatch
+):
+    async def lose(*_, **__):
+        raise synod.OutcomeUnknown("the connection was lost")
+
+    async def lose_reply(commit):
+        if is_applied:
+            await commit()
+        if not is_resolved:
+            patch.setattr(service.cell, "set", lose)
+        await lose()
+
     async with serving(service := shop()) as client:
-        left = [True] * losses
-
-        def lossy(send):
-            async def send_and_lose(*arguments, **options):
-                if not left or not arguments[-1][-1].path.startswith(LAYOUT.root):
-                    return await send(*arguments, **options)
-                if len(left) == losses and is_applied:
-                    await send(*arguments, **options)
-                left.pop()
-                raise synod.OutcomeUnknown("the connection was lost")
-
-            return send_and_lose
-
-        monkeypatch.setattr(Batches, "commit", lossy(Batches.commit))
-        monkeypatch.setattr(synod.Cell, "multi", lossy(synod.Cell.multi))
-        first = await client.post("/items/a", headers=once())
-        assert first.json() == {"stock": 1} if losses == 1 else problem(first) == (502, "perhaps")
+        intercept_next_commit(service.cell, lose_reply)
+        with monkeypatch.context() as patch:
+            first = await client.post("/items/a", headers=once())
+        assert first.json() == {"stock": 1} if is_resolved else problem(first) == (502, "perhaps")
         assert (await client.post("/items/a", headers=once())).json() == {"stock": 1}
         assert await service.state_of("/items/a") == {"stock": 1}
 
@@ -183,8 +183,8 @@ async def test_stored_responses_have_their_own_limit_which_generated_keys_do_not
 
 @pytest.mark.usefixtures("synod_cell", "hurried")
 async def test_an_instance_deletes_the_responses_that_it_stored(monkeypatch):
-    monkeypatch.setattr(_cell_store, "RESPONSE_KEPT_S", 0.0)
-    monkeypatch.setattr(_cell_store, "GRACE_S", 600.0)  # so that the cell does not do it
+    monkeypatch.setattr(_store, "RESPONSE_KEPT_S", 0.0)
+    monkeypatch.setattr(_cell_commits, "GRACE_S", 600.0)  # so that the cell does not do it
     monkeypatch.setattr(_lifetime, "RETRY_S", -139.99)
     async with serving(service := shop()) as client:
         for key in ("one", _lifetime.GENERATED_KEY_PREFIX + "two"):
@@ -210,8 +210,8 @@ async def test_keys_and_responses_expire_and_a_new_ttl_applies_from_the_next_cha
             left = [sku for sku in "abc" if await cell.exists(LAYOUT.key_path(f"/items/{sku}"))]
             return left == ["a", "b"] and not await stored_below(cell, LAYOUT.answers)
 
-        monkeypatch.setattr(_cell_store, "RESPONSE_KEPT_S", 1.0)
-        monkeypatch.setattr(_cell_store, "GRACE_S", 1.0)
+        monkeypatch.setattr(_store, "RESPONSE_KEPT_S", 1.0)
+        monkeypatch.setattr(_cell_commits, "GRACE_S", 1.0)
         await release(None, "abc")
         assert "state_ttl_s" not in caplog.text
         await release(2, "bc")

@@ -2,11 +2,14 @@
 
 import asyncio
 import contextlib
+from types import SimpleNamespace
 
 import synod
 from _waiting import wait_until
 from framework.state.state_world import once, problem, serving, shop_api
+from synod.framework.state import Committer
 from synod.framework.state._pipeline import Pipeline, Pipelines
+from synod.framework.state.location import open_store
 
 
 class Commits:
@@ -16,23 +19,26 @@ class Commits:
         self.sizes, self.errors, self.tasks, self.added = [], [], [], 0
         self._open = asyncio.Event()
         self._open.set()
-        commit, add = Pipeline._commit, Pipeline.add
+        apply, add = Committer._apply, Pipeline.add
 
-        async def held(pipeline, group):
-            self.sizes.append(len(group.requests))
+        async def held(committer, group, outcomes):
+            if not any(isinstance(commit.holder, Pipeline) for commit in group):
+                return await apply(committer, group, outcomes)
+            self.sizes.append(len(group))
             await self._open.wait()
-            error = self.errors.pop(0) if self.errors else None
-            if error is None or isinstance(error, synod.OutcomeUnknown):
-                await commit(pipeline, group)
-            if error is not None:
-                raise error
+            if (error := self.errors.pop(0) if self.errors else None) is None:
+                return await apply(committer, group, outcomes)
+            if isinstance(error, synod.OutcomeUnknown):
+                await apply(committer, group, {})
+            elif len(group) > 1:  # its members are sent again one by one, and the first of them is the cause
+                self.errors.insert(0, error)
+            raise error
 
         def counted(*arguments):
             self.added += 1
             return add(*arguments)
 
-        monkeypatch.setattr(Pipeline, "_commit", held)
-        monkeypatch.setattr("synod.framework.state._pipeline.FILL_WRITES", 1)
+        monkeypatch.setattr(Committer, "_apply", held)
         monkeypatch.setattr(Pipeline, "add", counted)
         monkeypatch.setattr(Pipelines, "_is_contended", lambda *_: True)
 
@@ -76,6 +82,14 @@ class Shop(Commits):
 
     def post(self, rest="", key=None):
         return self.client.post(f"/items/a{rest}", headers=None if key is None else once(str(key)))
+
+    async def intrude(self, state, response=None, request=None):
+        """Write as another owner would."""
+        store = await open_store(self.app._state_options, self.app.cell, "shop")
+        try:
+            await (await store.load("/items/a", SimpleNamespace(fence=lambda: "/state"), request)).save(state, response)
+        finally:
+            await store.close()
 
     async def stock(self):
         """Read the stored stock. Requests that need no commit make progress meanwhile."""

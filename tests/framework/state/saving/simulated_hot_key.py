@@ -34,6 +34,7 @@ from framework.state.simulated_service import (
 )
 from framework.state.stored_calls.simulated_bank import DRAIN_S, _use_one_bucket_per_shard
 from synod.framework.service.peers import Broken, PeerClient
+from synod.framework.state import Commit, Committer
 from synod.framework.state._pipeline import Pipeline
 from synod.framework.state.cell._cell_store import CellStore
 from synod.sim import Outcome, Simulation, run
@@ -138,23 +139,30 @@ class HotKey:
 
     # -- the faults -----------------------------------------------------------------------------------------
 
-    async def commit(self, pipeline: Pipeline, group, commit) -> None:
+    async def commit(self, apply, committer: Committer, group: list[Commit], outcomes: dict) -> None:
         """Count the commit of a group. Random faults would rarely hit that moment, so they are injected here."""
+        pipeline = group[0].holder
+        if not isinstance(pipeline, Pipeline):
+            await apply(committer, group, outcomes)
+            return
         self._commits_until_fault -= 1
         if self._commits_until_fault == 0:
             with contextlib.suppress(synod.SynodError):
                 await self._inject(self.world.rng.choice(self._faults), pipeline)
-        is_shared = len(group.requests) > 1
+        is_shared, has_failed = len(group) > 1, True
         try:
-            await commit(pipeline, group)
-        except synod.SynodError as error:
-            self.seen["failed groups"] += 1
-            self.seen["failed shared groups"] += is_shared
-            self.seen["groups with an unknown outcome"] += isinstance(error, synod.OutcomeUnknown)
+            await apply(committer, group, outcomes)
+            has_failed = any(outcomes.values())
+        except synod.OutcomeUnknown:
+            self.seen["groups with an unknown outcome"] += 1
             raise
-        self.seen["shared groups"] += is_shared
-        self.seen["shared groups without a change"] += is_shared and group.state is None
-        self.seen["shared groups with a delivery"] += is_shared and bool(group.delivered)
+        finally:
+            self.seen["failed groups"] += has_failed
+            self.seen["failed shared groups"] += has_failed and is_shared
+        if is_shared and not has_failed:
+            self.seen["shared groups"] += 1
+            self.seen["shared groups without a change"] += not any(commit.writes for commit in group)
+            self.seen["shared groups with a delivery"] += any(commit.delivered for commit in group)
 
     async def _inject(self, fault: str, pipeline: Pipeline) -> None:
         rng, loop = self.world.rng, asyncio.get_running_loop()
@@ -259,9 +267,9 @@ class HotKey:
 def run_hot_key(seed: int, faults: tuple[str, ...] = FAULTS) -> tuple[Outcome, Counter[str]]:
     """Run one seed; return its outcome, and what has happened in it."""
     worlds: list[HotKey] = []
-    commit = Pipeline._commit
+    apply = Committer._apply
     with repeatable_writes(seed, worlds) as patch:
-        patch.setattr(Pipeline, "_commit", lambda pipeline, group: worlds[0].commit(pipeline, group, commit))
+        patch.setattr(Committer, "_apply", lambda *arguments: worlds[0].commit(apply, *arguments))
         _use_one_bucket_per_shard(patch)
         outcome = run(
             lambda world: worlds.append(HotKey(world, faults)),

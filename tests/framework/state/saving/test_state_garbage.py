@@ -4,7 +4,7 @@ import gc
 
 import synod
 from synod.framework.state import RequestId
-from synod.framework.state.cell import CellStore
+from synod.framework.state.location import StateOptions, open_store
 
 
 def errors():
@@ -13,7 +13,7 @@ def errors():
 
 async def test_loading_a_new_key_and_idempotency_key_leaves_no_error_behind(synod_cell):
     async with synod.Cell(synod_cell.hosts) as cell:
-        store = CellStore(cell, "shop")
+        store = await open_store(StateOptions(None, None), cell, "shop")
         gc.disable()
         try:
             before = errors()
@@ -22,3 +22,4 @@ async def test_loading_a_new_key_and_idempotency_key_leaves_no_error_behind(syno
             assert errors() - before <= 2, "the event loop may still refer to the latest two replies"
         finally:
             gc.enable()
+            await store.close()

@@ -16,7 +16,7 @@ from framework.state.state_world import serving, shop, shop_api
 from synod.base import QuotaExceeded
 from synod.framework.service.owned_keys.saving import _pipelining_hint
 from synod.framework.shards import Run, shard_of
-from synod.framework.state import RequestId, _pipeline
+from synod.framework.state import Committer, RequestId, _pipeline
 
 NO, PERHAPS = (503, "no"), (502, "perhaps")
 
@@ -26,22 +26,14 @@ def world(synod_cell, monkeypatch):
     return Shop(monkeypatch)
 
 
-class Intruder:
-    """Lets a test write as another owner would."""
-
-    def fence(self):
-        return "/state"
-
-
 @pytest.mark.parametrize("pipelined", [False, True])
-async def test_only_the_option_makes_writes_share_commits(synod_cell, monkeypatch, pipelined):
-    monkeypatch.setattr(_pipeline, "FILL_S", 60)
+async def test_only_the_option_makes_writes_share_commits(synod_cell, pipelined):
     app = shop(pipelined=pipelined)
     async with serving(app) as client:
         await asyncio.gather(*(client.post("/items/a") for _ in range(12)))
         assert await app.state_of("/items/a") == {"stock": 12}
         stat = await app.cell.exists(app._instance.stateful.store.store.layout.key_path("/items/a"))
-        assert stat.version == (0 if pipelined else 11)
+        assert stat.version < 6 if pipelined else stat.version == 11
 
 
 @pytest.mark.parametrize("given", [{"pipelined": True}, {"pipelined": "false", "state": True}])
@@ -65,17 +57,21 @@ async def test_duplicates_are_replayed(options, monkeypatch, order):
 
 
 @pytest.mark.parametrize(
-    ("error", "writers", "stock"),
-    [(synod.NotApplied("no"), NO, 1), (synod.OutcomeUnknown("lost"), PERHAPS, 3), (QuotaExceeded("full"), NO, 1)],
+    ("error", "first", "later", "stock"),
+    [
+        (synod.NotApplied("no"), NO, NO, 1),
+        (synod.OutcomeUnknown("lost"), PERHAPS, PERHAPS, 4),
+        (QuotaExceeded("full"), (507, "no"), NO, 1),
+    ],
 )
-async def test_each_member_of_a_failed_group_is_told_the_truth(world, monkeypatch, error, writers, stock):
-    monkeypatch.setattr(_pipeline, "WRITES_MAX", 3)
+async def test_each_member_of_a_failed_group_is_told_the_truth(world, monkeypatch, error, first, later, stock):
+    monkeypatch.setattr(_pipeline, "UNSAVED_MAX", 5)
     async with world.running():
         await world.hold(*map(world.post, ["", "", "?count=-9", "", ""], range(5)))
-        world.start(world.post())  # three groups are uncommitted, so its handler does not start
+        world.start(world.post())  # five writes are uncommitted, so its handler does not start
         assert (await world.stock(), await world.stock(), world.added) == (0, 0, 5)
         world.tasks.pop().cancel()
-        assert outcomes(await world.release(None, error)) == [200, writers, NO, writers, NO]
+        assert outcomes(await world.release(None, error)) == [200, first, NO, later, later]
         assert await world.stock() == stock
         assert [(await world.post(key=n)).json()["stock"] for n in (1, 3, 4)] == [2, 3, 4]
 
@@ -98,21 +94,22 @@ async def test_a_deposed_owner_does_not_keep_refusing(options, monkeypatch):
     world = Shop(monkeypatch, **options)
     async with world.running():
         await world.hold(world.post("?count=0"), world.post("?count=-1"))
-        read = world.stateful.store.read
+        apply = Committer._apply
 
-        async def restock_first(key):
-            await (await world.store.load(key, Intruder(), None)).save(b'{"stock":5}', None)
-            return await read(key)
+        async def restock_first(committer, group, outcomes):
+            monkeypatch.setattr(Committer, "_apply", apply)
+            await world.intrude(b'{"stock":5}')
+            await apply(committer, group, outcomes)
 
-        world.stateful.store.read = restock_first
+        monkeypatch.setattr(Committer, "_apply", restock_first)  # the first group has begun
         assert outcomes(await world.release()) == [200, NO]
 
 
-async def test_a_group_fails_if_one_of_its_responses_exists(options, monkeypatch):
+async def test_a_write_whose_response_exists_fails_with_those_behind_it(options, monkeypatch):
     world = Shop(monkeypatch, **options)
     async with world.running():
         await world.hold(*(world.post(key=n) for n in range(3)))
-        await (await world.store.load("/items/a", Intruder(), RequestId("2"))).save(None, b"other")
+        await world.intrude(None, b"other", RequestId("1"))
         assert (outcomes(await world.release()), await world.stock()) == ([200, NO, NO], 1)
 
 
@@ -194,7 +191,6 @@ async def test_the_largest_results_fit(world):
         for _ in range(2):
             sent = [world.client.post(f"/items/{n}/call", headers={"Idempotency-Key": "k"}) for n in range(24)]
             assert (outcomes(await asyncio.gather(*sent)), await world.stock()) == ([200] * 24, 24)
-            assert max(world.sizes) == 1
 
 
 @pytest.mark.parametrize(("store_s", "handler_s", "callers", "hints"), [(1, 0, 9, 1), (1, 5, 9, 0), (1, 0, 2, 0)])

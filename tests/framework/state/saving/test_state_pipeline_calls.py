@@ -8,6 +8,7 @@ import synod
 from framework.state.saving.pipeline_world import Commits, outcomes
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, in_znodes, options, zookeeper
+from framework.state.state_world import intercept_next_commit
 from framework.state.stored_calls.calls_world import LATER_S, World
 
 
@@ -40,13 +41,13 @@ async def test_a_call_is_scheduled_by_its_commit(commits):
         assert scheduled == await world.pending()
 
 
-async def test_a_postponed_call_fails_its_whole_group(options, commits):
+async def test_a_postponed_call_fails_with_those_behind_it(options, commits):
     world = World(pipelined=True, **options)
     async with world.running() as client:
         await client.post("/k/a?to=b&times=3")
         calls = await world.pending()
         await commits.hold(*map(world.outbox.deliver, calls))
-        await world.outbox.calls.replace(calls[2].name, calls[2].due_at(calls[2].due_ms))
+        await world.outbox.calls.replace(calls[1].name, calls[1].due_at(calls[1].due_ms))
         await commits.release()
         assert await world.applied("b") == 1
         await world.app.run_calls(2 * LATER_S)
@@ -58,18 +59,17 @@ async def test_a_group_that_only_creates_calls_is_not_sent_again(commits):
     world.api.post("/k/{k}/clear")(lambda: synod.state().clear())
     async with world.running() as client:
         await commits.hold(*map(client.post, ["/k/a?to=first", "/k/a?to=b&size=1", "/k/a/clear"]))
-        commit = world.store.batches.commit
 
-        async def lose_reply(*arguments):
-            await commit(*arguments)
-            if commits.sizes[-1] == 2:
-                await world.app.run_calls(LATER_S)
-                raise synod.OutcomeUnknown("lost")
-            return True
+        async def lose_reply(commit):
+            await commit()
+            for call in await world.pending():  # another instance runs them
+                await world.outbox.calls.replace(call.name, None)
+            raise synod.OutcomeUnknown("lost")
 
-        world.store.batches.commit = lose_reply
-        assert outcomes(await commits.release()) == [200, (502, "perhaps"), (502, "perhaps")]
-        assert (await world.applied("b"), await world.pending()) == (1, [])
+        intercept_next_commit(
+            world.app.cell, lambda first: intercept_next_commit(world.app.cell, lose_reply) or first()
+        )
+        assert (outcomes(await commits.release()), await world.pending()) == ([200] * 3, [])
 
 
 async def test_a_missing_call_is_no_proof_that_its_group_was_saved(commits):
@@ -81,12 +81,12 @@ async def test_a_missing_call_is_no_proof_that_its_group_was_saved(commits):
         await commits.hold(client.post("/k/b?to=c"), world.outbox.deliver(call), client.post("/k/b/take"))
         await world.outbox.calls.replace(call.name, call.due_at(call.due_ms))
 
-        async def lose_request(*_):
-            if len(commits.sizes) > 2:
-                raise synod.OutcomeUnknown("lost")
-            return False
+        async def lose_request(_commit):
+            raise synod.OutcomeUnknown("lost")
 
-        world.store.batches.commit = lose_request
+        intercept_next_commit(
+            world.app.cell, lambda first: intercept_next_commit(world.app.cell, lose_request) or first()
+        )
         assert outcomes((await commits.release())[2:]) == [(503, "no")]
 
 

@@ -9,7 +9,7 @@ import pytest
 import synod
 from framework.state.state_databases import server, sql, url
 from framework.state.state_stores import few_shards, in_znodes, options, zookeeper
-from framework.state.state_world import once, problem
+from framework.state.state_world import intercept_next_commit, once, problem
 from framework.state.stored_calls.calls_world import LATER_S, World
 
 
@@ -101,33 +101,27 @@ async def test_stored_calls_can_send_while_requests_are_refused(options):
         assert (await client.post("/k/a?to=chain")).status_code == 200
 
 
-@pytest.mark.parametrize(
-    ("size", "ttl_s", "has_run", "status"),
-    [(0, None, True, 502), (0, None, False, 200), (1, None, True, 200), (1, 60, True, 502)],
-)
-async def test_a_save_whose_reply_is_lost_does_not_store_its_call_again(synod_cell, size, ttl_s, has_run, status):
+@pytest.mark.parametrize(("size", "ttl_s"), [(0, None), (1, None), (1, 60)])
+async def test_a_save_whose_reply_is_lost_does_not_store_its_call_again(synod_cell, size, ttl_s):
     world = World(state_ttl_s=ttl_s)
     async with world.running() as client:
-        batches = world.store.batches
         is_applied, may_fail = asyncio.Event(), asyncio.Event()
 
-        async def lose_reply(*arguments):
-            del batches.commit
-            await batches.commit(*arguments)
+        async def lose_reply(commit):
+            await commit()
             is_applied.set()
             await may_fail.wait()
             raise synod.OutcomeUnknown("lost")
 
-        batches.commit = lose_reply
+        intercept_next_commit(world.app.cell, lose_reply)
         request = asyncio.create_task(client.post(f"/k/a?to=b&size={size}"))
         await is_applied.wait()
-        await world.app.run_calls(LATER_S * has_run)
+        [call] = await world.pending()
+        assert await world.outbox.calls.replace(call.name, None)  # another instance runs it
         if ttl_s:
             await world.app.cell.delete(world.store.layout.key_path("/k/a"))  # it expires
         may_fail.set()
-        response = await request
-        await world.app.run_calls(LATER_S)
-        assert (await world.applied("b"), response.status_code) == (1, status)
+        assert ((await request).status_code, await world.pending()) == (200, [])
 
 
 @pytest.mark.slow

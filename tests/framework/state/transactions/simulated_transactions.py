@@ -39,7 +39,7 @@ from synod.base import SECOND
 from synod.client import Unavailable
 from synod.framework.service.owned_keys.transactions import _transaction
 from synod.framework.service.peers import Broken, PeerClient
-from synod.framework.state.cell._cell_store import CellStore
+from synod.framework.state.location import LocatedStore
 from synod.sim import Outcome, Plan, Simulation, run
 from synod.tools.sim._app_sockets import Socket
 from synod.tools.sim._world import World
@@ -91,7 +91,7 @@ class Network:
             self._seen["late commits"] += any(check in data for check in self._revoked)
             self._to_replica(connection, data)
 
-    async def revoke(self, revoke, store: CellStore, loan) -> None:
+    async def revoke(self, revoke, store: LocatedStore, loan) -> None:
         if self.loses_revocations:
             self._seen["lost revocations"] += 1
             raise Unavailable("the revocation was not sent")
@@ -298,7 +298,7 @@ def run_atomic_bank(
 ) -> tuple[Outcome, Counter[str]]:
     """Run one seed; return its outcome, and what has happened in it. Without a plan, the seed draws the cell's faults."""
     banks: list[AtomicBank] = []
-    begin, revoke, next_attempt = World.begin, CellStore.revoke, _transaction.Transaction.next_attempt
+    begin, revoke, next_attempt = World.begin, LocatedStore.revoke, _transaction.Transaction.next_attempt
 
     def start(world: Simulation) -> None:
         banks.append(AtomicBank(world, **options))
@@ -317,7 +317,7 @@ def run_atomic_bank(
 
     with repeatable_writes(seed, banks) as patch:
         patch.setattr(World, "begin", begin_with_service)
-        patch.setattr(CellStore, "revoke", lambda store, loan: banks[0].network.revoke(revoke, store, loan))
+        patch.setattr(LocatedStore, "revoke", lambda store, loan: banks[0].network.revoke(revoke, store, loan))
         patch.setattr(_transaction.Transaction, "next_attempt", count_restart)
         _use_one_bucket_per_shard(patch)
         outcome = run(start, seed=seed, plan=plan, seconds=faults_s, patience=2 * DRAIN_S)

@@ -20,8 +20,7 @@ from framework.state.transactions.transactions_world import Node, bump, running
 from synod.base import hook
 from synod.framework.service.owned_keys.transactions import _savepoint
 from synod.framework.service.routes import Keyed
-from synod.framework.state.cell._cell_store import _CellEntry
-from synod.framework.state.postgres._postgres_store import _PostgresEntry
+from synod.framework.state import StoredEntry
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 
@@ -359,10 +358,9 @@ async def test_changing_a_copy_is_reported(caplog):
     assert "state_of('/k/c'). That is a copy" in caplog.text
 
 
-async def with_late_commit(world, state, monkeypatch, handler, meanwhile):
+async def with_late_commit(world, monkeypatch, handler, meanwhile):
     """Hold a commit back, break the link to the lender, and let the lender continue before the commit arrives."""
-    kind = _CellEntry if state is True else _PostgresEntry
-    save, held, resume = kind.save, asyncio.Event(), asyncio.Event()
+    save, held, resume = StoredEntry.save, asyncio.Event(), asyncio.Event()
 
     async def delayed(self, *args, **options):
         if options.get("borrowed"):
@@ -370,7 +368,7 @@ async def with_late_commit(world, state, monkeypatch, handler, meanwhile):
             await resume.wait()
         await save(self, *args, **options)
 
-    monkeypatch.setattr(kind, "save", delayed)
+    monkeypatch.setattr(StoredEntry, "save", delayed)
     response = asyncio.create_task(world.post(world.key_at(0, "a"), handler))
     await asyncio.wait_for(held.wait(), 10)
     for link in list(world.first.app._instance.links.writable.values()):
@@ -390,7 +388,7 @@ async def test_a_late_commit_does_not_overwrite_a_recreated_key(state, monkeypat
     async with running(state=state) as world:
         b = world.key_at(1, "b")
         await world.first.add(b, 5)
-        response = await with_late_commit(world, state, monkeypatch, lambda node: node.add(b), recreate)
+        response = await with_late_commit(world, monkeypatch, lambda node: node.add(b), recreate)
         assert [response.json()] == await world.values([b]) == [51]
 
 
@@ -404,9 +402,7 @@ async def test_no_response_rests_on_an_outdated_read(state, monkeypatch, outcome
 
     async with running(state=state) as world:
         b = world.key_at(1, "b")
-        assert (
-            await with_late_commit(world, state, monkeypatch, handler, partial(world.first.add, b, 50))
-        ).json() == 50
+        assert (await with_late_commit(world, monkeypatch, handler, partial(world.first.add, b, 50))).json() == 50
 
 
 async def test_a_transfer_survives_the_shutdown_of_its_lender(state):

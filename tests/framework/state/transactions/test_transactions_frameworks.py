@@ -32,8 +32,7 @@ from framework.state.transactions.transactions_apps import urls
 from framework.state.transactions.transactions_world import bump, running
 from releases.processes import Site
 from synod.base import hook
-from synod.framework.state import Conflict
-from synod.framework.state.cell._cell_store import _CellEntry
+from synod.framework.state import Conflict, StoredEntry
 from synod.service import CallFailed
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
@@ -104,7 +103,7 @@ def post(client, route):
 
 @pytest.mark.parametrize("cause", ["contention", "task_group", "conflict", "fixture"])
 async def test_a_restart_applies_once_and_leaks_nothing(views, cause, synod_cell, caplog, monkeypatch):
-    items, save = Items(views.api), _CellEntry.save
+    items, save = Items(views.api), StoredEntry.save
 
     async def conflict_once(entry, *args, **kwargs):
         if len(views.open_at_start) == 1:
@@ -119,7 +118,7 @@ async def test_a_restart_applies_once_and_leaks_nothing(views, cause, synod_cell
 
     views.work = in_task_group if cause == "task_group" else items.transfer
     if cause == "conflict":
-        monkeypatch.setattr(_CellEntry, "save", conflict_once)
+        monkeypatch.setattr(StoredEntry, "save", conflict_once)
     elif cause == "fixture":
         synod_cell.restart_transactions()
     async with serving(items.service) as client:

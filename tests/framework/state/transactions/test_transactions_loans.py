@@ -6,13 +6,14 @@ from framework.state.transactions.transactions_world import running
 from synod.base import OutcomeUnknown
 from synod.framework.service.owned_keys.transactions._borrowing import Borrowing
 from synod.framework.service.peers import _link_sender
-from synod.framework.state.cell._cell_store import CellStore, _CellEntry
+from synod.framework.state import StoredEntry
+from synod.framework.state.location import LocatedStore
 
 
 @pytest.mark.usefixtures("synod_cell")
 @pytest.mark.parametrize("path", ["adopted", "followed"])
 async def test_a_loan_is_revoked_only_after_an_unknown_outcome(path, monkeypatch):
-    revoked, revoke = [], CellStore.revoke
+    revoked, revoke = [], LocatedStore.revoke
 
     async def noted(store, loan):
         revoked.append(loan.key)
@@ -21,7 +22,7 @@ async def test_a_loan_is_revoked_only_after_an_unknown_outcome(path, monkeypatch
     async def unconfirmed(*_, **__):
         raise OutcomeUnknown("the reply was lost")
 
-    monkeypatch.setattr(CellStore, "revoke", noted)
+    monkeypatch.setattr(LocatedStore, "revoke", noted)
     if path == "adopted":
         monkeypatch.setattr(_link_sender, "LOOK_S", 60.0)  # no loan counts as slow, even on a busy machine
     else:
@@ -31,6 +32,6 @@ async def test_a_loan_is_revoked_only_after_an_unknown_outcome(path, monkeypatch
         assert (await world.post(a, lambda node: node.add(b))).status_code == 200
         assert (await world.first.add(b), revoked) == (2, [])
         with monkeypatch.context() as patch:
-            patch.setattr(_CellEntry, "save", unconfirmed)
+            patch.setattr(StoredEntry, "save", unconfirmed)
             assert (await world.post(a, lambda node: node.add(b))).status_code == 502
         assert (await world.first.add(b), revoked) == (3, [f"/k/{b}"])

@@ -4,9 +4,11 @@
 # ruff: noqa: ASYNC110 -- only polling shows who waits in a server
 
 import asyncio
+import contextlib
 import itertools
 import json
 import secrets
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -15,7 +17,9 @@ import synod
 from _peers import JVM, ZooKeeper
 from framework.state.state_databases import server, sql, url
 from framework.state.state_stores import needing, options
+from framework.state.state_world import intercept_next_commit
 from synod.base import ConnectionLoss, NotApplied, OutcomeUnknown, QuotaExceeded
+from synod.client import Unavailable
 from synod.formats.state import StoredCall
 from synod.framework.shards import creation_key
 from synod.framework.state import (
@@ -32,6 +36,7 @@ from synod.framework.state import (
 from synod.framework.state.cell import CellStore
 from synod.framework.state.changes._change_signals import _WRITE_IDS
 from synod.framework.state.location import StateOptions, open_store
+from synod.framework.state.postgres import _postgres_commits
 from synod.framework.state.postgres._postgres_tables import id_of
 from synod.wire import OP_MULTI
 
@@ -49,15 +54,28 @@ def zookeeper(tmp_path_factory):
         yield ensemble.hosts
 
 
-@pytest.fixture
-async def store(options, synod_cell):
+@contextlib.asynccontextmanager
+async def opened(options, synod_cell):
     async with synod.Cell(options.get("cell", synod_cell.hosts), session_timeout_ms=20_000) as cell:
         located = await open_store(StateOptions(options.get("state"), None), cell, "bank")
         await located.prepare_calls()
-        await cell.create("/owner")
-        await cell.create("/lender")
-        yield located.store
+        await cell.ensure_path("/owner")
+        await cell.ensure_path("/lender")
+        yield located
         await located.close()
+
+
+@pytest.fixture
+async def store(options, synod_cell):
+    async with opened(options, synod_cell) as located:
+        yield located
+
+
+@pytest.fixture
+async def other(options, synod_cell):
+    """The store of another instance, whose commits do not wait for those of the first."""
+    async with opened(options, synod_cell) as located:
+        yield located
 
 
 async def put(store, **states):
@@ -91,29 +109,35 @@ def new_call(size=2):
 
 
 def set_ttl(store, seconds):
-    store.ttl_s, store.ttl_ms = seconds, seconds and seconds * 1000
+    store.store.ttl_s = seconds
 
 
 async def expire(store, key):
-    if isinstance(store, CellStore):
-        await store.cell.delete(store.layout.key_path(key))
+    if isinstance(store.store, CellStore):
+        await store.store.cell.delete(store.store.layout.key_path(key))
     else:
-        await store.rows.database.write("UPDATE synod_state SET expires_at = now() WHERE key = $1", key)
+        await store.store.rows.database.write("UPDATE synod_state SET expires_at = now() WHERE key = $1", key)
 
 
 def lose_reply(store, *, is_applied, meanwhile=None):
     """Make the next commit end without a reply."""
-    sender, name = (store.batches, "commit") if isinstance(store, CellStore) else (store.rows.database, "write")
 
-    async def send(*arguments):
-        delattr(sender, name)
+    async def send(commit):
         if is_applied:
-            assert await getattr(sender, name)(*arguments)
+            await commit()
         if meanwhile:
             await meanwhile()
         raise ConnectionLoss("no reply")
 
-    setattr(sender, name, send)
+    async def write(*arguments):
+        del database.write
+        await send(partial(database.write, *arguments))
+
+    if isinstance(store.store, CellStore):
+        intercept_next_commit(store.store.cell, send)
+    else:
+        database = store.store.rows.database
+        database.write = write
 
 
 def record(target, name):
@@ -158,11 +182,11 @@ async def test_a_late_commit_fails_after_the_lender_has_written(store, states):
 async def test_a_commit_and_a_validation_need_every_fence(store):
     for fence, state in itertools.product(["/owner", "/lender"], [ONE, None]):
         commit = await begin(store, "a", "b")
-        await store.cell.delete(fence)
+        await store.store.cell.delete(fence)
         with pytest.raises(Conflict):
             await commit(state, state)
         await store.revoke(commit.loans[0])
-        await store.cell.create(fence)
+        await store.store.cell.create(fence)
     assert await read(store, "ab") == [EMPTY, EMPTY]
 
 
@@ -197,10 +221,27 @@ async def test_a_validation_never_has_an_unknown_outcome(store, monkeypatch):
     commit = await begin(store, "a", "bc")
     await commit(None, None, EMPTY)
     with monkeypatch.context() as patch:
-        patch.setattr(*(store.cell, "submit") if isinstance(store, CellStore) else (store.rows.database, "write"), fail)
+        inner = store.store
+        patch.setattr(*(inner.cell, "submit") if isinstance(inner, CellStore) else (inner.rows.database, "write"), fail)
         with pytest.raises(NotApplied, match="could not be read") as raised:
             await commit(None, None, EMPTY)
     assert not isinstance(raised.value, Conflict)
+
+
+@in_rows
+async def test_a_validation_is_not_told_the_unknown_outcome_of_its_group(store):
+    write, validation = await begin(store, "a", "b"), await begin(store, "c", "d")
+    lose_reply(store, is_applied=False)
+    outcomes = await asyncio.gather(write(ONE, ONE), validation(None, None), return_exceptions=True)
+    assert [*map(type, outcomes)] == [OutcomeUnknown, Unavailable]
+
+
+@in_znodes
+@pytest.mark.parametrize("state", [None, ONE], ids=["call", "key"])
+async def test_what_a_commit_has_stored_proves_it_once_its_receipt_is_gone(store, state):
+    commit = await begin(store, "a", "b")
+    lose_reply(store, is_applied=True, meanwhile=lambda: store.store.cell.delete(store.session_path))
+    await commit(state, None, calls=[] if state else [new_call()])
 
 
 async def test_a_borrowed_key_proves_a_commit_whose_reply_was_lost(store):
@@ -213,15 +254,15 @@ async def test_a_borrowed_key_proves_a_commit_whose_reply_was_lost(store):
 
 
 @pytest.mark.parametrize("state", [EMPTY, TWO], ids=["deleted", "equal"])
-async def test_the_same_change_by_the_lender_does_not_prove_a_commit(store, state):
+async def test_the_same_change_by_the_lender_does_not_prove_a_commit(store, other, state):
     async def take_back():
         await store.revoke(commit.loans[1])
-        await put(store, c=state)
+        await put(other, c=state)
 
     await put(store, b=ONE, c=ONE)
     commit = await begin(store, "a", "bc")
     lose_reply(store, is_applied=False, meanwhile=take_back)
-    with pytest.raises(OutcomeUnknown):
+    with pytest.raises(Conflict if isinstance(store.store, CellStore) else OutcomeUnknown):
         await commit(None, state, state)
     assert await store.read("b") == ONE
 
@@ -254,7 +295,7 @@ async def test_a_commit_whose_reply_was_lost_is_never_applied_twice(store):
         commit = await begin(store, "a", [key])
         lose_reply(store, is_applied=True, meanwhile=run_call)
         [outcome] = await asyncio.gather(commit(None, after, calls=[call]), return_exceptions=True)
-        assert outcome is None or isinstance(outcome, OutcomeUnknown), case
+        assert outcome is None or (isinstance(outcome, OutcomeUnknown) and not isinstance(store.store, CellStore)), case
         assert await store.calls.read([call.name]) == [], case
 
 
@@ -279,7 +320,7 @@ async def test_commits_share_a_batch_and_a_void_loan_fails_only_its_own(store):
     await store.revoke(void.loans[0])
     first, second, third = [await begin(store, *keys) for keys in ("cd", "ef", "gh")]
     await store.revoke(void.loans[0])  # a repeated revocation spares the newer loans
-    sent = record(store.cell, "submit")
+    sent = record(store.store.cell, "submit")
     await asyncio.gather(first(ONE, ONE), second(ONE, ONE))
     await third(None, None)
     assert [request.op for request in sent].count(OP_MULTI) == 1
@@ -290,7 +331,7 @@ async def test_commits_share_a_batch_and_a_void_loan_fails_only_its_own(store):
 
 @in_znodes
 async def test_a_revocation_disturbs_neither_the_lock_nor_a_write_of_one_key(store):
-    lock, successor = [synod.Lock(store.cell, "/shard", identifier=name) for name in ("zoë", "next")]
+    lock, successor = [synod.Lock(store.store.cell, "/shard", identifier=name) for name in ("zoë", "next")]
     await lock.acquire()
     waiting = asyncio.create_task(successor.acquire())
     async with asyncio.timeout(30):
@@ -302,7 +343,7 @@ async def test_a_revocation_disturbs_neither_the_lock_nor_a_write_of_one_key(sto
             await store.revoke(await lend(store, "b", holder))
             await entry.save(state, None)
         assert (await lock.contenders(), lock.held, waiting.done()) == (["zoë", "next"], True, False)
-        await store.cell.delete(lock.holder_path)
+        await store.store.cell.delete(lock.holder_path)
         await lost.wait()
         assert await waiting
 
@@ -319,7 +360,7 @@ async def test_a_loan_follows_its_fence_through_a_handover(store):
 @in_znodes
 async def test_a_full_quota_is_no_conflict_and_saves_no_key(store):
     await put(store, a=ONE)
-    await store.quotas.change(store.layout.keys, entries_max=1, size_max=1 << 20)
+    await store.store.quotas.change(store.store.layout.keys, entries_max=1, size_max=1 << 20)
     with pytest.raises(QuotaExceeded, match=r"bank is full.*Nothing was saved\. Delete keys"):
         await (await begin(store, "a", "b"))(TWO, TWO)
     assert await read(store, "ab") == [ONE, EMPTY]
@@ -327,12 +368,18 @@ async def test_a_full_quota_is_no_conflict_and_saves_no_key(store):
 
 @in_rows
 @pytest.mark.parametrize("before", [EMPTY, ONE], ids=["absent", "present"])
-async def test_of_two_simultaneous_commits_with_write_skew_one_fails_without_a_deadlock(store, url, before):
+async def test_of_two_simultaneous_commits_with_write_skew_one_fails_without_a_deadlock(
+    store, other, url, before, monkeypatch
+):
     """A trigger stops each statement before its second row, until both statements wait."""
     import asyncpg
 
+    sqlstates, explained = [], _postgres_commits._explained
+    monkeypatch.setattr(
+        _postgres_commits, "_explained", lambda error: sqlstates.append(error.sqlstate) or explained(error)
+    )
     await put(store, a=before, b=before)
-    commits = [await begin(store, *keys) for keys in ("ab", "ba")]
+    commits = [await begin(store, *"ab"), await begin(other, *"ba")]
     gate = await asyncpg.connect(url)
     try:
         await gate.execute("""
@@ -350,13 +397,13 @@ async def test_of_two_simultaneous_commits_with_write_skew_one_fails_without_a_d
     finally:
         await gate.close()
     [error] = filter(None, await both)
-    assert (type(error), error.__context__.sqlstate) == (Conflict, "22012")
+    assert (type(error), sqlstates) == (Conflict, ["22012"])
     assert set(await read(store, "ab")) == {before, TWO}
 
 
 @in_rows
 async def test_the_rows_of_absent_keys_are_invisible_and_are_cleaned_up(store, url):
-    rows = store.rows
+    rows = store.store.rows
     await put(store, c=ONE)
     await (await begin(store, creation_key("/pay", "r"), "abc"))(None, ONE, None, EMPTY)
     assert sql(url, "SELECT key FROM synod_state ORDER BY key") == [("a",), ("b",), ("c",)]
@@ -383,7 +430,7 @@ async def test_a_renewal_extends_a_row_and_a_read_leaves_it_unchanged(store, url
 
 @in_rows
 async def test_all_combinations_of_keys_share_one_statement(store):
-    sent = record(store.rows.database, "write")
+    sent = record(store.store.rows.database, "write")
     for count in (1, 2, 3):
         for states in itertools.product([None, ONE, EMPTY], repeat=count):
             await (await begin(store, "a", "bcd"[:count]))(*states, TWO)
@@ -393,7 +440,7 @@ async def test_all_combinations_of_keys_share_one_statement(store):
 @in_rows
 async def test_a_transaction_fails_once_the_state_has_moved(store):
     commit = await begin(store, "a", "b")
-    await store.rows.set_open(is_open=False)
+    await store.store.rows.set_open(is_open=False)
     for state in (None, ONE):
         with pytest.raises(NotApplied):
             await commit(state, state)

@@ -111,7 +111,7 @@ class Membership(Protocol):
         ...
 
     async def refresh(self) -> None:
-        """Read the location again."""
+        """Read the location again, and join again if the member's znode was deleted."""
         ...
 
 
@@ -272,10 +272,12 @@ class CellCommits:
         return versions[: len(slots)] != [slot.version for slot in slots] or None in versions[len(slots) :]
 
     async def repair(self) -> None:
-        """Create the directories."""
+        """Create the directories and the receipt."""
+        self._receipt = None
         self._created.clear()
         with _as_unavailable():
             await self._store.prepare()
+            await self._membership.refresh()
             if await self._cell.exists(self._layout.root + "/clients/" + HAS_CALLS):
                 await self._store.calls.prepare()
 
@@ -402,12 +404,11 @@ class CellCommits:
                 return (await self._cell.get(path, timeout=REQUEST_S))[0] == write
             except (OutcomeUnknown, Unavailable):
                 continue
-            except NotApplied:  # the session has ended, but a znode may still have the ID
-                marked = [
-                    change.path for change in changes if isinstance(change, Create | SetData) and write in change.data
-                ]
+            except NotApplied:  # the session has ended, but each value has the ID or is a call with a unique name
+                values = {one.path: one.data for one in changes if isinstance(one, Create | SetData) and one.data}
                 with contextlib.suppress(SynodError):
-                    if any(one and write in one[0] for [one] in await self._read([[one] for one in marked], "")):
+                    found = await self._read([[one] for one in values], "") if values else []
+                    if any(one and one[0] == value for [one], value in zip(found, values.values(), strict=True)):
                         return True
                 break
         raise OutcomeUnknown(

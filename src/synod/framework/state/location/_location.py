@@ -336,9 +336,10 @@ class LocatedStore:
         return member
 
     async def refresh(self) -> None:
-        """Find out whether the state has got tables."""
-        async with _in_time(self._locator.name):
-            await self._note_location()
+        """Find out whether the state has got tables, or an operator has deleted its znodes."""
+        async with _in_time(self._locator.name), self._joining:
+            is_joined = (path := self.session_path) is not None and await self._cell.exists(path) is not None
+            await (self._note_location() if is_joined else self._join())
 
     async def has_others_from_before(self, zxid: int) -> bool:
         """Return whether another process has been using the state since before a change to the cell."""
