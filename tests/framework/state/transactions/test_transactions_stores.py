@@ -31,6 +31,7 @@ from synod.framework.state import (
     Delivery,
     RequestId,
     cause_of,
+    guard_of,
     unsaved,
 )
 from synod.framework.state.cell import CellStore
@@ -55,9 +56,9 @@ def zookeeper(tmp_path_factory):
 
 
 @contextlib.asynccontextmanager
-async def opened(options, synod_cell):
+async def opened(options, synod_cell, **more):
     async with synod.Cell(options.get("cell", synod_cell.hosts), session_timeout_ms=20_000) as cell:
-        located = await open_store(StateOptions(options.get("state"), None), cell, "bank")
+        located = await open_store(StateOptions(options.get("state"), None, **more), cell, "bank")
         await located.prepare_calls()
         await cell.ensure_path("/owner")
         await cell.ensure_path("/lender")
@@ -173,6 +174,8 @@ async def test_a_late_commit_fails_after_the_lender_has_written(store, states):
         await store.revoke(commit.loans[0])
         for state in later:
             await put(store, **{key: state})
+        if later[-1] == before and not isinstance(store.store, CellStore):
+            continue  # what the commit has read is current, and only the cell knows that the loan is void
         with pytest.raises(Conflict, match="Nothing was saved"):
             await commit(*states)
         assert await read(store, ["a", key]) == [EMPTY, later[-1]]
@@ -274,6 +277,50 @@ async def test_a_commit_that_did_not_arrive_is_sent_again(store):
         lose_reply(store, is_applied=False)
         await commit(state, state)
         assert await read(store, "ab") == [state, state]
+
+
+@in_znodes
+async def test_a_commit_that_counts_as_lost_is_rejected_when_it_arrives(store):
+    """Only the receipt can reject it, because its call has run."""
+    late, call = [], new_call()
+
+    async def delay(commit):
+        late.append(commit)
+        raise ConnectionLoss("no reply")
+
+    intercept_next_commit(store.store.cell, delay)
+    await (await store.load("a", OWNER, None)).save(None, None, [call])
+    assert await store.calls.replace(call.name, None)
+    await late[0]()
+    assert await store.calls.names() == []
+
+
+async def test_an_instance_without_tables_advances_the_guards_once_there_are_tables(store, options, synod_cell):
+    """Otherwise a transaction on a table would not notice that its query has another result."""
+    await put(store, a=ONE)
+    entry = await store.load("a", OWNER, None)
+    async with opened(options, synod_cell, has_tables=True) as with_tables:
+        before = await with_tables.committer.backend.guards([guard_of("a")])
+        await entry.save(TWO, None)
+        assert await with_tables.committer.backend.guards([guard_of("a")]) != before
+
+
+@in_znodes
+async def test_writes_continue_after_an_operator_has_deleted_all_znodes(store):
+    await put(store, a=ONE)
+    await store.store.cell.delete(store.store.layout.root, recursive=True)
+    await put(store, b=ONE)
+    assert await read(store, "ab") == [EMPTY, ONE]
+
+
+@in_rows
+async def test_a_commit_does_not_bring_back_a_row_that_was_cleaned_up(store):
+    await put(store, b=ONE)
+    commit = await begin(store, "a", "b")
+    await put(store, b=EMPTY)
+    await store.store.rows.delete_expired()
+    with pytest.raises(Conflict):
+        await commit(TWO, TWO)
 
 
 async def test_a_commit_whose_reply_was_lost_is_never_applied_twice(store):
