@@ -38,8 +38,8 @@ _PATH_BYTES: Final = 80
 """What an operation takes beyond the name of its key. A key may need two operations."""
 
 _VALUE_BYTES: Final = 100
-_RECORD_BYTES: Final = 250
-"""What a state, and a call or a response, take beyond their own bytes."""
+_RECORD_BYTES: Final = 200
+"""What a state, and a call or a response, take beyond their own bytes. The largest transaction of keyed writes must fit."""
 
 _REFUSALS_MAX: Final = 4
 

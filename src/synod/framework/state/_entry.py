@@ -66,7 +66,7 @@ class StoredEntry:
         for loan, new in borrowed:
             commit.reads[loan.key], fences = self.committer.backend.borrow(loan)
             commit.fences += fences
-            if new is not None:
+            if new is not None and not new == loan.state == EMPTY:  # deleting an absent key only reads it
                 commit.writes[loan.key] = Seen(new)
         return commit
 

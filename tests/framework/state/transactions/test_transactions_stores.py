@@ -60,6 +60,7 @@ async def opened(options, synod_cell, **more):
     async with synod.Cell(options.get("cell", synod_cell.hosts), session_timeout_ms=20_000) as cell:
         located = await open_store(StateOptions(options.get("state"), None, **more), cell, "bank")
         await located.prepare_calls()
+        await located.committer.backend.repair()  # so that the first request of a commit is the commit
         await cell.ensure_path("/owner")
         await cell.ensure_path("/lender")
         yield located
