@@ -302,3 +302,17 @@ def test_tokens_order_writes_and_locks_through_crashes_and_lost_connections(seed
 
     plan = replace(Plan.calm(), client_cuts=True, client_pauses=True, resets=True, crashes=True)
     check(scenario, seeds=seeds, plan=plan, seconds=10)
+
+
+@simulated
+async def test_a_direct_write_does_not_hide_the_outcome_of_a_locked_write(hosts):
+    async def lose_reply(send):
+        await send()
+        await ours.write("other", 1)
+        raise synod.OutcomeUnknown("the reply was lost")
+
+    async with client(hosts) as ours:
+        await ours.cell.ensure_path(lock_path("k"))  # a directory of another client, so this key takes the lock
+        ours.intercept = lose_reply
+        assert await ours.write("k", 1)
+        assert [await ours.read(key) for key in ("k", "other")] == [1, 1]

@@ -19,7 +19,7 @@ from framework.state.state_databases import server, sql, url
 from framework.state.state_stores import needing, options
 from framework.state.state_world import intercept_next_commit
 from synod.base import ConnectionLoss, NotApplied, OutcomeUnknown, QuotaExceeded
-from synod.client import Unavailable
+from synod.client import ACL, PERM_READ, Unavailable
 from synod.formats.state import StoredCall
 from synod.framework.shards import creation_key
 from synod.framework.state import (
@@ -304,6 +304,14 @@ async def test_an_instance_without_tables_advances_the_guards_once_there_are_tab
         before = await with_tables.committer.backend.guards([guard_of("a")])
         await entry.save(TWO, None)
         assert await with_tables.committer.backend.guards([guard_of("a")]) != before
+
+
+@in_znodes
+async def test_a_refused_commit_names_the_znode_and_the_cure(store):
+    await put(store, a=ONE)
+    await store.store.cell.set_acl(store.store.layout.key_path("a"), [ACL(PERM_READ, "world", "anyone")])
+    with pytest.raises(NotApplied, match=r"Nothing was saved.*/a.*ACL"):
+        await put(store, a=TWO)
 
 
 @in_znodes

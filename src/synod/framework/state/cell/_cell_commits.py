@@ -1,6 +1,6 @@
 """A group of commits as one transaction of the cell. It needs nothing that Apache ZooKeeper lacks.
 
-    set            this session's znode below `clients`, at its version: the receipt
+    set            an ephemeral znode of this session, at its version: the receipt
     check          the fences of the writes that hold keys
     check          the guard of each queried table, and the stamp of each key that exists
     check or set   each key that exists, at its version; or delete it
@@ -44,9 +44,9 @@ from synod.base import (
     SessionExpired,
     SynodError,
     UserError,
-    error_for_code,
 )
 from synod.client import Unavailable
+from synod.client._internal import refused
 from synod.formats.state import HAS_CALLS, ID_DIGITS, StateValue, StoredCall
 from synod.framework.state import (
     EMPTY,
@@ -92,7 +92,7 @@ class Member(NamedTuple):
     """A process as a user of the state, in one session.
 
     Attributes:
-        path: its ephemeral znode below `clients`.
+        path: its receipt, an ephemeral znode that nothing else writes.
         without_tables: the location at a version that says that the state has no tables, or None if it may have some.
     """
 
@@ -361,7 +361,7 @@ class CellCommits:
         (path, version), self._receipt = receipt, None
         try:
             request = Multi((SetData(path, write, version), *changes))
-            code = await self._cell.submit(request, path, _take_error, timeout=REQUEST_S)
+            refusal = await self._cell.submit(request, path, _take_error, timeout=REQUEST_S)
         except OutcomeUnknown:
             if not await self._was_applied(path, version, write, changes):
                 raise Conflict("the transaction was lost, and can never apply") from None
@@ -369,9 +369,12 @@ class CellCommits:
             kind = UserError if isinstance(error, UserError) and not self._cell.is_closed else Unavailable
             raise unsaved(kind, "the write could not be sent to the cell", retry=True, source=error) from error
         else:
-            self._receipt = receipt if code else (path, version + 1)
-            if code:
-                raise await self._explained(code, changes)
+            self._receipt = receipt if refusal else (path, version + 1)
+            if refusal:
+                index, code = refusal
+                raise await self._explained(
+                    refused(request.changes[index].op, request.changes[index].path, code), changes
+                )
 
     async def _prepare(self, member: Member, guards: set[int]) -> tuple[str, int]:
         """Create missing guards, and return the receipt. If its version is unknown, advance it, which voids earlier attempts."""
@@ -416,13 +419,14 @@ class CellCommits:
             "read the state to find out."
         )
 
-    async def _explained(self, code: int, changes: list[Change]) -> SynodError:
-        error = error_for_code(code, f"error {code}")
+    async def _explained(self, error: SynodError, changes: list[Change]) -> SynodError:
         if isinstance(error, NoNode | NodeExists | BadVersion):
             return Conflict("a condition of the commit does not hold")
         if isinstance(error, QuotaExceeded):
             return await self._store.quota_error("the write", error, changes)
-        return unsaved(NotApplied, f"the cell refused the commit ({type(error).__name__})")
+        return unsaved(
+            UserError if isinstance(error, UserError) else NotApplied, "the cell refused the write", source=error
+        )
 
 
 def _create(path: str, value: bytes, ttl_ms: int | None) -> Create:
@@ -448,10 +452,10 @@ def _as_unavailable() -> Iterator[None]:
         raise _unavailable() from None
 
 
-def _take_error(reader: Reader) -> int:
-    """Return the code with which a transaction was rejected, or 0."""
+def _take_error(reader: Reader) -> tuple[int, int] | None:
+    """Return the index and the error code of the operation that has failed a transaction, if any."""
     start = reader.at
     if reader.take_int() != OP_ERROR:
-        return 0
+        return None
     reader.at = start
-    return next(result.err for result in take_multi(reader) if result.err)
+    return next((index, result.err) for index, result in enumerate(take_multi(reader)) if result.err)

@@ -4,6 +4,7 @@
     /state/NAME/clients/ID         ephemeral: an instance that uses the state
     /state/NAME/clients/command    ephemeral: the `synod state` command that is changing it
     /state/NAME/clients/has-calls  persistent, from the first stored call until the state is deleted
+    /state/NAME/receipt-ID         ephemeral: the receipt of a system's commits. A service uses `clients/ID`
 
 An instance first creates its znode, and then checks the location. A command creates its znode in a transaction that
 deletes and recreates `clients`, which fails if a client is in it. So an existing location changes only while no instance
@@ -338,7 +339,7 @@ class LocatedStore:
     async def refresh(self) -> None:
         """Find out whether the state has got tables, or an operator has deleted its znodes."""
         async with _in_time(self._locator.name), self._joining:
-            is_joined = (path := self.session_path) is not None and await self._cell.exists(path) is not None
+            is_joined = (member := self.member) is not None and await self._cell.exists(member.path) is not None
             await (self._note_location() if is_joined else self._join())
 
     async def has_others_from_before(self, zxid: int) -> bool:
@@ -351,7 +352,12 @@ class LocatedStore:
         path, (location, version) = self._path, await self._locator.read_version()
         if path is not None and path == self._path:
             has_tables = self._has_tables or location is None or location.has_tables
-            self._member = Member(path, None if has_tables else (self._locator.path, version))
+            self._member = Member(self._receipt_of(path), None if has_tables else (self._locator.path, version))
+
+    def _receipt_of(self, path: str) -> str:
+        """A receipt must have one writer, and the direct writes of a system use its znode below `clients`."""
+        has_direct_writes = self._locator.name.startswith("system:") and isinstance(self.store, CellStore)
+        return f"{self._locator.layout.root}/receipt-{path.rpartition('/')[2]}" if has_direct_writes else path
 
     async def _watch_location(self) -> None:
         while not self._cell.is_closed:
@@ -451,8 +457,9 @@ class LocatedStore:
         await self._cell.ensure_path(self._locator.clients_path)
         session_id = self._cell.session_id
         self._path = f"{self._locator.clients_path}/{self._client_name}-{session_id:x}"
-        with contextlib.suppress(NodeExists):
-            await self._cell.create(self._path, ephemeral=True)
+        for path in sorted({self._path, self._receipt_of(self._path)}):
+            with contextlib.suppress(NodeExists):
+                await self._cell.create(path, ephemeral=True)
         try:
             await self.check(settles=True)
             if self._has_tables:
@@ -465,8 +472,8 @@ class LocatedStore:
 
     async def _leave(self) -> None:
         path, self._path = self._path, None
-        if path is not None:
-            await self._locator.leave(path)
+        for own in () if path is None else sorted({path, self._receipt_of(path)}, reverse=True):
+            await self._locator.leave(own)
 
     async def check(self, *, settles: bool = False) -> bool:
         """Return whether the state exists. With `settles`, record the location of a new state.
