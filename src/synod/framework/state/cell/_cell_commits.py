@@ -1,6 +1,6 @@
 """A group of commits as one transaction of the cell. It needs nothing that Apache ZooKeeper lacks.
 
-    set            this session's znode below `clients`, at its version: the receipt
+    set            an ephemeral znode of this session, at its version: the receipt
     check          the fences of the writes that hold keys
     check          the guard of each queried table, and the stamp of each key that exists
     check or set   each key that exists, at its version; or delete it
@@ -44,9 +44,9 @@ from synod.base import (
     SessionExpired,
     SynodError,
     UserError,
-    error_for_code,
 )
 from synod.client import Unavailable
+from synod.client._internal import refused
 from synod.formats.state import HAS_CALLS, ID_DIGITS, StateValue, StoredCall
 from synod.framework.state import (
     EMPTY,
@@ -92,7 +92,7 @@ class Member(NamedTuple):
     """A process as a user of the state, in one session.
 
     Attributes:
-        path: its ephemeral znode below `clients`.
+        path: its receipt, an ephemeral znode that nothing else writes.
         without_tables: the location at a version that says that the state has no tables, or None if it may have some.
     """
 
@@ -111,7 +111,7 @@ class Membership(Protocol):
         ...
 
     async def refresh(self) -> None:
-        """Read the location again."""
+        """Read the location again, and join again if the member's znode was deleted."""
         ...
 
 
@@ -272,10 +272,12 @@ class CellCommits:
         return versions[: len(slots)] != [slot.version for slot in slots] or None in versions[len(slots) :]
 
     async def repair(self) -> None:
-        """Create the directories."""
+        """Create the directories and the receipt."""
+        self._receipt = None
         self._created.clear()
         with _as_unavailable():
             await self._store.prepare()
+            await self._membership.refresh()
             if await self._cell.exists(self._layout.root + "/clients/" + HAS_CALLS):
                 await self._store.calls.prepare()
 
@@ -359,7 +361,7 @@ class CellCommits:
         (path, version), self._receipt = receipt, None
         try:
             request = Multi((SetData(path, write, version), *changes))
-            code = await self._cell.submit(request, path, _take_error, timeout=REQUEST_S)
+            refusal = await self._cell.submit(request, path, _take_error, timeout=REQUEST_S)
         except OutcomeUnknown:
             if not await self._was_applied(path, version, write, changes):
                 raise Conflict("the transaction was lost, and can never apply") from None
@@ -367,9 +369,12 @@ class CellCommits:
             kind = UserError if isinstance(error, UserError) and not self._cell.is_closed else Unavailable
             raise unsaved(kind, "the write could not be sent to the cell", retry=True, source=error) from error
         else:
-            self._receipt = receipt if code else (path, version + 1)
-            if code:
-                raise await self._explained(code, changes)
+            self._receipt = receipt if refusal else (path, version + 1)
+            if refusal:
+                index, code = refusal
+                raise await self._explained(
+                    refused(request.changes[index].op, request.changes[index].path, code), changes
+                )
 
     async def _prepare(self, member: Member, guards: set[int]) -> tuple[str, int]:
         """Create missing guards, and return the receipt. If its version is unknown, advance it, which voids earlier attempts."""
@@ -402,12 +407,11 @@ class CellCommits:
                 return (await self._cell.get(path, timeout=REQUEST_S))[0] == write
             except (OutcomeUnknown, Unavailable):
                 continue
-            except NotApplied:  # the session has ended, but a znode may still have the ID
-                marked = [
-                    change.path for change in changes if isinstance(change, Create | SetData) and write in change.data
-                ]
+            except NotApplied:  # the session has ended, but each value has the ID or is a call with a unique name
+                values = {one.path: one.data for one in changes if isinstance(one, Create | SetData) and one.data}
                 with contextlib.suppress(SynodError):
-                    if any(one and write in one[0] for [one] in await self._read([[one] for one in marked], "")):
+                    found = await self._read([[one] for one in values], "") if values else []
+                    if any(one and one[0] == value for [one], value in zip(found, values.values(), strict=True)):
                         return True
                 break
         raise OutcomeUnknown(
@@ -415,13 +419,14 @@ class CellCommits:
             "read the state to find out."
         )
 
-    async def _explained(self, code: int, changes: list[Change]) -> SynodError:
-        error = error_for_code(code, f"error {code}")
+    async def _explained(self, error: SynodError, changes: list[Change]) -> SynodError:
         if isinstance(error, NoNode | NodeExists | BadVersion):
             return Conflict("a condition of the commit does not hold")
         if isinstance(error, QuotaExceeded):
             return await self._store.quota_error("the write", error, changes)
-        return unsaved(NotApplied, f"the cell refused the commit ({type(error).__name__})")
+        return unsaved(
+            UserError if isinstance(error, UserError) else NotApplied, "the cell refused the write", source=error
+        )
 
 
 def _create(path: str, value: bytes, ttl_ms: int | None) -> Create:
@@ -447,10 +452,10 @@ def _as_unavailable() -> Iterator[None]:
         raise _unavailable() from None
 
 
-def _take_error(reader: Reader) -> int:
-    """Return the code with which a transaction was rejected, or 0."""
+def _take_error(reader: Reader) -> tuple[int, int] | None:
+    """Return the index and the error code of the operation that has failed a transaction, if any."""
     start = reader.at
     if reader.take_int() != OP_ERROR:
-        return 0
+        return None
     reader.at = start
-    return next(result.err for result in take_multi(reader) if result.err)
+    return next((index, result.err) for index, result in enumerate(take_multi(reader)) if result.err)
