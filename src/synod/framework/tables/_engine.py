@@ -32,6 +32,10 @@ class Writer:
         ttl_s: the lifetime of keys that belong to no table.
         sender: takes the calls that they send.
         delivers: returns whether `sender` also delivers them.
+        views: returns the engine of their queries.
+
+    Attributes:
+        attempts: how many `Work` objects are not closed.
     """
 
     def __init__(
@@ -41,7 +45,9 @@ class Writer:
         ttl_s: float | None,
         sender: CallSender,
         delivers: Callable[[], bool],
+        views: Callable[[], Views],
     ) -> None:
+        self.views, self.attempts = views, 0
         self.located, self.sender, self._delivers = located, sender, delivers
         self._cell, self._path = located.locator.cell, f"{located.locator.layout.root}/turns"
         self.committer = Committer(located.backend(lambda key: one.ttl_s if (one := catalog.schema_of(key)) else ttl_s))

@@ -103,6 +103,7 @@ class Work:
         self.engine, self.writer, self._committer = engine, writer, writer.committer
         self.contention = contention or Contention(writer.popularity)
         self.root = Level(self)
+        writer.attempts += 1
         self.calls: list[StoredCall] = []
         self._records: dict[str, Record] = {}
         self._searches: list[TableSearch] = []
@@ -192,7 +193,7 @@ class Work:
         without = {record.key for record in self._known(schema) if record.may_be_listed}
         while True:
             version = self._committer.versions.get(schema.guard)
-            search = TableSearch(self.engine.views, schema, selection, version=version, limit=limit, without=without)
+            search = TableSearch(self.writer.views, schema, selection, version=version, limit=limit, without=without)
             await search.run()
             if not (clashes := {key for key, _ in search.rows if key in self._records}):
                 self._searches.append(search)
@@ -402,6 +403,7 @@ class Work:
         if self.is_committed is not None:
             return
         self.is_open, self.is_committed = False, is_committed
+        self.writer.attempts -= 1
         for record in self._records.values() if is_committed else ():
             if record.value is not None and not (self.own and record.key == self.own[1].key):
                 (self.engine.unsaved.add if outer is None else outer.keep)(record.schema, record.value)

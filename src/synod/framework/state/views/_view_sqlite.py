@@ -17,12 +17,12 @@ from typing import Any, Final
 
 from synod.base import SynodError, measure
 from synod.client import Cell, Unavailable
-from synod.client._internal import check_served, silence_of
+from synod.client._internal import barrier, check_served, silence_of
 from synod.framework.state import StateChange
 from synod.framework.state.changes import Feed
 from synod.framework.state.location import StateOptions
 
-from ._view_query import Query, ViewSpec
+from ._view_query import Query, Views, ViewSpec
 
 _log = logging.getLogger("synod.state")
 
@@ -39,6 +39,7 @@ _SLOW_S: Final = 0.01
 """Processor time of a slow statement. All other queries wait for it."""
 
 _SLICE_S: Final = 0.003
+_LAG_S: Final = 0.02
 _RETRY_S_MIN: Final = 1.0
 _RETRY_S_MAX: Final = 60.0
 
@@ -130,7 +131,11 @@ class SqliteViews:
                 f"{KEYS_MAX:,}",
             )
 
-    async def fetch(self, sql: str, query: Query) -> list[Any]:
+    def after(self, writer: Cell) -> Views:
+        """Return these views for the transactions of an edge site, which commit through a regular session."""
+        return _After(self, writer)
+
+    async def fetch(self, sql: str, query: Query, writer: Cell | None = None) -> list[Any]:
         """Run a statement, once the copy has every write that was acknowledged before this call."""
         if self._cell is not None:
             check_served(self._cell, f"the views of {self._name}")
@@ -140,7 +145,7 @@ class SqliteViews:
                 self._feed.extend(query.spec.prefix, query.spec.pattern)
         try:
             async with asyncio.timeout(WAIT_S):
-                feed = await self._catch_up(query.spec)
+                feed = await self._catch_up(query.spec, writer)
                 await self._lock.acquire()
         except TimeoutError:
             raise self._unavailable(query.spec) from None
@@ -149,13 +154,28 @@ class SqliteViews:
             raise self._unavailable(query.spec)
         return await self._select_and_release(sql, query)
 
-    async def _catch_up(self, spec: ViewSpec) -> Feed:
+    async def _catch_up(self, spec: ViewSpec, writer: Cell | None) -> Feed:
         """Wait until the copy is current. This is the only part of a query that waits for a replica."""
         while (feed := self._feed) is None or not self.is_loaded.is_set():
             await self.is_loaded.wait()
         await feed.extended(spec.pattern)
+        if writer is not None:
+            await self._reach(writer)
         await feed.barrier()
         return feed
+
+    async def _reach(self, writer: Cell) -> None:
+        """Wait until the feed's replica is current. A copy that is older than a guard would hide a write from the commit.
+
+        The feed's own session does not `sync`, because all queries would wait behind that while the site is offline.
+        """
+        await writer.sync()
+        zxid, cell = writer.session.last_zxid, self._cell
+        assert cell is not None
+        await barrier(cell)
+        while cell.session.last_zxid < zxid:  # the two sessions have different replicas
+            await asyncio.sleep(_LAG_S)
+            await barrier(cell)
 
     async def _select_and_release(self, sql: str, query: Query) -> list[Any]:
         thread = None
@@ -185,3 +205,17 @@ class SqliteViews:
         else:
             reason = "are still loading"
         return Unavailable(f"the views of {self._name} {reason}. Try again later.")
+
+
+class _After:
+    """The result of `SqliteViews.after`."""
+
+    def __init__(self, views: SqliteViews, writer: Cell) -> None:
+        self.dialects, self.is_loaded, self._views, self._writer = views.dialects, views.is_loaded, views, writer
+
+    async def run(self) -> None:
+        """Do nothing: the views are running."""
+
+    async def fetch(self, sql: str, query: Query) -> list[Any]:
+        """Run a statement."""
+        return await self._views.fetch(sql, query, self._writer)

@@ -5,7 +5,8 @@ An instance at a site is a client of its service, on a read-only session of the 
     client      session                                     purpose
     ----------  ------------------------------------------  ---------------------------------------------------------
     `_syncer`   read-only, so it causes no traffic          `sync`, which would delay the reads of the first client
-    `_caller`   regular, and closed after `CALLER_KEPT_S`   the ephemeral znode that allows calls of keyed functions
+    `_caller`   regular, and closed after `CALLER_KEPT_S`   the ephemeral znode that allows calls of keyed functions,
+                                                            and the commits of functions with `@app.transaction`
 
 A `sync` that succeeds proves two things: the link works, and the observer has every write that was acknowledged before. All
 instances of a site read that observer.
@@ -20,11 +21,12 @@ from collections.abc import Callable
 from typing import Final
 
 from synod.base import SECOND, SynodError, UserError
-from synod.client import Cell
+from synod.client import Cell, Unavailable
 from synod.client._internal import silence_of
 from synod.framework.service.asgi import Effects, Message, Problem, Send
 from synod.framework.service.peers import Links, NotSent, prove_write_access
 from synod.framework.shards import Directory, KeyRules
+from synod.framework.state import unsaved
 from synod.framework.state.location import StateOptions
 
 _log = logging.getLogger("synod.service._member")
@@ -77,10 +79,14 @@ class EdgeLink:
     Args:
         local: the instance's read-only client.
         connect: creates another client of the observer, given the options of `synod.connect`.
+
+    Attributes:
+        is_in_use: returns whether a transaction still needs the regular session.
     """
 
     def __init__(self, local: Cell, connect: Callable[..., Cell]) -> None:
         self.links = Links(CONNECT_S)
+        self.is_in_use: Callable[[], bool] = lambda: False
         self._local = local
         self._connect = connect
         self._loop = asyncio.get_running_loop()
@@ -170,16 +176,32 @@ class EdgeLink:
 
     async def prove_write_access(self, directory: Directory) -> tuple[bytes, bytes]:
         """Return the header for a call of a keyed function, or raise as `peers.prove_write_access` does."""
+        try:
+            caller = await self._regular_session()
+        except SynodError as error:
+            raise NotSent(f"this edge site could not open a session in the cell: {error}") from None
+        return await prove_write_access(directory, caller)
+
+    async def session_for_commits(self) -> Cell:
+        """Return the regular session for a transaction, or raise `Unavailable`."""
+        with contextlib.suppress(Unavailable):
+            if await self.is_online():
+                return await self._regular_session()
+        raise unsaved(Unavailable, "this edge site cannot reach its cell", "Try again later.")
+
+    async def _regular_session(self) -> Cell:
         async with self._opening:
             if self._caller is None:
-                try:
-                    self._caller = await self._connect(timeout=SYNC_S)
-                except SynodError as error:
-                    raise NotSent(f"this edge site could not open a session in the cell: {error}") from None
-            if self._idle is not None:
-                self._idle.cancel()
-            self._idle = self._loop.call_later(CALLER_KEPT_S, self._end_session)
-        return await prove_write_access(directory, self._caller)
+                self._caller = await self._connect(timeout=SYNC_S)
+            self._keep_session()
+            return self._caller
+
+    def _keep_session(self) -> None:
+        if self._idle is not None:
+            self._idle.cancel()
+        self._idle = self._loop.call_later(
+            CALLER_KEPT_S, lambda: self._keep_session() if self.is_in_use() else self._end_session()
+        )
 
     def _end_session(self) -> None:
         caller, self._caller = self._caller, None

@@ -321,7 +321,9 @@ class LocalInstance:
                 self._reader = reader_of(self._state_options, cell, self.service)
                 self.watchers = Watchers(self._reader)
                 if self._catalog is not None:
-                    self._open_tables(self._catalog, self._reader.located, self._outbox(self._reader.located))
+                    tables = self._open_tables(self._catalog, self._reader.located, self._outbox(self._reader.located))
+                    if self.edge is not None:
+                        tables.commit_through(self.edge, self._store_on)
                 if (job := current_job()) is not None and job.is_once:
                     # A migration precedes its instance's check. It would skip the hidden keys, and then count as done.
                     await check_and_record_keys(cell, self.service, self._reader, self._key_table, dry_run=True)
@@ -386,6 +388,11 @@ class LocalInstance:
         return Outbox(
             store, self.ownership, table, deliver, self.call_limits, self.receivers, is_pipelined=is_pipelined
         )
+
+    def _store_on(self, cell: Cell) -> tuple[LocatedStore, Outbox]:
+        assert self._state_options is not None
+        located = reader_of(self._state_options, cell, self.service).located
+        return located, self._outbox(located)
 
     def _open_tables(self, catalog: Catalog, located: LocatedStore, outbox: Outbox) -> InstanceTables:
         assert self._state_options is not None

@@ -7,11 +7,14 @@ from collections.abc import Awaitable, Callable
 from contextvars import Context
 
 from synod.base import UserError
+from synod.client import Cell
 from synod.framework.service.owned_keys.stored_calls import Outbox
 from synod.framework.state.cell import CellStore
 from synod.framework.state.location import LocatedStore
-from synod.framework.state.views import Views
+from synod.framework.state.views import SqliteViews, Views
 from synod.framework.tables import Catalog, CheckedStore, Engine, Writer, report_duplicates
+
+from ._edge import EdgeLink
 
 
 class InstanceTables:
@@ -37,17 +40,34 @@ class InstanceTables:
         self._located, self._ttl_s, self._outbox = located, ttl_s, outbox
         self._writer: Writer | None = None
         self._is_prepared = False
+        self._site: tuple[EdgeLink, Callable[[Cell], tuple[LocatedStore, Outbox]]] | None = None
         self._checks: asyncio.Task[None] | None = None
 
+    def commit_through(self, link: EdgeLink, store_on: Callable[[Cell], tuple[LocatedStore, Outbox]]) -> None:
+        """Use the regular session of an edge site. `store_on` returns the store and the outbox for such a session."""
+        self._site = link, store_on
+        link.is_in_use = lambda: self._writer is not None and self._writer.attempts > 0
+
     async def _joined_writer(self) -> Writer:
+        if self._site is not None:
+            link, store_on = self._site
+            if (cell := await link.session_for_commits()) is not self._located.locator.cell:
+                if self._writer is not None:
+                    self._writer.close()
+                (self._located, self._outbox), self._writer = store_on(cell), None
         await self._located.join()
         if self._writer is None:
             catalog, outbox = self.engine.catalog, self._outbox
-            self._writer = Writer(catalog, self._located, self._ttl_s, outbox, lambda: outbox.is_running)
+            self._writer = Writer(catalog, self._located, self._ttl_s, outbox, lambda: outbox.is_running, self._views)
+        writer = self._writer
         if not self._is_prepared:  # a script may precede the first instance
-            await self._writer.committer.backend.repair()
+            await writer.committer.backend.repair()
             self._is_prepared = True
-        return self._writer
+        return writer
+
+    def _views(self) -> Views:
+        views = self.engine.views()
+        return views.after(self._located.locator.cell) if self._site and isinstance(views, SqliteViews) else views
 
     async def open_for_writes(self) -> CheckedStore:
         """Prepare an instance, and return what loads its writes. Raise `UserError` if the store cannot serve its tables."""

@@ -1,0 +1,111 @@
+"""Tables at an edge site, in the simulator."""
+
+import asyncio
+import json
+from dataclasses import dataclass
+
+import pytest
+
+import synod
+from framework.service.shop_world import until
+from framework.service.writes import edge_world
+from framework.service.writes.edge_world import VOTER, run_at_site
+from synod.framework.service.owned_keys.instance import _edge
+
+
+@dataclass
+class User:
+    name: str
+    email: str | None = None
+    visits: int = 0
+
+
+class Shop:
+    def __init__(self, edge, place, hosts, _options):
+        self.service = app = synod.Service("shop", self._handle, cell=hosts, host="127.0.0.1")
+        self.users = users = app.table("/users/{name}", User, unique=["email"])
+        self._place = place
+
+        @app.task
+        async def greet():
+            edge.runs[place] += 1
+
+        @app.transaction
+        async def visit(name, email=None, *, takes_s=0):
+            user = await users.get(name) or await users.add(User(name, email))
+            await asyncio.sleep(takes_s)
+            user.visits += 1
+            greet.send()
+            return user.visits
+
+        self.visit = visit
+
+    async def _handle(self, scope, _receive, send):
+        body = json.dumps([self._place, await self.visit(scope["path"][1:])]).encode()
+        await send({"type": "http.response.start", "status": 200, "headers": []})
+        await send({"type": "http.response.body", "body": body})
+
+
+@pytest.fixture(autouse=True)
+def _with_tables(monkeypatch):
+    monkeypatch.setattr(edge_world, "Shop", Shop)
+
+
+def test_requests_run_in_the_cell_and_functions_at_the_site():
+    async def test(edge):
+        shop, users = edge.shop, edge.neighbor.users
+        assert (await edge.ask("/ann")).json == ["cell", 1]
+        assert await users.find(visits=1) == [User("ann", None, 1)]
+        assert await shop.visit("ann") == 2
+        assert await users.find(visits=2) == [await users.get("ann")] == [User("ann", None, 2)]
+        sent_at = edge.simulation.now
+        await until(lambda: edge.runs == {"cell": 2})
+        assert edge.simulation.now < sent_at + 2, "the instances do not wait for their next scan"
+
+        await asyncio.gather(*(place.visit("ann") for place in (shop, edge.neighbor, edge.in_cell[0]) * 3))
+        assert await shop.visit("ann") == 12
+
+        edge.cut()
+        await asyncio.sleep(5)
+        with pytest.raises(synod.NotApplied, match="this edge site cannot reach its cell"):
+            await shop.visit("ann")
+        assert (await edge.ask("/ann")).problem == (503, "no")
+        assert ((await shop.users.get("ann")).visits, await shop.users.count(visits=12)) == (12, 1)
+        await asyncio.sleep(35)
+        edge.mend()
+        await asyncio.sleep(10)
+        assert await shop.visit("ann") == 13
+
+    run_at_site(test)
+
+
+def test_the_session_for_commits_ends_when_no_transaction_needs_it(monkeypatch):
+    monkeypatch.setattr(_edge, "CALLER_KEPT_S", 3)
+
+    async def test(edge):
+        cell = edge.shop.service.cell
+        assert await edge.shop.visit("ann", takes_s=8) == 1
+        with_site = len(await cell.children("/state/shop/clients"))
+        await asyncio.sleep(5)
+        assert len(await cell.children("/state/shop/clients")) == with_site - 1
+        assert await edge.shop.visit("ann") == 2
+
+    run_at_site(test)
+
+
+@pytest.mark.parametrize("replica", ["observer", "voter"])
+def test_a_transaction_does_not_trust_a_copy_that_lags(replica):
+    """The session for commits may read a guard from a replica that is ahead of the site's copy."""
+
+    async def test(edge):
+        if replica == "voter":
+            edge.shop.service._instance.edge._connect = lambda **_: synod.connect(f"replica-{VOTER}:2181")
+        await edge.shop.visit("ann", "a@example.com")
+        await asyncio.sleep(1)
+        edge.delay_observer(0.3)
+        await edge.in_cell[0].visit("bob", "b@example.com")
+        assert await edge.shop.users.count() == 1
+        with pytest.raises(synod.Taken):
+            await edge.shop.visit("eve", "b@example.com")
+
+    run_at_site(test)
