@@ -11,7 +11,7 @@
     functions that are transactions, also in one another     `_functions`
     the commit of a write that holds a key                   `_entry`
     records that nothing will save                           `_reading`, `_unsaved`
-    records that are older than their `unique=`              `_duplicates`
+    records that are older than their `unique=` or `ttl_s=`  `_duplicates`, `_lifetime_changes`
     changing all records                                     `_migration`
     lifetimes under the clock of a test                      `_test_clock`
     progress on popular keys. Safety does not depend on it   `_turns`, `_contention`
@@ -29,6 +29,7 @@ from ._duplicates import report_duplicates
 from ._engine import Engine, Writer
 from ._entry import CheckedEntry, CheckedStore
 from ._functions import forced_restarts, run_transaction, run_transaction_blocking
+from ._lifetime_changes import report_lifetimes
 from ._reading import Reading
 from ._schema import Fields, Schema
 from ._table import RecordPage, Table
@@ -55,6 +56,7 @@ __all__ = [
     "fixture_lifetimes",
     "forced_restarts",
     "report_duplicates",
+    "report_lifetimes",
     "run_transaction",
     "run_transaction_blocking",
 ]

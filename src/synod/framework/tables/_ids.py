@@ -38,6 +38,7 @@ class IdField:
     Attributes:
         name: of the attribute.
         stored_names: under which a state may have the field, the preferred name first.
+        key_type: what a key template would declare for the field, if anything.
 
     Raises:
         UserError: the field's type has no text.
@@ -52,6 +53,7 @@ class IdField:
                 "datetime or an enum, and must be available at module level."
             )
         self._parse = parse
+        self.key_type = "int" if parse is int else "uuid" if parse is UUID else None
 
     def text(self, given: object) -> str | None:
         """Return the canonical text of an ID, or None if no record can have it."""

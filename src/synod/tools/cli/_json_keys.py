@@ -105,7 +105,8 @@ JSON_KEYS: Final = {
     "routes": (
         "`service`, `warnings`, and `routes`, each with `method`, `path`, `kind` (`writes`, `creates`, "
         "`unkeyed`, `read`, `websocket`, `unprotected` or `unknown`), `key` (a template or null) and "
-        "`options` (null, or `busy`, `wait_s`, `run_s`, `read_only`)."
+        "`options` (null, or `busy`, `wait_s`, `run_s`, `read_only`). With tables, a transaction has the kind `creates`, "
+        "and there is also `tables`, each with `key`, `model`, `index`, `unique` and `ttl_s`."
     ),
     "services": (
         "`services`, each with `name`, `shards`, `free`, `callers` (the number of callers that have reported) "

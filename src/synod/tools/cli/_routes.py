@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import sys
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -40,7 +41,7 @@ _INSTEAD_OF_A_KEY: Final = {
 @flag("--check", about="exit with code 1 if a write is unprotected, or if there is a warning about a key")
 @json_option
 def routes(app: str, name: str | None, keys: tuple[str, ...], factory: bool, check: bool, as_json: bool) -> None:
-    """List the routes of a service with their keys.
+    """List the routes of a service with their keys, and its tables.
 
     Requests with the same key run one at a time, and writes without a key are flagged. The application is imported but not
     started, so no cell is needed.
@@ -52,6 +53,16 @@ def routes(app: str, name: str | None, keys: tuple[str, ...], factory: bool, che
     with contextlib.redirect_stdout(sys.stderr):  # the application may print while it is imported
         service = load(app, name, keys, factory=factory)[1]
         rows, warnings = service.route_keys()
+    tables: list[dict[str, Any]] = [
+        {
+            "key": one.template,
+            "model": one.name,
+            "index": [fields for fields in one.spec.indexes if fields not in one.unique],
+            "unique": one.unique,
+            "ttl_s": one.ttl_s,
+        }
+        for one in service.table_schemas
+    ]
     unprotected = sum(row.kind == "unprotected" for row in rows)
     if unprotected:
         warnings.append(
@@ -59,9 +70,16 @@ def routes(app: str, name: str | None, keys: tuple[str, ...], factory: bool, che
             "@synod.writes() or @synod.creates(), or @synod.unkeyed() if no key is needed"
         )
     if as_json:
-        print_json({"service": service.name, "routes": [_as_json(row) for row in rows], "warnings": warnings})
+        listed = {"service": service.name, "routes": [_as_json(row) for row in rows], "warnings": warnings}
+        print_json(listed | ({"tables": tables} if tables else {}))
     else:
-        click.echo(_table(rows))
+        click.echo(_table(rows, has_tables=bool(tables)))
+        if tables:
+            lines = [
+                ("TABLE", "MODEL", "OPTIONS"),
+                *((one["key"], one["model"], _table_options(one)) for one in tables),
+            ]
+            click.echo("\n".join(["", *format_table(lines)]))
         for warning in warnings:
             click.echo(f"warning: {warning}", err=True)
     raise SystemExit(1 if check and warnings else 0)
@@ -76,12 +94,20 @@ def _options(row: RouteKey) -> dict[str, object]:
     return {name: value for name, value in options.items() if name != "key"}
 
 
-def _table(rows: list[RouteKey]) -> str:
+def _table_options(table: dict[str, Any]) -> str:
+    groups = [f"{name}={','.join(fields)}" for name in ("index", "unique") for fields in table[name]]
+    return " ".join([*groups, f"ttl_s={table['ttl_s']:.13g}"] if table["ttl_s"] else groups)
+
+
+def _table(rows: list[RouteKey], *, has_tables: bool) -> str:
     """Format the routes in columns. Methods of one path that have the same key and options share a line."""
     methods: dict[tuple[str, str, str], list[str]] = {}
     for row in rows:
         values = {name: f"{one:g}" if isinstance(one, float) else one for name, one in _options(row).items()}
         options = " ".join(name if one is True else f"{name}={one}" for name, one in values.items() if one is not False)
-        methods.setdefault((row.path, row.key or _INSTEAD_OF_A_KEY[row.kind], options), []).append(row.method)
+        key = row.key or _INSTEAD_OF_A_KEY[row.kind]
+        if has_tables and row.kind == "creates":  # it waits for no key
+            key, options = "(transaction)", re.sub(r"(busy|wait_s)=\S+ ", "", options)
+        methods.setdefault((row.path, key, options), []).append(row.method)
     lines = [("METHOD", "PATH", "KEY", "OPTIONS"), *((",".join(names), *rest) for rest, names in methods.items())]
     return "\n".join(format_table(lines))

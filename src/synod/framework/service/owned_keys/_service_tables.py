@@ -59,7 +59,7 @@ class ServiceTables:
             return table.key_of(spelled[table], texts)
 
         schema = Schema(template, model, index=index, unique=unique, ttl_s=ttl_s, spell=spell)
-        rule = table_rule(template)
+        rule = table_rule(template, {field.name: field.key_type for field in schema.ids if field.key_type})
         self.catalog.add(schema)
         self._keys.table_rules.append(rule)
         self._access.background.close()  # its client lacks the table

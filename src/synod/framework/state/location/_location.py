@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 from collections.abc import AsyncIterator, Collection
 from contextvars import Context
 from typing import Final
@@ -92,6 +93,17 @@ class Locator:
             await self.check_exclusive()
             change = Create(self.marker_path) if has_calls else Delete(self.marker_path)
             await self.cell.multi([Check(self.command_path), change])
+
+    async def lifetimes(self) -> dict[str, float | None]:
+        """Return the `ttl_s` of each table's shape at the latest start."""
+        with contextlib.suppress(NoNode, ValueError, TypeError):
+            return dict(json.loads((await self.cell.get(self.layout.lifetimes))[0]))
+        return {}
+
+    async def record_lifetimes(self, lifetimes: dict[str, float | None]) -> None:
+        """Set what `lifetimes` returns."""
+        await self.cell.ensure_path(self.layout.lifetimes)
+        await self.cell.set(self.layout.lifetimes, json.dumps(lifetimes).encode())
 
     async def settle(self, location: Location) -> Location:
         """Record the location of a new state, unless another instance was faster. Return what is recorded."""

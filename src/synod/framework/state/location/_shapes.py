@@ -112,7 +112,7 @@ async def _check_stored_keys(name: str, store: Store | StateReader, recorded: se
         raise UserError(
             f"the keys of {name} have changed from {old} to {' and '.join(unused)}, so requests would no longer find "
             f"stored keys such as {example!r:.100}. Nothing was changed. Keep the old keys with key= on the routes and "
-            f"functions. Or run `synod state {name} --export`, rewrite the keys in the file, delete the state with "
+            f"functions, or in the template of the table. Or run `synod state {name} --export`, rewrite the keys in the file, delete the state with "
             "--delete, and --import the file, while no instance runs (with --join, use --instances 0). "
             "If you have removed one route and added an unrelated one, deploy the "
             "removal first."

@@ -250,10 +250,12 @@ class PostgresRows:
             pass
 
     async def drop(self) -> None:
-        """Delete all rows, including the id, and the indexes of the views."""
+        """Delete all rows, including the id and the guards, and the indexes of the views."""
         await self.set_open(is_open=False)
         await self.clear()
         await drop_unused(self.database, self.name, 0)
+        if (await self.database.read("SELECT to_regclass($1) IS NOT NULL", "synod_state_guards"))[0][0]:
+            await self._change("DELETE FROM synod_state_guards WHERE name = $1", self.name)
         await self._change("DELETE FROM synod_state_names WHERE name = $1", self.name)
 
     async def _delete(self, condition: str, if_locked: str) -> None:

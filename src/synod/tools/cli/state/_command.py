@@ -408,9 +408,9 @@ async def _import(
         )
     if is_new:
         print_error(f"{admin.name} had no state before. If you expected some, check the name and the chroot")
-    elif any(row.expires_at is None for row in rows) and await admin.has_ttl():
+    elif option := await _missed_lifetime(admin, rows):
         print_error(
-            f"{admin.name} has state_ttl_s, but imported keys without expires_at do not expire until they change. To "
+            f"{admin.name} has {option}, but imported keys without expires_at do not expire until they change. To "
             "give them an expiry, repeat the import with --ttl and --overwrite"
         )
     matches = pattern_of(shapes).fullmatch
@@ -498,3 +498,13 @@ async def _forget(admin: StateAdmin, *, yes: bool) -> Result:
         )
     await admin.forget_database()
     return {"forgotten": admin.name}, f"the cell has forgotten where the state of {admin.name} is"
+
+
+async def _missed_lifetime(admin: StateAdmin, rows: list[Row]) -> str | None:
+    """Return the option by which the service gives a lifetime to a key that was imported without one."""
+    from synod.framework.state.location import pattern_of
+
+    keys, tables = [row.key for row in rows if row.expires_at is None], await admin.locator.lifetimes()
+    if any(map(pattern_of([shape for shape, ttl_s in tables.items() if ttl_s]).fullmatch, keys)):
+        return "a table with ttl_s"
+    return "state_ttl_s" if not all(map(pattern_of(tables).fullmatch, keys)) and await admin.has_ttl() else None

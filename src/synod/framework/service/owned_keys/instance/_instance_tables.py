@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable
 from contextvars import Context
 
-from synod.base import UserError
+from synod.base import SynodError, UserError
 from synod.client import Cell
 from synod.framework.service.owned_keys.stored_calls import Outbox
 from synod.framework.state.cell import CellStore
-from synod.framework.state.location import LocatedStore
+from synod.framework.state.location import LocatedStore, recorded_shapes
 from synod.framework.state.views import SqliteViews, Views
-from synod.framework.tables import Catalog, CheckedStore, Engine, Writer, report_duplicates
+from synod.framework.tables import Catalog, CheckedStore, Engine, Writer, report_duplicates, report_lifetimes
 
 from ._edge import EdgeLink
 
@@ -41,6 +42,7 @@ class InstanceTables:
         self._writer: Writer | None = None
         self._is_prepared = False
         self._site: tuple[EdgeLink, Callable[[Cell], tuple[LocatedStore, Outbox]]] | None = None
+        self._old_shapes: set[str] = set()
         self._checks: asyncio.Task[None] | None = None
 
     def commit_through(self, link: EdgeLink, store_on: Callable[[Cell], tuple[LocatedStore, Outbox]]) -> None:
@@ -79,13 +81,18 @@ class InstanceTables:
                 "ZooKeeper needs extendedTypesEnabled=true."
             )
         writer = await self._joined_writer()
+        self._old_shapes = await recorded_shapes(self._located.locator.cell, self.engine.catalog.service)
         writer.follow_calls(self._outbox.scan_soon)
         return CheckedStore(self.engine, writer)
 
     def note_started(self) -> None:
         """Start the checks that must not delay an instance."""
-        cell = self._located.locator.cell
-        self._checks = Context().run(cell.run_in_background, report_duplicates(self.engine, self._located))
+        self._checks = Context().run(self._located.locator.cell.run_in_background, self._check_records())
+
+    async def _check_records(self) -> None:
+        with contextlib.suppress(SynodError):
+            await report_lifetimes(self.engine.catalog, self._located.locator, self._old_shapes, self._ttl_s)
+        await report_duplicates(self.engine, self._located)
 
     def close(self) -> None:
         """Stop the background work."""
