@@ -1,0 +1,172 @@
+"""Tables beside the same FastAPI routes in SQL: `python -m bench.tables`.
+
+Each application has three instances, and callers are spread over them as by a plain load balancer. Tables keep their records in a
+cell of three replicas, or in PostgreSQL. The SQL routes use asyncpg and one PostgreSQL server with default settings. Nothing uses
+TLS. The applications take short turns, and a ratio is taken within each round, so that drift of the machine cancels. Above 1,
+tables are better. The CPU time is that of the instances and all their servers, for each request of a row, including the
+writes beside it. At the end, the money is audited, and no slot or number may have been given out twice.
+
+`--progress` measures other rows, which show that slow and large transactions neither starve nor stop the others.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import re
+import sys
+import tempfile
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from statistics import median
+from typing import Final
+
+from ._bank_load import audit
+from ._keyed_systems import settled_table
+from ._report import table, two_digits
+from ._state_systems import Instance, Postgres
+from ._tables_load import Bank, Callers
+from ._timers_systems import patient_cell
+from .figures._rounds import Effort, Result, require, take_turns
+
+INSTANCES: Final = 3
+SQL: Final = "SQL"
+IN_CELL: Final = "Tables in the cell"
+IN_POSTGRES: Final = "Tables in PostgreSQL"
+SYSTEMS: Final = {"sql": SQL, "cell": IN_CELL, "postgres": IN_POSTGRES}
+
+Rows = Mapping[str, Sequence[Callers]]
+
+_VISITS: Final = Callers("visit", 48, rate=500)
+ROWS: Final[Rows] = {
+    "Read": [Callers("show")],
+    "Write": [Callers("add")],
+    "Write with an `Idempotency-Key`": [Callers("once")],
+    "Transfer among 1,000 records": [Callers("pay")],
+    "Transfer among 4 records": [Callers("pay", among=4)],
+    "One popular record, 64 callers": [Callers("tip", 64, among=1)],
+    "Book if free, beside 500 writes per second": [Callers("book", 6), _VISITS],
+    "Count and add, beside 500 writes per second": [Callers("number", 3), _VISITS],
+}
+
+_RIVALS: Final = Callers("add", 6, among=1, rate=100)
+PROGRESS: Final[Rows] = {
+    **{
+        f"A handler of {seconds} s, beside 100 writes per second to its record": [
+            Callers("slow", 1, among=1, seconds=seconds),
+            _RIVALS,
+        ]
+        for seconds in (0.5, 3, 11)
+    },
+    "Reads of a record, beside its writer of 8 s": [Callers("show", 3, 1, rate=50), Callers("slow", 1, 1, seconds=8)],
+    "500 records, beside 40 logins and 40 small writes per second": [
+        Callers("batch", 1),
+        Callers("login", 3, rate=40),
+        Callers("add", 3, rate=40),
+    ],
+    "500 records, six at a time, beside the same": [
+        Callers("batch", 6),
+        Callers("login", 3, rate=40),
+        Callers("add", 3, rate=40),
+    ],
+}
+
+FULL: Final = Effort(turns=7, turn_s=1.0, size=1_000)
+SMOKE: Final = Effort(turns=1, turn_s=0.2, size=20)
+PROGRESS_EFFORT: Final = Effort(turns=1, turn_s=25.0, size=1_000)
+"""The others keep writing for as long as two attempts of the slowest handler take."""
+
+
+def compare(
+    directory: Path, effort: Effort, rows: Rows = ROWS, systems: Sequence[str] = tuple(SYSTEMS.values())
+) -> Result:
+    """Measure, and audit. A case is named `ROW: SYSTEM`."""
+    with ExitStack() as running:
+        cell, environment = running.enter_context(patient_cell(directory / "synod"))
+        postgres, versions = None, {}
+        if {SQL, IN_POSTGRES} & {*systems}:
+            require(Postgres.missing())
+            postgres = running.enter_context(Postgres(directory / "postgres", 1))
+            versions = {"PostgreSQL": postgres.version()}
+        servers = {SQL: {"store": postgres}, IN_CELL: {"cell": cell}, IN_POSTGRES: {"cell": cell, "store": postgres}}
+        banks = {}
+        for number, system in enumerate(systems):
+            app = f"bench._tables_app:{'sql' if system == SQL else 'tables'}"
+            front = Instance(directory / f"bank{number}", app, count=INSTANCES, environment=environment, **servers[system])
+            banks[system] = bank = Bank(running.enter_context(front), effort.size)
+            if system != SQL:
+                asyncio.run(settled_table(cell.hosts, front.name, INSTANCES))
+            audit(front, bank.books)  # creates the accounts, so that every measured write is an update
+        results = {}
+        for title, groups in rows.items():
+            print(title, file=sys.stderr)
+            if effort.turns > 1:
+                for bank in banks.values():
+                    bank.measure(groups, effort.turn_s / 4)
+            cases = {f"{title}: {name}": partial(bank.measure, groups, effort.turn_s) for name, bank in banks.items()}
+            results |= take_turns(cases, effort.turns)
+        for system, bank in banks.items():
+            for error, count in bank.errors.most_common(5):
+                print(f"{system}, {count} times, {error}", file=sys.stderr)
+            audit(bank.front, bank.books)
+            bank.check_grants()
+        return Result(results, versions, sum(bank.errors.total() for bank in banks.values()))
+
+
+def markdown(result: Result) -> str:
+    """Return a table with a line for each case. Rates and CPU times are medians of the turns."""
+    lines = []
+    for case, turns in result.turns.items():
+        title, _, system = case.rpartition(": ")
+        figures = {name: [turn[name] for turn in turns] for name in turns[0]}
+        rate = cpu = ""
+        if base := result.turns.get(f"{title}: {SQL}"):
+            rate = two_digits(median(own["rate"] / sql["rate"] for own, sql in zip(turns, base, strict=True)))
+            cpu = two_digits(median(sql["cpu_us"] / own["cpu_us"] for own, sql in zip(turns, base, strict=True)))
+        others = two_digits(median(figures["others_rate"])), two_digits(max(figures["others_slowest_ms"]))
+        lines.append(
+            [
+                title,
+                system,
+                *(two_digits(median(figures["rate"])), rate, two_digits(median(figures["cpu_us"])), cpu),
+                *(two_digits(max(figures["slowest_ms"])), str(sum(figures["failures"]))),
+                f"{median(figures['runs']):.2f}",
+                *(others if any(figures["others_rate"]) else ("", "")),
+            ]
+        )
+    head = ["Row", "Application", "Per second", "Ratio", "CPU time, µs", "Ratio", "Slowest, ms", "Failures"]
+    return table([*head, "Runs per request", "Others per second", "Their slowest, ms"], lines)
+
+
+def main(arguments: Sequence[str] | None = None) -> None:
+    """Parse the options, measure, and print. Exit with 1 if a request of the comparison has failed."""
+    parser = argparse.ArgumentParser(
+        prog="python -m bench.tables", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--smoke", action="store_true", help="only check that everything can be measured")
+    parser.add_argument("--progress", action="store_true", help="slow and large transactions, without SQL")
+    parser.add_argument("--rows", default="", help="only rows that match this regular expression")
+    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, help="the default is all that are installed")
+    parser.add_argument("--turns", type=int, help=f"of each case; the default is {FULL.turns}")
+    parser.add_argument("--seconds", type=float, help=f"of a turn; the default is {FULL.turn_s}")
+    parser.add_argument("--data", default="/var/tmp", help="a directory on the disk to use; the default is %(default)s")
+    options = parser.parse_args(arguments)
+    effort = SMOKE if options.smoke else PROGRESS_EFFORT if options.progress else FULL
+    effort = effort._replace(turns=options.turns or effort.turns, turn_s=options.seconds or effort.turn_s)
+    rows = {title: row for title, row in (PROGRESS if options.progress else ROWS).items() if re.search(options.rows, title)}
+    if not options.systems and (need := Postgres.missing()):
+        print(f"PostgreSQL is skipped: it needs {need}", file=sys.stderr)
+        options.systems = ["cell"]
+    systems = [SYSTEMS[name] for name in options.systems or SYSTEMS if not (options.progress and name == "sql")]
+    with tempfile.TemporaryDirectory(prefix="synod-bench-", dir=options.data) as name:
+        Path(name).chmod(0o711)  # PostgreSQL may run as another user
+        result = compare(Path(name), effort, rows, systems)
+    print(markdown(result))
+    if result.failed_writes and not options.progress:
+        sys.exit(f"{result.failed_writes} requests have failed.")
+
+
+if __name__ == "__main__":
+    main()
