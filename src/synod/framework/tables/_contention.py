@@ -3,11 +3,11 @@
 the transaction                                       it then
 ----------------------------------------------------  --------------------------------------------------------
 has lost once                                         runs again at once
-has lost twice                                        runs in a turn for what it has lost
+has lost twice, or is slow and has lost its write     runs in a turn for what it has lost
 has lost three times                                  runs in a turn for all that it has read
-reads a key that was often lost in the last second    waits briefly for a turn, because it would lose too
+reads a key whose writers often lost just now         waits for a turn, unless a slow handler is in line
 is still right, but its commit keeps being preceded   commits in a turn for those tables, without running again
-has lost too often, or twice with a slow handler      fails, and names the key
+has lost too often, or is too slow for a turn         fails, and names the key
 """
 
 from __future__ import annotations
@@ -28,8 +28,11 @@ CONTENTION_S_MAX: Final = 20.0
 
 _POPULAR_S: Final = 1.0
 _POPULAR_LOSSES: Final = 3
-_POPULAR_ATTEMPT_S_MAX: Final = 0.25
-"""Readers do not queue behind slower handlers."""
+_SLOW_S: Final = 0.25
+"""From this duration, a wasted attempt costs far more than a turn, and readers do not queue behind the handler."""
+
+_SETTLING: Final = 0.1
+"""A slow handler begins its turn this share of its duration late, so that the commits in flight have arrived."""
 
 _GROUP_MAX: Final = 8
 """So many popular keys that are used together share their turns."""
@@ -64,10 +67,14 @@ class Popularity:
             self._forget_at = now + _POPULAR_S
         entry = self._keys.setdefault(key, _Key(0, 0.0, frozenset([key_item(key)]), 0.0))
         entry.losses, entry.until, entry.attempt_s = entry.losses + 1, now + _POPULAR_S, attempt_s
-        together = [*filter(None, map(self.of, reads))] if self.of(key) else []
-        if len(group := entry.group.union(*(one.group for one in together))) <= _GROUP_MAX:
-            for one in self._keys.values() if group != entry.group or len(together) > 1 else ():
-                one.group = max(group, one.group)
+        if self.of(key) and 1 < len(group := self.groups_of(reads)) <= _GROUP_MAX:
+            for one in self._keys.values():
+                if one.group < group:
+                    one.group = group
+
+    def groups_of(self, keys: Collection[str]) -> Items:
+        """Return the items with which those of some keys that are popular share their turns."""
+        return frozenset().union(*(entry.group for entry in map(self.of, keys) if entry))
 
     def renew(self, keys: Collection[str]) -> None:
         """Keep keys popular, because a transaction has had to wait in order to write them."""
@@ -81,7 +88,8 @@ class Contention:
     ticket: Ticket | None = None
     losses = 0
     _items: Items = frozenset()
-    _give_up_at = 0.0
+    _writes: Collection[str] = ()
+    _give_up_at = _settle_s = 0.0
 
     def __init__(self, popularity: Popularity) -> None:
         self._popularity, self._turns = popularity, popularity.turns
@@ -96,19 +104,22 @@ class Contention:
         """Wait for the turn that the latest loss has asked for."""
         if self.ticket is not None:
             await self.ticket.wait()
+            if self._settle_s:
+                await asyncio.sleep(self._settle_s)
         self._began = self._popularity.now()
 
     async def before_read(self, key: str) -> None:
         """Wait for a turn if a key is popular, unless the attempt has one."""
-        if self.ticket is None and (entry := self._popularity.of(key)) is not None:
+        entry = self._popularity.of(key) if self.ticket is None else None
+        if entry is not None and not self._turns.is_held_long(entry.group, _SLOW_S):
             before = self._popularity.now()
-            self.ticket = self._turns.take(entry.group, entry.attempt_s, runs_handler=True)
-            await self.ticket.wait(_POPULAR_S)
+            self.ticket = self._turns.take(entry.group, entry.attempt_s, changes=entry.group)
+            await self.ticket.wait()
             self._began += self._popularity.now() - before
 
     async def before_commit(self, writes: Collection[str], searches: Sequence[Search]) -> float:
         """Wait for the claims that a commit would spoil. Return how long the attempt has run."""
-        now, crowded = self._popularity.now(), self._popularity.crowded_until
+        now, crowded, self._writes = self._popularity.now(), self._popularity.crowded_until, writes
         if self.ticket is None and any(crowded.get(search.guard, 0.0) > now for search in searches):
             await self._take_tables({search.guard for search in searches})
         await self._turns.give_way(writes, self.ticket)
@@ -123,9 +134,7 @@ class Contention:
         await self._take_tables(guards, commit_s)
 
     async def _take_tables(self, guards: Collection[int], commit_s: float = 0.0) -> None:
-        self.ticket = self._turns.take(
-            frozenset(map(table_item, guards)), commit_s, runs_handler=False, after=self.ticket
-        )
+        self.ticket = self._turns.take(frozenset(map(table_item, guards)), commit_s, changes=None, after=self.ticket)
         await self.ticket.wait()
 
     def after_loss(
@@ -133,21 +142,25 @@ class Contention:
     ) -> None:
         """Prepare the next attempt, or raise `Unavailable`."""
         self._count(collision)
-        if self.losses > 1 and attempt_s > ATTEMPT_S_MAX:
+        is_slow, is_writer = attempt_s >= _SLOW_S, collision.key in self._writes
+        needs_turn = self.losses > 1 or self.ticket is not None
+        if needs_turn and attempt_s > ATTEMPT_S_MAX:
             advice = f"Others wait for a transaction only if it takes less than {ATTEMPT_S_MAX:g} s. Move slow work to a task."
             raise unsaved(Unavailable, f"{collision.cause} while this transaction ran for {attempt_s:.1f} s", advice)
         if collision.is_query:
             self._items |= {table_item(search.guard) for search in searches if search.what == collision.key}
         elif collision.key:
             self._items |= {key_item(collision.key)}
-            if attempt_s < _POPULAR_ATTEMPT_S_MAX:
+            if is_writer and not is_slow:
                 self._popularity.note_loss(collision.key, reads, attempt_s)
         if self.losses > 2:
             self._items |= {*map(key_item, reads), *(table_item(search.guard) for search in searches)}
         spoiled, self.ticket = self.ticket, None
-        if self._items and (self.losses > 1 or spoiled is not None):
-            items = self._items.union(*(entry.group for entry in map(self._popularity.of, reads) if entry))
-            self.ticket = self._turns.take(items, attempt_s, runs_handler=True, after=spoiled)
+        if self._items and (needs_turn or (is_writer and is_slow and attempt_s <= ATTEMPT_S_MAX)):
+            items = self._items | self._popularity.groups_of(reads)
+            changes = frozenset(map(key_item, self._writes))
+            self.ticket = self._turns.take(items, attempt_s, changes=changes, after=spoiled)
+            self._settle_s = is_slow * _SETTLING * attempt_s
         elif spoiled is not None:
             spoiled.close()
 

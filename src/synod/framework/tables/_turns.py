@@ -5,16 +5,17 @@ A *claim* is an ephemeral, sequential child of `/state/NAME/turns`, which all pr
 ignores it, so a machine that loses power delays the others only that long.
 
 A *ticket* is one transaction's share of a claim. The tickets of a claim run one after another, each from the unsaved result of the
-one before, and commit in groups. Any other commit that would change a reserved item first waits for the claims that it finds.
-Reads never wait because of a claim.
+one before, and commit in groups. Those that change nothing of each other's run together. Any other commit that would change a
+reserved item first waits for the claims that it finds. Reads never wait because of a claim.
 
 A claim has all its items from the start, and the holder of a ticket waits only for earlier claims. So there is no deadlock.
-Start with `Turns.take`, then `Turns._advance`.
+Start with `Turns.take`, then `Turns.advance`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import bisect
 import contextlib
 import math
 import re
@@ -38,8 +39,8 @@ ATTEMPT_S_MAX: Final = 5.0
 PATIENCE_S: Final = 10.0
 """After waiting so long, a transaction continues without its turn."""
 
-_ATTEMPTS_PER_CLAIM: Final = 2.5
-"""A commit that was in flight when the claim was granted can still spoil the first attempt."""
+_MARGIN: Final = 1.5
+"""An attempt may take so many times as long as the one before."""
 
 _ITEMS_MAX: Final = 32
 """A claim for more keys reserves their tables."""
@@ -75,33 +76,41 @@ class _Claim:
         self.runs_handlers = True
         self.has_begun = False
 
+    def add(self, ticket: Ticket) -> None:
+        assert self.tickets is not None
+        ticket.claim = self
+        bisect.insort(self.tickets, ticket, key=lambda one: one.since)
+
     def fits(self, ticket: Ticket) -> bool:
-        is_long_enough = self.seconds >= CLAIM_S / 2 + 2 * ticket.attempt_s
+        is_alike = self.seconds >= ticket.needs_s and self.runs_handlers == ticket.runs_handler
         is_covered = all(item in self.items or item[:3] in self.items for item in ticket.items)
-        return is_long_enough and is_covered and self.runs_handlers == ticket.runs_handler and not self.ended.done()
+        return is_covered and is_alike and not self.ended.done()
 
 
 class Ticket:
     """A transaction's place in a claim. Always `close` it.
 
     Attributes:
-        attempt_s: how long its handler probably runs.
+        changes: the items that its handler will probably change.
+        needs_s: how much of its claim's duration must be left when it begins.
         runs_handler: False if the transaction has run, and only needs a quiet moment for its commit.
+        since: when it got in line. It keeps that place if it has to move to a later claim.
         has_waited: whether others were ahead of it.
     """
 
     claim: _Claim
 
-    def __init__(self, turns: Turns, items: Items, attempt_s: float, *, runs_handler: bool) -> None:
-        self.items, self.attempt_s, self.runs_handler = items, attempt_s, runs_handler
+    def __init__(self, turns: Turns, items: Items, changes: Items | None, attempt_s: float) -> None:
+        self.items, self.changes, self.runs_handler = items, changes or frozenset(), changes is not None
+        self.needs_s = CLAIM_S / 2 + _MARGIN * min(attempt_s, ATTEMPT_S_MAX)
         self.has_waited = self.is_repeat = self.has_passed_on = False
         self.begun: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._turns = turns
+        self.since, self._turns = self.begun.get_loop().time(), turns
 
-    async def wait(self, patience_s: float = PATIENCE_S) -> None:
-        """Wait until the turn begins, or for so long."""
+    async def wait(self) -> None:
+        """Wait until the turn begins, or leave the line after `PATIENCE_S`."""
         if not self.begun.done():
-            await asyncio.wait([self.begun], timeout=patience_s)
+            await asyncio.wait([self.begun], timeout=PATIENCE_S)
         if not self.begun.done():
             self.close()
 
@@ -132,14 +141,18 @@ class Turns:
         if self._timer is not None:
             self._timer.cancel()
 
-    def take(self, items: Items, attempt_s: float, *, runs_handler: bool, after: Ticket | None = None) -> Ticket:
-        """Get in line. `after` is a ticket whose turn was spoiled: its transaction may stay in the same claim once."""
+    def take(self, items: Items, attempt_s: float, *, changes: Items | None, after: Ticket | None = None) -> Ticket:
+        """Get in line. `changes` is None if no handler runs in the turn.
+
+        `after` is a ticket whose turn was spoiled, as by a commit that was in flight when its claim was granted. Its transaction
+        may stay in that claim once.
+        """
         if len(items) > _ITEMS_MAX:
             items = frozenset(sorted({item[:3] for item in items})[:_ITEMS_MAX])
-        ticket = Ticket(self, items, min(attempt_s, ATTEMPT_S_MAX), runs_handler=runs_handler)
+        ticket = Ticket(self, items, changes, attempt_s)
         if after is not None and not after.is_repeat and after.claim.tickets and after.claim.fits(ticket):
-            ticket.claim, ticket.is_repeat = after.claim, True
-            after.claim.tickets.append(ticket)
+            ticket.is_repeat = True
+            after.claim.add(ticket)
         else:
             self._line_up(ticket)
         if after is not None:
@@ -151,18 +164,22 @@ class Turns:
         own = (claim for claim in self._claims.values() if claim.tickets and claim.granted_at is None)
         if (claim := next((claim for claim in own if claim.fits(ticket)), None)) is None:
             token = self._cell.draw_name()[:12]
-            claim = self._claims[token] = _Claim(token, CLAIM_S + _ATTEMPTS_PER_CLAIM * ticket.attempt_s, ticket.items)
+            claim = self._claims[token] = _Claim(token, CLAIM_S / 2 + ticket.needs_s, ticket.items)
             claim.tickets, claim.runs_handlers = [], ticket.runs_handler
             Context().run(self._cell.run_in_background, self._publish(claim))
-        assert claim.tickets is not None
-        ticket.claim = claim
-        claim.tickets.append(ticket)
+        claim.add(ticket)
+
+    def is_held_long(self, items: Items, attempt_s: float) -> bool:
+        """Return whether a claim on some items is for a handler that takes longer than `attempt_s`."""
+        live = (claim for claim in self._claims.values() if not claim.ended.done())
+        return any(claim.seconds > CLAIM_S + _MARGIN * attempt_s and _overlap(claim.items, items) for claim in live)
 
     async def give_way(self, keys: Iterable[str], ticket: Ticket | None) -> None:
         """Wait for the claims that a commit to these keys would spoil. One committer orders the commits of this process."""
         if not self._claims:
             return
-        items, own = frozenset(map(key_item, keys)), math.inf if ticket is None else ticket.claim.number
+        items = frozenset(map(key_item, keys))
+        own = ticket.claim.number if ticket is not None and ticket.begun.done() else math.inf
         ahead = [
             claim.ended
             for claim in self._claims.values()
@@ -197,20 +214,20 @@ class Turns:
         self._timer = None if due == math.inf else self._loop.call_at(due + 0.001, self.advance, context=Context())
 
     def _start_tickets(self, claim: _Claim, tickets: list[Ticket], *, left_s: float) -> None:
-        running: list[Items] = []
+        running: list[Ticket] = []
         for ticket in [*tickets]:
             if not ticket.begun.done():
-                if claim.has_begun and left_s < CLAIM_S / 2 + ticket.attempt_s:
+                if claim.has_begun and left_s < ticket.needs_s:
                     tickets.remove(ticket)
                     self._line_up(ticket)
                     continue
-                if any(_overlap(ticket.items, items) for items in running):
+                if any(_overlap(ticket.items, one.changes) or _overlap(ticket.changes, one.items) for one in running):
                     ticket.has_waited = True
                     continue
                 claim.has_begun = True
                 ticket.begun.set_result(None)
-            if ticket.runs_handler and not ticket.has_passed_on:
-                running.append(ticket.items)
+            if not ticket.has_passed_on:
+                running.append(ticket)
 
     # -- the cell -------------------------------------------------------------------------------------
 
