@@ -47,6 +47,42 @@ async def credit(sku: str, number: int) -> None:
     synod.state().setdefault("writes", []).append(number)
 """
 
+TABLES_APP: Final = """
+import asyncio, socket
+from dataclasses import dataclass, field
+import synod
+from starlette.applications import Starlette
+from starlette.responses import JSONResponse, PlainTextResponse
+from starlette.routing import Route
+
+@dataclass
+class Item:
+    sku: str
+    writes: list[int] = field(default_factory=list)
+    count: int = 0
+
+async def load(sku):
+    return await items.get(sku) or await items.add(Item(sku))
+
+async def item(request):
+    if request.method == "GET":
+        return JSONResponse((await items.get(request.path_params["sku"])).writes)
+    number, first = int(request.query_params["number"]), await load(request.path_params["sku"])
+    await asyncio.sleep(0.005)
+    first.writes.append(number)
+    if "to" in request.query_params:
+        (await load(request.query_params["to"])).writes.append(number)
+    return PlainTextResponse("")
+
+async def count(request):
+    (await load(request.path_params["sku"])).count += 1
+    return PlainTextResponse(socket.gethostname())
+
+routes = [Route("/items/{sku}", item, methods=["GET", "POST"]), Route("/items/{sku}/count", count, methods=["POST"])]
+app = synod.Service("shop", Starlette(routes=routes), %s)
+items = app.table("/items/{sku}", Item)
+"""
+
 KEYS: Final = range(60)
 """Transfers use the upper half. A write of one key therefore never waits behind a transfer."""
 

@@ -12,6 +12,8 @@ half of them have an `Idempotency-Key`. Each turn starts a new cell, and ends wi
 of the turns, with the worst in parentheses, and the counts are totals. If the callers' own lag is above about 0.1 s in `power`,
 this computer was too busy for exact times.
 
+`--tables` runs the same writes on a table.
+
 `--against CHECKOUT` also measures the source of another checkout. In `cost`, both cells then run at the same time and take short
 turns, so that drift of the computer cancels. `--against .` shows the noise.
 """
@@ -39,7 +41,7 @@ from synod.processes import dying_with_parent
 from synod.tools.torment import why_no_namespaces
 
 from ._join_machines import Cluster, cluster_of, until
-from ._outage_load import APP, KEYS, SteadyCallers, Write, audit, owners, write_until
+from ._outage_load import APP, KEYS, TABLES_APP, SteadyCallers, Write, audit, owners, write_until
 from ._proc import tree_cpu_s
 
 HERE: Final = Path(__file__).parents[1]
@@ -67,11 +69,12 @@ class Turn(NamedTuple):
 @contextlib.asynccontextmanager
 async def machines_of(names: str, options: argparse.Namespace) -> AsyncIterator[Cluster]:
     with tempfile.TemporaryDirectory(dir=options.data) as directory:
-        async with cluster_of(Path(directory), names, APP % options.service) as cluster:
+        app = TABLES_APP % options.service if options.tables else APP % (options.service or "atomic=True")
+        async with cluster_of(Path(directory), names, app) as cluster:
             yield cluster
 
 
-async def start(cluster: Cluster, names: str, checkout: Path) -> dict[int, str]:
+async def start(cluster: Cluster, names: str, checkout: Path, *, has_owners: bool = True) -> dict[int, str]:
     """Run a checkout on three machines. Return the owner of each key, once the keys have stopped moving."""
     with mock.patch.dict(os.environ, PYTHONPATH=str(checkout / "src")):
         cluster.start(names, names)
@@ -81,7 +84,7 @@ async def start(cluster: Cluster, names: str, checkout: Path) -> dict[int, str]:
     async def have_settled() -> bool:
         nonlocal latest
         earlier, latest = latest, await owners(cluster[names[0]].address)
-        return latest == earlier and len(latest) == len(KEYS) and set(latest.values()) == set(names)
+        return latest == earlier and len(latest) == len(KEYS) and (not has_owners or set(latest.values()) == set(names))
 
     await until(have_settled, f"the sharing of the keys among {names}", every_s=0.5)
     return latest
@@ -120,7 +123,7 @@ async def turn(role: str | None, checkout: Path, options: argparse.Namespace) ->
         def takeovers() -> int:
             return sum(cluster[name].log.read_text().count(TAKEOVER) for name in names)
 
-        await start(cluster, names, checkout)
+        await start(cluster, names, checkout, has_owners=not options.tables)
         victim = None if role is None else await machine_with(role, cluster, names)
         callers = SteadyCallers([cluster[name].address for name in names if name != victim])
         with contextlib.ExitStack() as fault:
@@ -206,7 +209,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
         prog="python -m bench.outage", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("scenario", choices=DEFAULTS)
-    parser.add_argument("--service", default="atomic=True", help="more arguments of `Service` (default: %(default)s)")
+    parser.add_argument("--service", default="", help="more arguments of `Service` (default for keys: atomic=True)")
+    parser.add_argument("--tables", action="store_true", help="keep the state in a table, whose records have no owner")
     parser.add_argument("--against", type=lambda path: Path(path).resolve(), metavar="CHECKOUT", help="to compare with")
     parser.add_argument("--turns", type=int, help="of each row")
     parser.add_argument("--seconds", type=float, help="measured time of a turn")
@@ -219,6 +223,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
         parser.error(f"{options.against} is not a checkout of synod")
     if options.against and options.scenario == "cost" and options.turns < 2:
         parser.error("a comparison needs at least 2 turns")
+    if options.tables and options.scenario == "cost":
+        parser.error("tables forward no write; use `python -m bench.tables`")
     if reason := why_no_namespaces():
         parser.error(f"cannot create network namespaces: {reason}")
     checkouts = [HERE, options.against] if options.against else [HERE]

@@ -94,7 +94,9 @@ def compare(
         banks = {}
         for number, system in enumerate(systems):
             app = f"bench._tables_app:{'sql' if system == SQL else 'tables'}"
-            front = Instance(directory / f"bank{number}", app, count=INSTANCES, environment=environment, **servers[system])
+            front = Instance(
+                directory / f"bank{number}", app, count=INSTANCES, environment=environment, **servers[system]
+            )
             banks[system] = bank = Bank(running.enter_context(front), effort.size)
             if system != SQL:
                 asyncio.run(settled_table(cell.hosts, front.name, INSTANCES))
@@ -155,7 +157,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
     options = parser.parse_args(arguments)
     effort = SMOKE if options.smoke else PROGRESS_EFFORT if options.progress else FULL
     effort = effort._replace(turns=options.turns or effort.turns, turn_s=options.seconds or effort.turn_s)
-    rows = {title: row for title, row in (PROGRESS if options.progress else ROWS).items() if re.search(options.rows, title)}
+    rows = {
+        title: row for title, row in (PROGRESS if options.progress else ROWS).items() if re.search(options.rows, title)
+    }
     if not options.systems and (need := Postgres.missing()):
         print(f"PostgreSQL is skipped: it needs {need}", file=sys.stderr)
         options.systems = ["cell"]

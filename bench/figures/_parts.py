@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 import synod.wire
+from bench import tables
 from bench._edge_costs import edge_costs
 from bench._proc import disk
 from bench._report import machine
@@ -36,6 +37,7 @@ PARTS: Final = {
     "state": (_services.stores, Effort(turns=11, turn_s=0.5, size=1_000)),
     "popular": (_popular_key.compare, Effort(turns=11, turn_s=0.7)),
     "transfers": (_transfers.compare, Effort(turns=9, turn_s=0.6, size=1_000)),
+    "tables": (tables.compare, tables.FULL),
     "lists": (_lists.compare, Effort(turns=5, turn_s=0.6, size=200_000)),
     "timers": (_services.stored_calls, Effort(turns=3, turn_s=3, size=10_000)),
     "requests": (_requests.compare, Effort(turns=5, turn_s=0.4, jvm_warm_s=20)),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from statistics import median
 
+from bench import tables as records
 from bench._state_report import CELL
 from bench._timers_cost import ROUTES
 
@@ -28,6 +29,7 @@ def tables(parts: Mapping[str, Part]) -> dict[str, Table]:
         **_failover(parts),
         **_memory(parts["memory"]),
         "keyed writes": _keyed_writes(parts["keyed"]),
+        **(_records(parts["tables"]) if "tables" in parts else {}),
         "state": _state(parts["state"]),
         "popular key": _relative(
             parts["popular"], "One key, 64 callers", {"rate": "Writes per second", "p99_ms": "p99, ms"}
@@ -154,6 +156,21 @@ def _relative(part: Part, head: str, columns: Mapping[str, str]) -> Table:
         for case in part.cases
     ]
     return [[head, columns[first], "Relative to the first row", columns[second]], *rows]
+
+
+def _records(part: Part) -> dict[str, Table]:
+    systems = records.IN_CELL, records.IN_POSTGRES
+
+    def row(title: str, system: str) -> list[str | float]:
+        case, base = f"{title}: {system}", f"{title}: {records.SQL}"
+        figures = part.median(case), part.ratio(case, base), part.ratio(base, case, "cpu_us")
+        return [title, *figures, max(part.cases[case]["slowest_ms"]), part.median(case, "runs")]
+
+    head = "Requests per second", "Relative to SQL", "Requests per CPU second, relative to SQL", "Slowest, ms"
+    return {
+        system.lower(): [[system, *head, "Handler runs per request"], *(row(title, system) for title in records.ROWS)]
+        for system in systems
+    }
 
 
 def _transactions(part: Part) -> Table:

@@ -37,7 +37,12 @@ def test_the_log_still_has_the_words_that_count_takeovers():
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("arguments", "rows"),
-    [("power --turns 1 --seconds 1", 2), ("busy --busy 1 --seconds 1", 1), ("cost --turns 2 --against .", 2)],
+    [
+        ("power --turns 1 --seconds 1", 2),
+        ("power --tables --turns 1 --seconds 1", 2),
+        ("busy --busy 1 --seconds 1", 1),
+        ("cost --turns 2 --against .", 2),
+    ],
 )
 def test_the_benchmark_runs(arguments, rows, tmp_path):
     command = [sys.executable, "-m", "bench.outage", *arguments.split(), "--data", tmp_path]
