@@ -21,10 +21,14 @@ async def on_loop(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T])
 
 def wait_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine on the instance's event loop, and block this thread until it has ended."""
+    future = asyncio.run_coroutine_threadsafe(work, loop)
     try:
-        return asyncio.run_coroutine_threadsafe(work, loop).result()
+        return future.result()
     except CancelledError:
         raise OutcomeUnknown("the instance has stopped while this thread was waiting for it") from None
+    except KeyboardInterrupt:  # an interactive shell continues
+        future.cancel()
+        raise
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:

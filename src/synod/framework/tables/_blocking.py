@@ -20,9 +20,9 @@ R = TypeVar("R")
 
 def _unwrapped(value: Any) -> object:  # noqa: ANN401 -- an object of a framework
     """Return what a proxy stands for, such as `request.user` in Django or `current_user` in Flask. It may load that now."""
-    if isinstance(value, getattr(sys.modules.get("werkzeug.local"), "LocalProxy", ())):
+    if issubclass(type(value), getattr(sys.modules.get("werkzeug.local"), "LocalProxy", ())):
         return value._get_current_object()  # noqa: SLF001 -- it is documented
-    if isinstance(value, getattr(sys.modules.get("django.utils.functional"), "LazyObject", ())):
+    if issubclass(type(value), getattr(sys.modules.get("django.utils.functional"), "LazyObject", ())):
         _ = value.__class__
         return getattr(value, "_wrapped", value)
     return value

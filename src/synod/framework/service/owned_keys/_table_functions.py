@@ -10,7 +10,7 @@ import functools
 import inspect
 from collections.abc import Awaitable, Callable, Iterator
 from datetime import timedelta
-from typing import Any, Final, ParamSpec, Protocol, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, Protocol, Self, TypeVar, overload
 
 from synod.base import NotApplied, UserError
 from synod.client import rng_here
@@ -22,6 +22,8 @@ from synod.framework.tables import Catalog, run_transaction, run_transaction_blo
 from ._functions import KeyedFunction
 
 P = ParamSpec("P")
+Q = ParamSpec("Q")
+S = TypeVar("S")
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 
@@ -102,6 +104,13 @@ class TransactionFunction(Protocol[P, R_co]):
             OutcomeUnknown: The store did not confirm the commit.
         """
         ...
+
+    @overload
+    def __get__(self, instance: None, owner: type, /) -> Self: ...
+    @overload
+    def __get__(
+        self: TransactionFunction[Concatenate[S, Q], R], instance: S, owner: type | None = None, /
+    ) -> Callable[Q, R]: ...
 
     def send(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Store a call as `Task.send` does. Its changes are applied exactly once."""

@@ -37,6 +37,7 @@ from synod.base import (
     QuotaExceeded,
     SessionExpired,
     SynodError,
+    Unimplemented,
     UserError,
     error_for_code,
 )
@@ -262,6 +263,9 @@ class CellCommits:
             return Conflict("a condition of the commit does not hold")
         if isinstance(error, QuotaExceeded):
             return await self._store.quota_error("the transaction", error, changes)
+        if isinstance(error, Unimplemented):
+            cause = "a table with ttl_s needs znodes with a time to live, which the server lacks"
+            return unsaved(UserError, cause, "Apache ZooKeeper needs extendedTypesEnabled=true.")
         return unsaved(NotApplied, f"the cell refused the commit ({type(error).__name__})")
 
 

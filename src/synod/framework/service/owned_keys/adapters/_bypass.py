@@ -134,7 +134,8 @@ class Detour(Generic[T]):
         attempt = _Attempt(scope, copy_context(), Future())
         attempt.outcome.set_running_or_notify_cancel()
         self._attempts.put(attempt)
-        status, headers, body, _ = self._latest = await asyncio.wrap_future(attempt.outcome)
+        response = await asyncio.wrap_future(attempt.outcome)
+        self._latest, (status, headers, body, _) = response, response
         encoded = [(name.lower().encode("latin-1"), value.encode("latin-1")) for name, value in headers]
         await send({"type": "http.response.start", "status": status, "headers": encoded})
         await send({"type": "http.response.body", "body": body})
