@@ -78,7 +78,7 @@ def test_a_script_keeps_one_session_until_it_is_idle(synod_cell, monkeypatch):
 
 def test_a_script_follows_the_configured_cell_and_later_tables(synod_cell, monkeypatch):
     bank = Bank()
-    with CellFixture() as other:
+    with CellFixture():
         bank.deposit("ann")
         closed = bank.app.table("/closed/{name}", Account).blocking
         assert (closed.count(), bank.accounts.count()) == (0, 1)
