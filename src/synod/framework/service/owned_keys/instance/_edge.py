@@ -199,9 +199,13 @@ class EdgeLink:
     def _keep_session(self) -> None:
         if self._idle is not None:
             self._idle.cancel()
-        self._idle = self._loop.call_later(
-            CALLER_KEPT_S, lambda: self._keep_session() if self.is_in_use() else self._end_session()
-        )
+        self._idle = self._loop.call_later(CALLER_KEPT_S, self._end_unless_used)
+
+    def _end_unless_used(self) -> None:
+        if self.is_in_use():
+            self._keep_session()
+        else:
+            self._end_session()
 
     def _end_session(self) -> None:
         caller, self._caller = self._caller, None
