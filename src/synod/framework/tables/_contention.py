@@ -26,6 +26,9 @@ LOSSES_MAX: Final = 12
 CONTENTION_S_MAX: Final = 20.0
 """A transaction gives up after so many losses, or this long after its first."""
 
+_UNSHARED_LOSSES_MAX: Final = 30
+"""Without the cell, the processes race for a popular key in PostgreSQL, and about every second attempt loses."""
+
 _POPULAR_S: Final = 1.0
 _POPULAR_LOSSES: Final = 3
 _SLOW_S: Final = 0.25
@@ -167,5 +170,6 @@ class Contention:
     def _count(self, collision: Collision) -> None:
         self.losses += 1
         self._give_up_at = self._give_up_at or self._popularity.now() + CONTENTION_S_MAX
-        if self.losses > LOSSES_MAX or self._popularity.now() > self._give_up_at:
+        losses_max = LOSSES_MAX if self._turns.are_shared else _UNSHARED_LOSSES_MAX
+        if self.losses > losses_max or self._popularity.now() > self._give_up_at:
             raise unsaved(Unavailable, f"{collision.cause} during each of {self.losses} attempts", "Try again later.")

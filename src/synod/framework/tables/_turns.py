@@ -135,6 +135,11 @@ class Turns:
         self._timer: asyncio.TimerHandle | None = None
         self._watching = Context().run(cell.run_in_background, self._watch())
 
+    @property
+    def are_shared(self) -> bool:
+        """Whether other processes can learn of new claims."""
+        return self._cell.state == "connected"
+
     def close(self) -> None:
         """Stop following the claims."""
         self._watching.cancel()
@@ -235,7 +240,7 @@ class Turns:
         """Keep the znode of a claim. Without the cell, the claim orders only the transactions of this process."""
         name, path = f"{self._path}/{claim.token}-{round(1000 * claim.seconds)}-{'_'.join(sorted(claim.items))}-", None
         try:
-            if self._cell.state == "connected":
+            if self.are_shared:
                 with contextlib.suppress(SynodError):
                     path = await self._create(name)
             if path is not None and not claim.is_listed:
