@@ -16,13 +16,14 @@ import pytest
 import synod
 from framework.service.shop_world import SHARDS, repeatable, until
 from framework.state.saving.state_history import Request
-from synod.base import STATE_BUCKETS
+from synod.base import SECOND, STATE_BUCKETS
 from synod.framework.service.asgi import UNAPPLIED
 from synod.framework.service.owned_keys.instance._internal_port import InternalPort
 from synod.framework.service.peers import NotSent, PeerClient
 from synod.framework.service.peers._client import Peer
 from synod.framework.state.cell._cell_store import CellStore
 from synod.sim import Outcome, Simulation
+from synod.tools.sim._world import World
 
 
 async def until_no_call_is_stored(world: Simulation, service: str) -> None:
@@ -45,6 +46,19 @@ def repeatable_writes(seed: int, worlds: list) -> Iterator[pytest.MonkeyPatch]:
             yield patch
     finally:
         logging.disable(logging.NOTSET)
+
+
+def postpone_faults(patch: pytest.MonkeyPatch, worlds: list) -> None:
+    """Wait for the `instances` of a world. Otherwise, most plans would keep the service from starting until their faults end."""
+    begin = World.begin
+
+    def begin_with_service(world: World) -> None:
+        begin(world)
+        while not (worlds and worlds[0].instances.have_started) and world.now < 30 * SECOND:
+            world.calm_until = max(world.calm_until, world.now + SECOND // 2)
+            world.run(world.now + SECOND // 10)
+
+    patch.setattr(World, "begin", begin_with_service)
 
 
 def print_failures(run_seed: Callable[[int], tuple[Outcome, Counter[str]]]) -> None:
@@ -79,8 +93,12 @@ class Instances:
                 self.must_restart.remove(number)
             await port.close(0.0)
 
+    @property
+    def have_started(self) -> bool:
+        return len(self.ports) == len(self.processes)
+
     async def started(self) -> None:
-        await until(lambda: len(self.ports) == len(self.processes))
+        await until(lambda: self.have_started)
 
     async def exchange(
         self, client: PeerClient, at: int, request: Request, path: bytes, acknowledge: Callable[[int], None]
@@ -110,6 +128,7 @@ class Instances:
             if int(named) not in origins:
                 self._world.violated(f"{request} got the response of another request")
             return origins[int(named)] is not attempt
+        attempt.problem = body
         if response.status in (422, 500):
             self._world.violated(f"{request} got {response.status} {body!r}")
         elif UNAPPLIED in response.headers:

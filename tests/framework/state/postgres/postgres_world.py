@@ -1,5 +1,6 @@
 """Shared by the tests of state in PostgreSQL: stores without a service."""
 
+import asyncio
 import contextlib
 
 import pytest
@@ -32,6 +33,32 @@ async def opened(url, synod_cell):
             return store
 
         yield open_one
+
+
+@pytest.fixture
+async def proxy(server, tmp_path_factory):
+    """A way to the server that can break a connection at the next `request` or `response`, or be `down`."""
+
+    class Proxy:
+        fault = None
+        directory = tmp_path_factory.mktemp("proxy")
+        url = f"postgresql://postgres:hunter2@/postgres?host={directory}"
+
+    async def forward(reader, writer, direction):
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            while (data := await reader.read(65536)) and Proxy.fault != "down":
+                if Proxy.fault == direction:
+                    Proxy.fault = None
+                    return
+                writer.write(data)
+
+    async def serve(reader, writer):
+        back_reader, back_writer = await asyncio.open_unix_connection(f"{server}/.s.PGSQL.5432")
+        await asyncio.gather(forward(reader, back_writer, "request"), forward(back_reader, writer, "response"))
+
+    listener = await asyncio.start_unix_server(serve, f"{Proxy.directory}/.s.PGSQL.5432")
+    yield Proxy
+    listener.close()
 
 
 async def put(store, key, state, request=None, response=None):

@@ -3,14 +3,13 @@
 # ruff: noqa: F401, F811 -- imported fixtures
 
 import asyncio
-import contextlib
 import sys
 import traceback
 
 import pytest
 
 import synod
-from framework.state.postgres.postgres_world import HUNDRED, ONE, REQUEST, TWO, Unaware, opened, put
+from framework.state.postgres.postgres_world import HUNDRED, ONE, REQUEST, TWO, Unaware, opened, proxy, put
 from framework.state.state_databases import server, sql, url
 from synod.framework.state import EMPTY
 from synod.framework.state.location import options_of
@@ -78,32 +77,6 @@ async def test_expired_rows_are_ignored_replaced_and_deleted(opened, url, monkey
         while sql(url, "SELECT count(*) FROM synod_state_responses") != [(1,)]:  # noqa: ASYNC110 -- nothing to await
             await asyncio.sleep(0.01)
     assert sql(url, "SELECT key FROM synod_state ORDER BY key") == [("again",), ("kept",)]
-
-
-@pytest.fixture
-async def proxy(server, tmp_path_factory):
-    """A way to the server that can break a connection at the next `request` or `response`, or be `down`."""
-
-    class Proxy:
-        fault = None
-        directory = tmp_path_factory.mktemp("proxy")
-        url = f"postgresql://postgres:hunter2@/postgres?host={directory}"
-
-    async def forward(reader, writer, direction):
-        with contextlib.closing(writer), contextlib.suppress(OSError):
-            while (data := await reader.read(65536)) and Proxy.fault != "down":
-                if Proxy.fault == direction:
-                    Proxy.fault = None
-                    return
-                writer.write(data)
-
-    async def serve(reader, writer):
-        back_reader, back_writer = await asyncio.open_unix_connection(f"{server}/.s.PGSQL.5432")
-        await asyncio.gather(forward(reader, back_writer, "request"), forward(back_reader, writer, "response"))
-
-    listener = await asyncio.start_unix_server(serve, f"{Proxy.directory}/.s.PGSQL.5432")
-    yield Proxy
-    listener.close()
 
 
 async def test_a_lost_commit_is_resolved_or_reported(proxy, opened):

@@ -47,6 +47,8 @@ class Attempt:
     returned: float = math.inf
     told: Told = "unknown"
     executions: list[Execution] = field(default_factory=list)
+    problem: bytes = b""
+    """The body of a response that comes from the service."""
 
 
 @dataclass

@@ -32,17 +32,15 @@ from collections.abc import Awaitable, Callable
 import synod
 from framework.state.saving.simulated_world import INSTANCES, _text
 from framework.state.saving.state_history import EMPTY, Attempt, Request
-from framework.state.simulated_service import Instances, repeatable_writes, until_no_call_is_stored
+from framework.state.simulated_service import Instances, postpone_faults, repeatable_writes, until_no_call_is_stored
 from framework.state.stored_calls.simulated_bank import DRAIN_S, KEY, _use_one_bucket_per_shard
 from framework.state.transactions.transaction_history import Transaction, violation_in
-from synod.base import SECOND
 from synod.client import Unavailable
 from synod.framework.service.owned_keys.transactions import _transaction
 from synod.framework.service.peers import Broken, PeerClient
 from synod.framework.state.cell._cell_store import CellStore
 from synod.sim import Outcome, Plan, Simulation, run
 from synod.tools.sim._app_sockets import Socket
-from synod.tools.sim._world import World
 from synod.wire import OP_CHECK
 
 MIDWAY = "between the second and the third account"
@@ -298,25 +296,18 @@ def run_atomic_bank(
 ) -> tuple[Outcome, Counter[str]]:
     """Run one seed; return its outcome, and what has happened in it. Without a plan, the seed draws the cell's faults."""
     banks: list[AtomicBank] = []
-    begin, revoke, next_attempt = World.begin, CellStore.revoke, _transaction.Transaction.next_attempt
+    revoke, next_attempt = CellStore.revoke, _transaction.Transaction.next_attempt
 
     def start(world: Simulation) -> None:
         banks.append(AtomicBank(world, **options))
         scenario(banks[0])
-
-    def begin_with_service(world: World) -> None:
-        """Postpone the plan's faults. Otherwise, most plans would keep the service from starting until they end."""
-        begin(world)
-        while not (banks and len(banks[0].instances.ports) == INSTANCES) and world.now < 30 * SECOND:
-            world.calm_until = max(world.calm_until, world.now + SECOND // 2)
-            world.run(world.now + SECOND // 10)
 
     def count_restart(*arguments):
         banks[0].seen["restarts"] += 1
         return next_attempt(*arguments)
 
     with repeatable_writes(seed, banks) as patch:
-        patch.setattr(World, "begin", begin_with_service)
+        postpone_faults(patch, banks)
         patch.setattr(CellStore, "revoke", lambda store, loan: banks[0].network.revoke(revoke, store, loan))
         patch.setattr(_transaction.Transaction, "next_attempt", count_restart)
         _use_one_bucket_per_shard(patch)

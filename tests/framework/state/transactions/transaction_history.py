@@ -33,6 +33,10 @@ class Transaction:
     writes: dict[str, str] = field(default_factory=dict)
     acknowledged: float = math.inf
 
+    def fits(self, states: dict[str, str]) -> bool:
+        """Return whether these states explain what it has read."""
+        return all(states.get(key, EMPTY) == state for key, state in self.reads.items())
+
 
 class Operation(NamedTuple):
     """At most one candidate commits, after the time beside it. If `returned` is finite, one has committed by then."""
@@ -90,8 +94,7 @@ def _unexplained(operations: list[Operation]) -> str | None:
             for index in range(due, len(operations))
             if not done >> index & 1
             for called, transaction in operations[index].candidates
-            if called <= operations[due].returned
-            and all(states.get(key, EMPTY) == state for key, state in transaction.reads.items())
+            if called <= operations[due].returned and transaction.fits(states)
         ]
         reads = [(index, writes) for index, writes in moves if not writes]
         for index, writes in reads[:1] or reversed(moves):  # it never hurts to order a read as early as possible

@@ -1,0 +1,455 @@
+"""A service with tables in the simulator: three real instances and a script, whose transactions record each step.
+
+The tables `s` and `l` have an index and a unique name, and the records of `l` expire. The table `c` has neither. A transaction is
+a program such as "count s 0, add s1 0 x". Each write names its transaction, except that of `flip`.
+
+    step                     what it does
+    -----------------------  --------------------------------------------------------------------------
+    get KEY, delete KEY      calls that method
+    add, put KEY GROUP NAME  calls that method, and catches `Taken`. The name is optional
+    bump KEY                 adds 1 to a record in place, or creates the record
+    flip KEY                 deletes a record, or creates it with the same state as ever
+    rename KEY NAME          changes the name in place, so that only the commit can refuse it
+    find, count TABLE GROUP  calls that method
+    take TABLE GROUP         moves the `first` record of a group to the other group
+    join STEP                runs the step in a nested transaction
+    undo STEP                runs the step in a nested transaction that sends a call, and then raises
+    send STEP                sends a transaction with the step
+    reject                   responds with 409, or raises
+    sleep SECONDS, wait      waits for so long, or for the hook of the request
+
+    kind of request  how its program runs
+    ---------------  ----------------------------------------------------------------------------------
+    post             as a write request
+    function         as a transaction function that a GET calls
+    script           as a transaction function in a process that is no instance
+    call             as a sent transaction function
+    read             in a GET, outside a transaction, so it has only one step
+
+`table_scenarios` has the callers and the faults, and `table_history` checks the result.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import math
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+import pytest
+
+import synod
+from framework.service.shop_world import SHARDS, until
+from framework.state.saving.simulated_world import INSTANCES
+from framework.state.saving.state_history import EMPTY, Attempt, Request
+from framework.state.simulated_service import Instances, postpone_faults, repeatable_writes, until_no_call_is_stored
+from framework.state.stored_calls.simulated_bank import DRAIN_S, _use_one_bucket_per_shard
+from framework.state.transactions.simulated_transactions import DeclinedError, Hook, Network
+from framework.tables.table_history import EXPIRING, LIFETIME_S, TAKEN, Fields, TableTransaction, violation_in
+from synod.base import STATE_BUCKETS
+from synod.core.tree import _reaper
+from synod.framework.service.peers import Broken, NotSent, PeerClient
+from synod.framework.state.cell import CellCommits, _cell_commits
+from synod.framework.state.changes import _feed_marks
+from synod.framework.tables._search import TableSearch
+from synod.framework.tables._turns import Turns
+from synod.sim import Outcome, Plan, Simulation, run
+
+NAME = "hall"
+SCRIPT = INSTANCES
+"""The number of the script, where that of an instance is expected."""
+
+BEFORE_WRITE = "before a group is sent to the cell"
+AFTER_QUERY = "after a commit has repeated a query"
+
+
+@dataclass
+class Row:
+    id: str
+    group: int = 0
+    name: str | None = None
+    n: int = 0
+    by: int = 0
+
+
+def _state(row: Row | None) -> str:
+    return EMPTY if row is None else str(Fields(row.group, row.name, row.n, row.by))
+
+
+class Steps:
+    """Runs the steps that use tables, and records them in a transaction."""
+
+    def __init__(self, tables: dict[str, synod.Table[Row]], transaction: TableTransaction) -> None:
+        self._tables, self._by, self._steps = tables, transaction.number, transaction.steps
+
+    def _changed(self, key: str, row: Row) -> None:
+        row.by = self._by
+        self._steps.append(("set", key, _state(row), None))
+
+    async def get(self, key: str) -> Row | None:
+        row = await self._tables[key[0]].get(key)
+        self._steps.append(("get", key, _state(row)))
+        return row
+
+    async def delete(self, key: str) -> None:
+        self._steps += [("exists", key, await self._tables[key[0]].delete(key)), ("set", key, EMPTY, None)]
+
+    async def add(self, key: str, group: str = "0", name: str | None = None) -> None:
+        await self._store(Row(key, int(group), name, by=self._by), is_new=True)
+
+    async def put(self, key: str, group: str = "0", name: str | None = None) -> None:
+        await self._store(Row(key, int(group), name, by=self._by), is_new=False)
+
+    async def _store(self, row: Row, *, is_new: bool) -> None:
+        table, taken = self._tables[row.id[0]], ()
+        try:
+            await (table.add if is_new else table.put)(row)
+        except synod.Taken as error:
+            taken = error.fields
+        if is_new:
+            self._steps.append(("exists", row.id, taken == ("id",)))
+        if taken:
+            self._steps += [("is_taken", row.id, row.name, True)] * (taken == ("name",))
+        else:
+            self._steps.append(("set", row.id, _state(row), None))
+
+    async def bump(self, key: str) -> None:
+        if row := await self.get(key):
+            row.n += 1
+            self._changed(key, row)
+        else:
+            await self.add(key)
+
+    async def flip(self, key: str) -> None:
+        await (self.delete(key) if await self.get(key) else self._store(Row(key), is_new=True))
+
+    async def rename(self, key: str, name: str) -> None:
+        if row := await self.get(key):
+            row.name = name
+            self._changed(key, row)
+
+    async def find(self, table: str, group: str) -> None:
+        rows = await self._tables[table].find(group=int(group), order_by="n")
+        self._steps.append(("find", table, int(group), None, [(row.id, _state(row)) for row in rows]))
+
+    async def count(self, table: str, group: str) -> None:
+        self._steps.append(("count", table, int(group), await self._tables[table].count(group=int(group))))
+
+    async def take(self, table: str, group: str) -> None:
+        row = await self._tables[table].first(group=int(group), order_by="n")
+        self._steps.append(("find", table, int(group), 1, [(row.id, _state(row))] if row else []))
+        if row:
+            row.group = 1 - row.group
+            self._changed(row.id, row)
+
+
+class Hall:
+    """The service of one world, and its history.
+
+    Attributes:
+        hooks: what `wait` runs once, by the number of the request.
+        traps: what the next commit runs once, at `BEFORE_WRITE` or `AFTER_QUERY`.
+    """
+
+    def __init__(self, world: Simulation, *, session_ms: int, has_sites: bool = False) -> None:
+        self.world = world
+        self.seen: Counter[str] = Counter()
+        self.hooks: dict[int, Hook] = {}
+        self.requests: list[Request] = []
+        self.traps: dict[str, Callable[[], Awaitable[None]]] = {}
+        self.instances = Instances(world, INSTANCES, self.service)
+        self.network = Network(world, self.instances, Counter())
+        self._session_ms, self._has_sites = session_ms, has_sites
+        self._transactions: list[TableTransaction] = []
+        self._senders: dict[int, TableTransaction] = {}  # by the number of the call
+        self._for_script: list[tuple[Request, Attempt]] = []
+        self._functions: dict[int, Callable] = {}
+        self.processes = [*self.instances.processes, world.process(self._script, forever=True)]
+        world.at_end(self._check)
+
+    # -- the service ----------------------------------------------------------------------------------------
+
+    def service(self, instance: int) -> synod.Service:
+        async def app(scope, _receive, send) -> None:
+            number, index = map(int, dict(scope["headers"])[b"attempt"].split(b"."))
+            request, status = self.requests[number], 200
+            transaction = self._begin(request.attempts[index])
+            try:
+                await execute(request, transaction)
+            except DeclinedError:
+                status = 409
+            except synod.Unavailable:  # of a read
+                status = 503
+            headers = [(b"execution", b"%d" % transaction.number)] * (status != 503)
+            await send({"type": "http.response.start", "status": status, "headers": headers})
+            await send({"type": "http.response.body", "body": b'{"applied": "unknown"}'})
+
+        async def route(scope, receive, send) -> None:
+            if scope["path"] != "/function":
+                await app(scope, receive, send)
+                return
+            request = self.requests[int(scope["query_string"])]
+            await self._call(instance, request, request.attempts[-1])
+            await send({"type": "http.response.start", "status": 204, "headers": []})
+            await send({"type": "http.response.body", "body": b""})
+
+        async def execute(request: Request, transaction: TableTransaction) -> None:
+            try:
+                for step in request.item.split(", "):
+                    await perform(request, transaction, *step.split())
+            except DeclinedError:
+                transaction.finish(self.world.now, is_rejected=True)
+                raise
+            transaction.finish(self.world.now)
+
+        async def perform(request: Request, transaction: TableTransaction, name: str, *words: str) -> None:
+            match name:
+                case "join":
+                    await nested(request, transaction, words, raises=False)
+                case "undo":
+                    transaction.steps.append(("mark", None))
+                    with contextlib.suppress(DeclinedError):
+                        await nested(request, transaction, words, raises=True)
+                    transaction.steps.append(("undo", None))
+                case "send":
+                    call = self.request(" ".join(words), "call")
+                    call.attempts.append(Attempt(self.world.now))
+                    self._senders[call.number] = transaction
+                    transaction.steps.append(("set", f"#{call.number}", "sent", None))
+                    deliver.send(call.number)
+                case "reject":
+                    raise DeclinedError
+                case "sleep":
+                    await asyncio.sleep(float(words[0]))
+                case "wait":
+                    if (hook := self.hooks.pop(request.number, None)) is not None:
+                        await hook(instance)
+                case _:
+                    await getattr(Steps(tables, transaction), name)(*words)
+
+        hosts = self.world.hosts
+        options = {"host": "127.0.0.1", "drain_s": 3.0, "session_timeout_ms": self._session_ms}
+        options["cell"] = hosts.split(",")[instance % INSTANCES] if self._has_sites else hosts
+        service = synod.Service(NAME, route, **options)
+        ttl_s = None if self.world._world.plan.versions else LIFETIME_S  # the old version lets no znode expire
+        tables = {
+            "s": service.table("/s/{id}", Row, index=["group"], unique=["name"]),
+            "l": service.table("/l/{id}", Row, index=["group"], unique=["name"], ttl_s=ttl_s),
+            "c": service.table("/c/{id}", Row),
+        }
+
+        @service.transaction
+        async def nested(request, transaction, words, *, raises) -> None:
+            await perform(request, transaction, *words)
+            if raises:
+                await perform(request, transaction, "send", "bump", "c1")
+                raise DeclinedError
+
+        @service.transaction
+        async def function(request, attempt) -> None:
+            await execute(request, self._begin(attempt))
+
+        @service.transaction
+        async def deliver(number: int) -> None:
+            call = self.requests[number]
+            transaction = self._begin(call.attempts[0])
+            transaction.steps += [("get", f"#{number}", "sent"), ("set", f"#{number}", EMPTY, None)]
+            if not self._senders[number].writes.get(f"#{number}"):
+                self.world.violated(f"{call} runs, although it was rolled back")
+            await execute(call, transaction)
+
+        self._functions[instance] = function
+        return service
+
+    async def _call(self, instance: int, request: Request, attempt: Attempt) -> None:
+        """Call a transaction function, and record its outcome."""
+        try:
+            with contextlib.suppress(DeclinedError):
+                await self._functions[instance](request, attempt)
+            attempt.told = "response"
+            self._acknowledge(attempt.executions[-1].number)
+        except synod.Taken as taken:
+            attempt.told, attempt.problem = "not applied", str(taken).encode()
+        except synod.UserError as error:
+            self.world.violated(f"{request} has raised {error!r}")
+        except synod.NotApplied:
+            attempt.told = "not applied"
+        except synod.OutcomeUnknown:
+            self.seen["unknown outcomes"] += 1
+        attempt.returned = self.world.now
+
+    async def _script(self) -> None:
+        await until(lambda: self._for_script)
+        async with self.service(SCRIPT).connect(), asyncio.TaskGroup() as tasks:
+            while True:
+                await until(lambda: self._for_script)
+                tasks.create_task(self._call(SCRIPT, *self._for_script.pop(0)))
+
+    def _begin(self, attempt: Attempt) -> TableTransaction:
+        self._transactions.append(TableTransaction(len(self._transactions), began=self.world.now))
+        attempt.executions.append(self._transactions[-1])
+        return self._transactions[-1]
+
+    def _acknowledge(self, number: int) -> None:
+        transaction = self._transactions[number]
+        transaction.acknowledged = min(transaction.acknowledged, self.world.now)
+
+    # -- its callers ----------------------------------------------------------------------------------------
+
+    def request(self, program: str, kind: str = "post", *, has_key: bool = False) -> Request:
+        """`has_key` stands for an Idempotency-Key."""
+        self.requests.append(Request(len(self.requests), program, kind, has_key))
+        return self.requests[-1]
+
+    async def attempt(self, client: PeerClient, request: Request, at: int, timeout_s: float = 60.0) -> Attempt:
+        """Send a request to an instance once, or pass it to the script."""
+        request.attempts.append(attempt := Attempt(self.world.now))
+        self.seen["attempts"] += 1
+        self.seen["attempts during the plan"] += not self.world._world.healed
+        with contextlib.suppress(Broken, NotSent, TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                if request.kind == "script":
+                    self._for_script.append((request, attempt))
+                    await until(lambda: attempt.returned < math.inf)
+                elif request.kind == "function":
+                    port, path = self.instances.ports[at], b"/function?%d" % request.number
+                    async with await client.request(
+                        port, "GET", path, headers=[], body=b"", connect_s=1.0, answer_s=None
+                    ) as response:
+                        await response.read()
+                elif await self.instances.exchange(client, at, request, b"/run", self._acknowledge):
+                    self.seen["replayed"] += 1
+        return attempt
+
+    async def insist(self, client: PeerClient, program: str, at: int, kind: str = "post") -> None:
+        """Send new requests until one succeeds."""
+        while (await self.attempt(client, self.request(program, kind), at)).told != "response":  # noqa: ASYNC110 -- a retry
+            await asyncio.sleep(0.3)
+
+    async def drain_calls(self) -> None:
+        """Wait until no call is stored. The calls of each sender that is acknowledged now have been applied by then."""
+        keys = [f"#{number}" for number, sender in self._senders.items() if sender.acknowledged < math.inf]
+        await until_no_call_is_stored(self.world, NAME)
+        self.record("no call is stored", [("get", key, EMPTY) for key in keys])
+        self.seen["call"] += sum(self._senders[int(key[1:])].writes.get(key) == "sent" for key in keys)
+
+    def record(self, what: str, steps: list[tuple]) -> None:
+        """Add what an operator has just seen or changed to the history."""
+        self.request(what, "operator").attempts.append(attempt := Attempt(self.world.now))
+        transaction = self._begin(attempt)
+        transaction.steps, transaction.acknowledged = steps, self.world.now
+        transaction.finish(self.world.now)
+
+    # -- the result -----------------------------------------------------------------------------------------
+
+    def _check(self) -> None:
+        if (violation := violation_in(self.requests)) is not None:
+            self.world.violated(violation)
+        self.seen["histories"] += 1
+        for request in self.requests:
+            if any(attempt.told == "response" for attempt in request.attempts):
+                self.seen.update([request.kind, *(step.split()[0] for step in request.item.split(", "))])
+            self.seen["twins that both ran"] += request.has_key and _overlap(request.attempts)
+            for attempt in request.attempts:
+                self.seen[attempt.told] += request.kind != "call"
+                self.seen["names taken at the commit"] += TAKEN in attempt.problem
+                self.seen.update(map(self._cause_of_restart, attempt.executions, attempt.executions[1:]))
+
+    def _cause_of_restart(self, lost: TableTransaction, later: TableTransaction) -> str:
+        """Judge by the first step that has another result in the later execution."""
+        for step, other in zip(lost.steps, later.steps, strict=False):
+            if step[0] in ("find", "count") and step != other:
+                is_new = step[-1] < other[-1] if step[0] == "count" else dict(other[-1]).keys() - dict(step[-1])
+                return "refused phantoms" if is_new else "other restarts"
+            if step[0] == "get" and step != other:
+                deleters = [one for one in self._transactions if one.writes.get(step[1]) == EMPTY]
+                is_gone = step[1][0] == EXPIRING and other[-1] == EMPTY
+                if is_gone and all(one.acknowledged < lost.began or one.ended > later.ended for one in deleters):
+                    return "records that expired during a transaction"
+                break
+        return "other restarts"
+
+    def spy(self, patch: pytest.MonkeyPatch) -> None:
+        """Spring the traps, and count what callers cannot see. The checker uses none of this."""
+        read, write, was_applied, take = CellCommits.read, CellCommits.write, CellCommits._was_applied, Turns.take
+        holds, refused, members = TableSearch.holds, {}, {}
+
+        async def spring(point):
+            if (trap := self.traps.pop(point, None)) is not None:
+                await trap()
+
+        async def spy_holds(search):
+            result = await holds(search)
+            await spring(AFTER_QUERY)
+            return result
+
+        async def spy_write(backend, plan):
+            refused[backend] = plan.base
+            await spring(BEFORE_WRITE)
+            await write(backend, plan)
+            del refused[backend]
+
+        async def spy_read(backend, keys, **options):
+            found = await read(backend, keys, **options)
+            for key, new in zip(keys, found, strict=True):
+                self.seen["expired sessions"] += members.setdefault(backend, new.terms.member) != new.terms.member
+                members[backend] = new.terms.member
+                if (old := refused.get(backend, {}).get(key)) and EMPTY.encode() not in (old.state, new.state):
+                    is_recreated = old.terms.version == new.terms.version and old.state != new.state
+                    self.seen["keys recreated at the same version"] += is_recreated and bool(options)
+            return found
+
+        async def spy_probe(*arguments):
+            self.seen["lost responses"] += 1
+            is_applied = await was_applied(*arguments)
+            self.seen["lost responses of applied commits"] += is_applied
+            return is_applied
+
+        def spy_take(*arguments, **options):
+            self.seen["turns"] += 1
+            return take(*arguments, **options)
+
+        patch.setattr(CellCommits, "write", spy_write)
+        patch.setattr(CellCommits, "read", spy_read)
+        patch.setattr(CellCommits, "_was_applied", spy_probe)
+        patch.setattr(TableSearch, "holds", spy_holds)
+        patch.setattr(Turns, "take", spy_take)
+
+
+def _overlap(attempts: list[Attempt]) -> bool:
+    ran = [attempt for attempt in attempts if attempt.executions]
+    return any(other.called < one.returned < math.inf for one, other in itertools.pairwise(ran))
+
+
+def run_hall(
+    scenario: Callable[[Hall], None],
+    seed: int,
+    plan: Plan | None,
+    *,
+    faults_s: float,
+    deletes_expired: bool = True,
+    **options,
+) -> tuple[Outcome, Counter[str]]:
+    """Run one seed; return its outcome, and what has happened in it. Without a plan, the seed draws the cell's faults.
+
+    Without `deletes_expired`, expired znodes stay, as they do while the cell has too many of them.
+    """
+    halls: list[Hall] = []
+
+    def start(world: Simulation) -> None:
+        halls.append(Hall(world, **options))
+        halls[0].spy(patch)
+        scenario(halls[0])
+
+    with repeatable_writes(seed, halls) as patch:
+        postpone_faults(patch, halls)
+        _use_one_bucket_per_shard(patch)
+        patch.setattr(_feed_marks, "BUCKETS", STATE_BUCKETS[:SHARDS])
+        patch.setattr(_cell_commits, "STAMPS", 4)  # so that some keys share a stamp
+        if not deletes_expired:
+            patch.setattr(_reaper, "REAPED_MAX", 0)
+        outcome = run(start, seed=seed, plan=plan, seconds=faults_s, patience=2 * DRAIN_S)
+    return outcome, +halls[0].seen
