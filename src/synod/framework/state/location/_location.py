@@ -218,7 +218,7 @@ class LocatedStore:
 
     def __init__(self, store: CellStore | PostgresStore, locator: Locator, *, has_tables: bool = False) -> None:
         self._has_tables = has_tables
-        self._is_mixed = False
+        self._is_mixed = self._is_closed = False
         self._watching: asyncio.Task[None] | None = None
         self.store = store
         self.calls: CallTable = store.calls
@@ -252,6 +252,7 @@ class LocatedStore:
 
     async def close(self) -> None:
         """Close the store, and stop counting as one of its instances."""
+        self._is_closed = True
         self._cell.remove_listener(self._on_state)
         if self._watching is not None:
             self._watching.cancel()
@@ -275,6 +276,8 @@ class LocatedStore:
     async def join(self) -> str:
         """Count as an instance, as a script must before it commits, and return `session_path`."""
         while (path := self.session_path) is None:
+            if self._is_closed:
+                raise unsaved(Unavailable, "this instance is shutting down", "Try again.")
             await self._rejoin()
         if self._is_mixed:  # an earlier version does not know that it must not start
             raise unsaved(Unavailable, *self._mixture())
