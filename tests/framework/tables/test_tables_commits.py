@@ -1,0 +1,102 @@
+"""The rules of a commit that `test_tables_simulated` cannot reach: those of PostgreSQL, and who may share a state."""
+
+# ruff: noqa: F401, F811 -- imported fixtures
+
+import pytest
+
+import synod
+from _waiting import wait_until
+from framework.state.postgres.postgres_world import HUNDRED, ONE, TWO, opened, proxy
+from framework.state.state_databases import server, url
+from framework.state.state_stores import few_shards, options
+from framework.tables.library_world import Member, in_cell, library
+from synod.framework.state import EMPTY, Conflict, Plan, Seen, guard_of
+
+KEY, OTHER = "/seats/1", "/seats/2"
+
+
+async def backend_of(opened, **options):
+    return (await opened(**options)).backend(lambda _key: None)
+
+
+async def plan_for(backend, key, state, guards=()):
+    [seen] = await backend.read([key])
+    return Plan({key: seen}, {key: Seen(state)}, await backend.guards(guards), [], [], [], [])
+
+
+async def state_of(backend, key):
+    return (await backend.read([key]))[0].state
+
+
+@pytest.mark.slow
+@pytest.mark.requires("postgres")
+async def test_a_write_to_a_table_fails_a_commit_that_has_queried_it(opened):
+    """The first write creates a row of the guard, and the second one changes that row."""
+    querier, writer = await backend_of(opened), await backend_of(opened)
+    for state in (ONE, TWO):
+        plan = await plan_for(querier, KEY, ONE, [guard_of(KEY)])
+        await writer.write(await plan_for(writer, OTHER, state))
+        with pytest.raises(Conflict):
+            await querier.write(plan)
+        assert await state_of(writer, KEY) == EMPTY
+    await querier.write(await plan_for(querier, KEY, ONE, [guard_of(KEY)]))
+    assert await state_of(writer, KEY) == ONE
+
+
+@pytest.mark.slow
+@pytest.mark.requires("postgres")
+@pytest.mark.parametrize("before", [EMPTY, ONE], ids=["absent", "present"])
+async def test_a_commit_checks_a_row_that_it_has_only_read(opened, before):
+    backend = await backend_of(opened)
+    await backend.write(await plan_for(backend, OTHER, before))
+    plan = await plan_for(backend, KEY, ONE)
+    [plan.base[OTHER]] = await backend.read([OTHER])
+    await backend.write(await plan_for(backend, OTHER, TWO))
+    with pytest.raises(Conflict):
+        await backend.write(plan)
+
+
+@pytest.mark.slow
+@pytest.mark.requires("postgres")
+async def test_an_unconfirmed_commit_counts_only_if_a_row_proves_it(opened, proxy):
+    backend = await backend_of(opened, at=proxy.url)
+    for state in (HUNDRED, ONE):  # prepares the statement, so that a commit is one round trip
+        await backend.write(await plan_for(backend, KEY, state))
+    plan, proxy.fault = await plan_for(backend, KEY, TWO), "response"
+    await backend.write(plan)
+    assert (proxy.fault, await state_of(backend, KEY)) == (None, TWO)
+    plan, proxy.fault = await plan_for(backend, KEY, HUNDRED), "request"
+    with pytest.raises(synod.OutcomeUnknown, match="did not confirm"):
+        await backend.write(plan)
+    assert await state_of(backend, KEY) == TWO
+
+
+async def test_a_transaction_fails_once_its_store_has_closed(opened):
+    """It used to wait for a membership without yielding, which blocked the event loop."""
+    store = await opened(at=True)
+    await store.close()
+    with pytest.raises(synod.Unavailable, match="shutting down"):
+        await store.join()
+
+
+@in_cell
+async def test_an_instance_without_tables_does_not_start_beside_one_with_tables(library, opened):
+    """It would advance no guard."""
+    with pytest.raises(synod.UserError, match="cannot share a state"):
+        await opened("library", at=True)
+
+
+@in_cell
+async def test_commits_stop_while_an_earlier_release_uses_the_state(library, synod_cell):
+    """Such a release registers without looking for tables."""
+
+    async def is_refused():
+        try:
+            await library.put(Member(name="ann"))
+        except synod.Unavailable as error:
+            return "cannot share a state" in str(error)
+        return False
+
+    async with synod.connect(synod_cell.hosts) as cell:
+        await cell.create("/state/library/clients/0123456789abcdef-1", ephemeral=True)
+        await wait_until(is_refused, patience_s=5)
