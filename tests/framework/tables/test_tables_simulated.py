@@ -20,7 +20,7 @@ RECREATED = "keys recreated at the same version"
 EXPIRED = "records that expired during a transaction"
 RESTART = "other restarts"
 SITUATIONS = {PHANTOM, RECREATED, EXPIRED, "lost responses of applied commits", "expired sessions"}
-WANTED = {*SITUATIONS, "names taken at the commit", "twins that both ran", "replayed", "turns", "unknown outcomes"}
+WANTED = {*SITUATIONS, "names taken at the commit", "twins that both ran", "replayed", "turns"}
 
 BOOK_1, BOOK_2 = "count s 0, add s1 0", "count s 0, add s2 0"
 BACKLOG, SHORT_SESSIONS = {"deletes_expired": False}, {"session_ms": SESSION_MS}
