@@ -31,6 +31,10 @@ class Writer:
     Args:
         sender: takes the calls that they send.
         delivers: returns whether `sender` also delivers them.
+        views: returns the engine of their queries.
+
+    Attributes:
+        attempts: how many `Work` objects are not closed.
     """
 
     def __init__(
@@ -39,7 +43,9 @@ class Writer:
         located: LocatedStore,
         sender: CallSender,
         delivers: Callable[[], bool],
+        views: Callable[[], Views],
     ) -> None:
+        self.views, self.attempts = views, 0
         self.located, self.sender, self._delivers = located, sender, delivers
         self._cell, self._path = located.locator.cell, f"{located.locator.layout.root}/turns"
         self.committer, other_keys = located.committer, located.lifetimes

@@ -43,6 +43,7 @@ from synod.base import (
     QuotaExceeded,
     SessionExpired,
     SynodError,
+    Unimplemented,
     UserError,
 )
 from synod.client import Unavailable
@@ -424,6 +425,9 @@ class CellCommits:
             return Conflict("a condition of the commit does not hold")
         if isinstance(error, QuotaExceeded):
             return await self._store.quota_error("the write", error, changes)
+        if isinstance(error, Unimplemented):
+            cause = "a table with ttl_s needs znodes with a time to live, which the server lacks"
+            return unsaved(UserError, cause, "Apache ZooKeeper needs extendedTypesEnabled=true.")
         return unsaved(
             UserError if isinstance(error, UserError) else NotApplied, "the cell refused the write", source=error
         )

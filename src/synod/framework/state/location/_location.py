@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 from collections.abc import AsyncIterator, Callable
 from contextvars import Context
 from functools import cached_property
@@ -149,6 +150,17 @@ class Locator:
             change = Create(self.marker_path) if has_calls else Delete(self.marker_path)
             await self.cell.multi([Check(self.command_path), change])
 
+    async def lifetimes(self) -> dict[str, float | None]:
+        """Return the `ttl_s` of each table's shape at the latest start."""
+        with contextlib.suppress(NoNode, ValueError, TypeError):
+            return dict(json.loads((await self.cell.get(self.layout.lifetimes))[0]))
+        return {}
+
+    async def record_lifetimes(self, lifetimes: dict[str, float | None]) -> None:
+        """Set what `lifetimes` returns."""
+        await self.cell.ensure_path(self.layout.lifetimes)
+        await self.cell.set(self.layout.lifetimes, json.dumps(lifetimes).encode())
+
     async def settle(self, location: Location) -> Location:
         """Record the location of a new state, unless another instance was faster. Return what is recorded."""
         with contextlib.suppress(NodeExists):
@@ -268,6 +280,7 @@ class LocatedStore:
         self._member: Member | None = None
         self.lifetimes: Lifetimes = lambda _: store.ttl_s
         self.on_tables: Callable[[], object] | None = None
+        self._is_closed = False
         self._watching: asyncio.Task[None] | None = None
         self.store = store
         self.calls: CallTable = store.calls
@@ -305,6 +318,7 @@ class LocatedStore:
 
     async def close(self) -> None:
         """Close the store, and stop counting as one of its instances."""
+        self._is_closed = True
         self._cell.remove_listener(self._on_state)
         if self._watching is not None:
             self._watching.cancel()
@@ -333,6 +347,8 @@ class LocatedStore:
     async def join(self) -> Member:
         """Count as an instance, as a script must before it commits."""
         while (member := self.member) is None:
+            if self._is_closed:
+                raise unsaved(Unavailable, "this instance is shutting down", "Try again.")
             await self._rejoin()
         return member
 

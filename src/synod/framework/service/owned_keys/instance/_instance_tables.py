@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable
 from contextvars import Context
 
-from synod.base import UserError
+from synod.base import SynodError, UserError
+from synod.client import Cell
 from synod.framework.service.owned_keys.stored_calls import Outbox
 from synod.framework.state.cell import CellStore
-from synod.framework.state.location import LocatedStore
-from synod.framework.state.views import Views
-from synod.framework.tables import Catalog, CheckedStore, Engine, Writer, report_duplicates
+from synod.framework.state.location import LocatedStore, recorded_shapes
+from synod.framework.state.views import SqliteViews, Views
+from synod.framework.tables import Catalog, CheckedStore, Engine, Writer, report_duplicates, report_lifetimes
+
+from ._edge import EdgeLink
 
 
 class InstanceTables:
@@ -35,9 +39,22 @@ class InstanceTables:
         self._located, self._outbox = located, outbox
         self._writer: Writer | None = None
         self._is_prepared = False
+        self._site: tuple[EdgeLink, Callable[[Cell], tuple[LocatedStore, Outbox]]] | None = None
+        self._old_shapes: set[str] = set()
         self._checks: asyncio.Task[None] | None = None
 
+    def commit_through(self, link: EdgeLink, store_on: Callable[[Cell], tuple[LocatedStore, Outbox]]) -> None:
+        """Use the regular session of an edge site. `store_on` returns the store and the outbox for such a session."""
+        self._site = link, store_on
+        link.is_in_use = lambda: self._writer is not None and self._writer.attempts > 0
+
     async def _joined_writer(self) -> Writer:
+        if self._site is not None:
+            link, store_on = self._site
+            if (cell := await link.session_for_commits()) is not self._located.locator.cell:
+                if self._writer is not None:
+                    self._writer.close()
+                (self._located, self._outbox), self._writer = store_on(cell), None
         await self._located.join()
         if not self._is_prepared:  # a script may precede the first instance
             await self._located.committer.backend.repair()
@@ -47,8 +64,12 @@ class InstanceTables:
     def _writer_now(self) -> Writer:
         if self._writer is None:
             catalog, outbox = self.engine.catalog, self._outbox
-            self._writer = Writer(catalog, self._located, outbox, lambda: outbox.is_running)
+            self._writer = Writer(catalog, self._located, outbox, lambda: outbox.is_running, self._views)
         return self._writer
+
+    def _views(self) -> Views:
+        views = self.engine.views()
+        return views.after(self._located.locator.cell) if self._site and isinstance(views, SqliteViews) else views
 
     async def open_for_writes(self) -> CheckedStore:
         """Prepare an instance, and return what loads its writes. Raise `UserError` if the store cannot serve its tables."""
@@ -60,6 +81,7 @@ class InstanceTables:
                 "ZooKeeper needs extendedTypesEnabled=true."
             )
         writer = await self._joined_writer()
+        self._old_shapes = await recorded_shapes(self._located.locator.cell, self.engine.catalog.service)
         writer.follow_calls(self._outbox.scan_soon)
         return self.checked_store()
 
@@ -69,8 +91,12 @@ class InstanceTables:
 
     def note_started(self) -> None:
         """Start the checks that must not delay an instance."""
-        cell = self._located.locator.cell
-        self._checks = Context().run(cell.run_in_background, report_duplicates(self.engine, self._located))
+        self._checks = Context().run(self._located.locator.cell.run_in_background, self._check_records())
+
+    async def _check_records(self) -> None:
+        with contextlib.suppress(SynodError):
+            await report_lifetimes(self.engine.catalog, self._located.locator, self._old_shapes, self._ttl_s)
+        await report_duplicates(self.engine, self._located)
 
     def close(self) -> None:
         """Stop the background work."""
