@@ -5,23 +5,23 @@
 import pytest
 
 import synod
-from _waiting import wait_until
 from framework.state.postgres.postgres_world import HUNDRED, ONE, TWO, opened, proxy
 from framework.state.state_databases import server, url
-from framework.state.state_stores import few_shards, options
-from framework.tables.library_world import Member, in_cell, library
 from synod.framework.state import EMPTY, Conflict, Plan, Seen, guard_of
+from synod.framework.state.location import Locator, StateOptions, open_store
 
 KEY, OTHER = "/seats/1", "/seats/2"
 
 
 async def backend_of(opened, **options):
-    return (await opened(**options)).backend(lambda _key: None)
+    backend = (await opened(has_tables=True, **options)).committer.backend
+    await backend.repair()
+    return backend
 
 
 async def plan_for(backend, key, state, guards=()):
     [seen] = await backend.read([key])
-    return Plan({key: seen}, {key: Seen(state)}, await backend.guards(guards), [], [], [], [])
+    return Plan({key: seen}, {key: Seen(state)}, await backend.guards(guards), [], [], [], set())
 
 
 async def state_of(backend, key):
@@ -72,31 +72,18 @@ async def test_an_unconfirmed_commit_counts_only_if_a_row_proves_it(opened, prox
 
 
 async def test_a_transaction_fails_once_its_store_has_closed(opened):
-    """It used to wait for a membership without yielding, which blocked the event loop."""
+    """Waiting for a membership would block the event loop."""
     store = await opened(at=True)
     await store.close()
     with pytest.raises(synod.Unavailable, match="shutting down"):
         await store.join()
 
 
-@in_cell
-async def test_an_instance_without_tables_does_not_start_beside_one_with_tables(library, opened):
-    """It would advance no guard."""
-    with pytest.raises(synod.UserError, match="cannot share a state"):
-        await opened("library", at=True)
-
-
-@in_cell
-async def test_commits_stop_while_an_earlier_release_uses_the_state(library, synod_cell):
-    """Such a release registers without looking for tables."""
-
-    async def is_refused():
-        try:
-            await library.put(Member(name="ann"))
-        except synod.Unavailable as error:
-            return "cannot share a state" in str(error)
-        return False
-
+async def test_tables_do_not_start_beside_an_earlier_release(synod_cell):
+    """Its writes would advance no guard."""
     async with synod.connect(synod_cell.hosts) as cell:
-        await cell.create("/state/library/clients/0123456789abcdef-1", ephemeral=True)
-        await wait_until(is_refused, patience_s=5)
+        await cell.ensure_path("/state/shop/clients")
+        await cell.create("/state/shop/clients/0123456789abcdef-1", ephemeral=True)
+        with pytest.raises(synod.UserError, match="First upgrade all instances"):
+            await open_store(StateOptions(None, None)._replace(has_tables=True), cell, "shop")
+        assert not (await Locator(cell, "shop").read()).has_tables

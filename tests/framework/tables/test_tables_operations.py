@@ -151,19 +151,3 @@ def test_the_list_of_routes_shows_transactions_and_tables(monkeypatch):
     ]
 
 
-OLDER = """
-import fastapi, synod
-app = synod.Service("shop", fastapi.FastAPI(), state=True, atomic=True)
-app.writes(key="/users/{id}", name="touch")(lambda id: None)
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.requires("pure")
-def test_nothing_commits_while_an_instance_of_0_5_0_uses_the_state(synod_cell, tmp_path):
-    (file := tmp_path / "older.py").write_text(OLDER)
-    with TestClient(shop()) as http:
-        with Site(tmp_path, SYNOD_CELL=synod_cell.hosts).instance("0.5.0", file):
-            response = http.post("/users", json={"id": 1})
-            assert (response.status_code, "without tables is running" in response.text) == (503, True)
-        wait_for(lambda: http.post("/users", json={"id": 1}).status_code == 200, "a commit")

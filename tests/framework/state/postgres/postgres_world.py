@@ -26,9 +26,9 @@ async def opened(url, synod_cell):
     """A function that opens a store with a client of its own."""
     async with contextlib.AsyncExitStack() as stack:
 
-        async def open_one(name="shop", *, at=url, ttl_s=None, chroot=""):
+        async def open_one(name="shop", *, at=url, ttl_s=None, chroot="", has_tables=False):
             cell = await stack.enter_async_context(synod.connect(synod_cell.hosts + chroot))
-            store = await open_store(options_of(at, ttl_s), cell, name)
+            store = await open_store(options_of(at, ttl_s)._replace(has_tables=has_tables), cell, name)
             stack.push_async_callback(store.close)
             return store
 

@@ -327,6 +327,7 @@ class LocatedStore:
                 await self._report.close()
         finally:
             await self.store.close()
+        self._member = None
         await self._leave()
 
     @property
@@ -356,7 +357,8 @@ class LocatedStore:
         """Find out whether the state has got tables, or an operator has deleted its znodes."""
         async with _in_time(self._locator.name), self._joining:
             is_joined = (member := self.member) is not None and await self._cell.exists(member.path) is not None
-            await (self._note_location() if is_joined else self._join())
+            if not self._is_closed:
+                await (self._note_location() if is_joined else self._join())
 
     async def has_others_from_before(self, zxid: int) -> bool:
         """Return whether another process has been using the state since before a change to the cell."""

@@ -95,7 +95,7 @@ class InstanceTables:
 
     async def _check_records(self) -> None:
         with contextlib.suppress(SynodError):
-            await report_lifetimes(self.engine.catalog, self._located.locator, self._old_shapes, self._ttl_s)
+            await report_lifetimes(self.engine.catalog, self._located.locator, self._old_shapes, self._located.store.ttl_s)
         await report_duplicates(self.engine, self._located)
 
     def close(self) -> None:
