@@ -246,11 +246,11 @@ class Committer:
                     await self._check(plan, stored, versions)
             except Conflict:
                 refusals += 1
+                decided = len(outcomes)
+                await self._remove_unfenced(winners, outcomes)  # first, because new tables change the terms of keys
                 moved = await self._read_again(plan, stored, versions)
-                if (
-                    not await self._remove_causes(winners, moved if refusals > 1 else {}, stored, outcomes)
-                    and not moved
-                ):
+                await self._remove_causes(winners, moved if refusals > 1 else {}, stored, outcomes)
+                if len(outcomes) == decided and not moved:
                     await self.backend.repair()
             else:
                 self.versions.update(plan.guards)
@@ -307,10 +307,8 @@ class Committer:
 
     async def _remove_causes(
         self, winners: list[Commit], crowded: Collection[str | int], stored: dict[str, Seen], outcomes: _Outcomes
-    ) -> bool:
-        """Fail the commits that would keep the others from passing, and return whether there were any."""
-        before = len(outcomes)
-        await self._remove_unfenced(winners, outcomes)
+    ) -> None:
+        """Fail the commits that would keep the others from passing."""
         with_records = [commit for commit in winners if commit.responses or commit.delivered]
         checks = [self.backend.has_changed([slot for slot, _ in one.responses], one.delivered) for one in with_records]
         for commit, has_changed in zip(with_records, await asyncio.gather(*checks), strict=True):
@@ -323,7 +321,6 @@ class Committer:
             tables |= {search.guard: search.what for search in commit.searches if search.guard in crowded}
             if tables:
                 outcomes.setdefault(commit, Collision(changed[0]) if changed else Crowded(tables))
-        return len(outcomes) > before
 
     async def _remove_unfenced(self, winners: list[Commit], outcomes: _Outcomes) -> None:
         fences: dict[Commit, tuple[Fence, ...]] = {}

@@ -11,16 +11,20 @@ usual. If the outcome of a save cannot be found out, the caller gets 502.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
+from typing import Final
 
 from synod.base import NotApplied
 from synod.formats.state import StoredCall
 from synod.framework.shards import is_creation_key
 
-from ._committer import Collision, Commit, Committer, FenceLost
+from ._committer import Collision, Commit, Committer, Crowded, FenceLost
 from ._errors import conflict_of, unsaved
 from ._plan import Seen
 from ._store import EMPTY, Borrowed, Holder, Loan, Slot
+
+_CROWDED_MAX: Final = 8
 
 
 class StoredEntry:
@@ -86,10 +90,17 @@ class StoredEntry:
             await self.committer.backend.admit(calls)
         commit = self.commit_of(state, response, calls, borrowed)
         try:
-            await self.committer.submit(commit)
+            await self._insist(commit)
         except Collision as collision:
             raise (conflict_of(self.key) if borrowed else self.explained(collision)) from None
         self.note_saved(commit)
+
+    async def _insist(self, commit: Commit) -> None:
+        """Submit again while all that was read still holds. Writes to tables can move the stamps of a held key."""
+        for _ in range(_CROWDED_MAX):
+            with contextlib.suppress(Crowded):
+                return await self.committer.submit(commit)
+        return await self.committer.submit(commit)
 
     async def validate(self, loans: Sequence[Loan]) -> None:
         """Raise `Conflict` unless this key and the lent keys had their loaded states at one moment. This writes nothing."""

@@ -39,7 +39,7 @@ from synod.framework.state.changes._change_signals import _WRITE_IDS
 from synod.framework.state.location import StateOptions, open_store
 from synod.framework.state.postgres import _postgres_commits
 from synod.framework.state.postgres._postgres_tables import id_of
-from synod.wire import OP_MULTI
+from synod.wire import OP_MULTI, SetData
 
 ONE, TWO = b'{"n":1}', b'{"n":2}'
 OWNER, LENDER = SimpleNamespace(fence=lambda: "/owner"), SimpleNamespace(fence=lambda: "/lender")
@@ -304,6 +304,26 @@ async def test_an_instance_without_tables_advances_the_guards_once_there_are_tab
         before = await with_tables.committer.backend.guards([guard_of("a")])
         await entry.save(TWO, None)
         assert await with_tables.committer.backend.guards([guard_of("a")]) != before
+
+
+@in_znodes
+async def test_a_write_of_one_key_outlasts_other_writes_to_its_stamp(store, options, synod_cell):
+    """Its handler cannot run again, and nothing that it has read has changed."""
+    cell, left = store.store.cell, [True] * 3
+
+    async def advance_stamps_first(commit):
+        directory = f"{store.store.layout.root}/guards/{guard_of('a'):03x}"
+        await cell.multi([SetData(f"{directory}/{name}", b"", -1) for name in await cell.children(directory)])
+        reply = commit()
+        if left and left.pop():
+            intercept_next_commit(cell, advance_stamps_first)
+        return await reply
+
+    async with opened(options, synod_cell, has_tables=True):
+        await put(store, a=ONE)
+        intercept_next_commit(cell, advance_stamps_first)
+        await put(store, a=TWO)
+    assert (left, await store.read("a")) == ([], TWO)
 
 
 @in_znodes
