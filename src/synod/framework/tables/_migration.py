@@ -15,6 +15,7 @@ from synod.base import UserError
 from synod.framework._loops import on_loop
 from synod.framework.conversion import Mismatch, dump, is_model, load
 from synod.framework.state import Collision, Progress, StateMismatch, decode, encode, is_same_state
+from synod.framework.state.location import LocatedStore
 
 from ._catalog import Catalog
 from ._engine import Engine
@@ -65,7 +66,11 @@ class Migration:
 
     async def run(self, engine: Engine) -> int:
         """Return the number of changed records. The second pass finds those that were written behind the first."""
-        store, spec = (await on_loop(engine.loop, engine.writer())).located, self._schema.spec
+
+        async def open_store() -> LocatedStore:
+            return (await engine.writer()).located
+
+        store, spec = await on_loop(engine.loop, open_store()), self._schema.spec
         try:
             for _ in range(2):
                 pages, keys = store.keys(spec.shape.partition("{")[0]), list[str]()
