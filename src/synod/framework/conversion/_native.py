@@ -140,12 +140,22 @@ class _Planner:
         _require(config.get("extra_fields_behavior") != "allow" and not hasattr(kind, "__table__"))
         _require(not any(option.startswith("ser_json") for option in config))
         self.has_constraints |= bool(config.keys() - {"title", "extra_fields_behavior"})
-        fields = []
+        fields, plain = [], {}
         for name, field in inner["fields"].items():
             _require(field.keys() <= _FIELD_OPTIONS and container_factory(kind, name) is None)
             _require(field.get("validation_alias", name) == field.get("serialization_alias", name))
-            fields.append((attrgetter(name), self.plan(field["schema"])))
-        return lambda column: _exactly(kind, column) + sum([check([*map(get, column)]) for get, check in fields])
+            if isinstance(check := self.plan(field["schema"]), functools.partial):  # of `_exactly`
+                plain[f"{name}.__class__"] = check.args[0]
+            else:
+                fields.append((attrgetter(name), check))
+        get_classes, classes = attrgetter("__class__", *plain), {(kind, *plain.values()) if plain else kind}
+
+        def check_model(column: list[Any]) -> int:
+            if not classes.issuperset(map(get_classes, column)):
+                raise _Unsupported
+            return sum([check([*map(get, column)]) for get, check in fields]) if fields else 0
+
+        return check_model
 
 
 def _scalar_check(schema: Any) -> _Check:
@@ -180,7 +190,9 @@ def _check_times(column: list[Any]) -> int:
 
 
 def _exactly(kind: type, column: list[Any]) -> int:
-    return _require({kind}.issuperset(map(type, column)))
+    if not {kind}.issuperset(map(type, column)):
+        raise _Unsupported
+    return 0
 
 
 def _require(condition: object) -> int:

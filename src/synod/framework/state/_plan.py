@@ -6,6 +6,7 @@ A key's guard depends only on its first segment, so that a process needs no decl
 
 from __future__ import annotations
 
+import functools
 import math
 import zlib
 from collections.abc import Callable, Collection, Sequence
@@ -14,7 +15,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from synod.formats.state import StoredCall
 
 from ._encoding import decode, to_text
-from ._store import Slot
+from ._store import EMPTY, Slot
 
 GUARDS: Final = 1024
 """The numbers of the guards are stored, so this must never change. Tables that share a guard only delay each other."""
@@ -23,6 +24,7 @@ Lifetimes = Callable[[str], float | None]
 """Returns the lifetime in seconds that a write gives to a key."""
 
 
+@functools.lru_cache(maxsize=256)  # a commit asks several times for each key
 def guard_of(key: str) -> int:
     """Return the guard of a key, or of a key template."""
     return zlib.crc32(key[1:].partition("/")[0].encode("utf-8", "surrogatepass")) % GUARDS
@@ -30,7 +32,7 @@ def guard_of(key: str) -> int:
 
 def is_same_state(one: bytes, other: bytes) -> bool:
     """Compare two states. A view spells its JSON anew."""
-    return one == other or to_text(decode(one)) == to_text(decode(other))
+    return one == other or (EMPTY not in (one, other) and to_text(decode(one)) == to_text(decode(other)))
 
 
 class Seen:

@@ -53,10 +53,13 @@ class IdField:
                 "datetime or an enum, and must be available at module level."
             )
         self._parse = parse
+        self._plain = parse if parse in (str, UUID) else None
         self.key_type = "int" if parse is int else "uuid" if parse is UUID else None
 
     def text(self, given: object) -> str | None:
         """Return the canonical text of an ID, or None if no record can have it."""
+        if type(given) is self._plain and (text := str(given)).isascii():
+            return text or None
         if not isinstance(given, _SCALARS):
             return None
         try:

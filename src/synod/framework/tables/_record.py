@@ -1,4 +1,8 @@
-"""The one object that a transaction has for a key, and the state that it would save."""
+"""The one object that a transaction has for a key, and the state that it would save.
+
+Most records are *exact*: pydantic's own JSON of the object is the state. Any other has a `KeyState`, which keeps unknown fields,
+converts further types, and names an invalid field.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +57,8 @@ class Record:
 
     __slots__ = (
         "_base",
+        "_exists",
+        "_ids",
         "_is_put",
         "_is_shared",
         "_key_state",
@@ -72,11 +78,12 @@ class Record:
         self._unique: dict[str, tuple[object, Hashable]] = {}
         self._is_put = False
         self._is_shared = shared is not None
-        self._key_state = shared or (None if seen.state == EMPTY else KeyState(key, _Loaded(seen.state)))
+        self._exists, self._key_state = seen.state != EMPTY, shared
+        self._ids: list[object] | None = None  # only if `_base` is exact
 
     @property
     def exists(self) -> bool:
-        return self._key_state is not None and (not self._is_shared or bool(self._key_state.data))
+        return bool(self._key_state.data) if self._key_state is not None and self._is_shared else self._exists
 
     @property
     def may_be_listed(self) -> bool:
@@ -87,10 +94,14 @@ class Record:
         """Return the object, or None."""
         if self._is_shared:
             self.value = self._load() if self.exists else None
-        elif self.value is None and self._key_state is not None:
-            if (filled := self.schema.with_ids(self.key, self._base)) is not self._base:
-                self._base, self._key_state = filled, KeyState(self.key, _Loaded(filled))
-            self.value = self._load()
+        elif self.value is None and self._exists:
+            if exact := self.schema.load_exact(self.key, self._base):
+                self.value, self._base = exact
+                self._ids = self.schema.id_of(self.value)
+            else:
+                self._base = self.schema.with_ids(self.key, self._base)
+                self._key_state = KeyState(self.key, _Loaded(self._base))
+                self.value = self._load()
         return self.value
 
     def _load(self) -> object:
@@ -108,13 +119,17 @@ class Record:
             assert self._key_state is not None
             self._key_state.replace(value)
         elif value is not self.value:
-            key_state = KeyState(self.key, _Loaded(EMPTY))
+            key_state = None
             with contextlib.suppress(StateMismatch):
-                if self.get() is not None:
-                    key_state = KeyState(self.key, _Loaded(self._base))
-            key_state.replace(value)
+                if self.get() is not None and self._key_state is not None:
+                    key_state = self._replaced(self._base, value)
             self._key_state = key_state
-        self.value, self._is_put = value, True
+        self.value, self._exists, self._is_put = value, True, True
+
+    def _replaced(self, base: bytes, value: object) -> KeyState:
+        key_state = KeyState(self.key, _Loaded(base))
+        key_state.replace(value)
+        return key_state
 
     def rewrite(self, state: bytes) -> None:
         """Replace the stored fields by those of a state that fits, in the model's form."""
@@ -128,24 +143,35 @@ class Record:
             self._key_state.data.clear()
         else:
             self._key_state = None
-        self.value, self._is_put = None, False
+        self.value, self._exists, self._is_put = None, False, False
 
     def state(self) -> bytes:
         """Return the state with the changes so far, or raise `UserError` if it is invalid."""
-        return EMPTY if self._key_state is None else self._key_state.to_save()
+        if self._key_state is None:
+            if self.value is None:
+                return self._base if self._exists else EMPTY
+            if (state := self.schema.dump_exact(self.value, self._base)) is not None:
+                return state
+            self._key_state = self._replaced(EMPTY if self._ids is None else self._base, self.value)
+        return self._key_state.to_save()
 
     def change(self) -> bytes | None:
         """Return the state to write, or None. A `put` restarts the lifetime even if nothing has changed."""
         state = self.state()
-        if not (self._is_put and self.schema.ttl_s) and is_same_state(state, self._base):
+        is_exact = self._key_state is None and self._ids is not None
+        is_same = state == self._base if is_exact else is_same_state(state, self._base)
+        if is_same and not (self._is_put and self.schema.ttl_s):
             return None
-        if self.value is not None and state != EMPTY and self.schema.key_of(self.schema.id_of(self.value)) != self.key:
+        ids = self._ids if self.value is None or state == EMPTY else self.schema.id_of(self.value)
+        if ids is not None and ids != self._ids and self.schema.key_of(ids) != self.key:
             advice = "Delete the record, and add a copy with the new ID."
             raise unsaved(UserError, f"the ID of the record {self.key} was changed", advice)
         return state
 
     def note_saved(self, seen: Seen) -> None:
         self.seen, self._base, self._is_put = seen, seen.state, False
+        if self._key_state is not None:
+            self._ids = None
 
     def forms(self) -> Callable[[str], object]:
         """Return the JSON form of each field as it is now. The record must exist, and need not be valid."""
@@ -178,12 +204,11 @@ class Record:
         if self._is_shared:
             return
         if snapshot is not None and snapshot.value is not None:
-            _, self._key_state, self.value, state, self._is_put = snapshot
+            self._exists, self._key_state, self.value, state, self._is_put = snapshot
             _copy_fields(self.schema.load(self.key, state), to=self.value)
         else:
-            exists = self._base != EMPTY if snapshot is None else snapshot.exists
-            self._key_state = KeyState(self.key, _Loaded(self._base)) if exists else None
-            self.value, self._is_put = None, False
+            self._exists = self._base != EMPTY if snapshot is None else snapshot.exists
+            self.value, self._key_state, self._is_put = None, None, False
 
 
 def _copy_fields(source: object, *, to: object) -> None:

@@ -21,7 +21,16 @@ from synod.framework.conversion import (
     try_load_text,
 )
 from synod.framework.shards import KeyTooLong
-from synod.framework.state import BadQuery, StateMismatch, as_model, check_model, decode, guard_of, to_text
+from synod.framework.state import (
+    STATE_BYTES_MAX,
+    BadQuery,
+    StateMismatch,
+    as_model,
+    check_model,
+    decode,
+    guard_of,
+    to_text,
+)
 from synod.framework.state.location import TTL_S_MAX, TTL_S_MIN
 from synod.framework.state.views import TableSpec, escape_id
 
@@ -78,19 +87,28 @@ class Schema:
         """Return the key of an ID, or None if no record can have it."""
         if len(given) == 1 and type(given[0]) is tuple:
             given = given[0]
-        if len(given) != len(self.ids) or any(is_model(type(part)) or inspect.isawaitable(part) for part in given):
-            names = ", ".join(field.name for field in self.ids) or "nothing"
-            kinds = ", ".join(type(part).__name__ for part in given) or "nothing"
-            raise UserError(f"an ID of {self.template} consists of {names}, got {kinds}")
+        if len(given) != len(self.ids):
+            raise self._no_id(given)
         texts = {}
         for field, part in zip(self.ids, given, strict=True):
             if (text := field.text(part)) is None or (field is self._path_id and "" in text.split("/")):
+                if any(is_model(type(part)) or inspect.isawaitable(part) for part in given):
+                    raise self._no_id(given)
                 return None
             texts[field.name] = text if field is self._path_id else escape_id(text)
         try:
             return self._spell(texts)
         except KeyTooLong:
             return None
+
+    def _no_id(self, given: Sequence[object]) -> UserError:
+        names = ", ".join(field.name for field in self.ids) or "nothing"
+        kinds = ", ".join(type(part).__name__ for part in given) or "nothing"
+        return UserError(f"an ID of {self.template} consists of {names}, got {kinds}")
+
+    def has_id(self, key: str, value: object) -> bool:
+        """Return whether a record has the ID of a key."""
+        return self.spec.id_texts(key) == {field.name: field.text(getattr(value, field.name)) for field in self.ids}
 
     def id_of(self, value: object) -> list[object]:
         """Return the ID of a record."""
@@ -100,15 +118,13 @@ class Schema:
 
     def key_for_new(self, value: object) -> str:
         """Return the key under which a record is to be stored, or raise `UserError`."""
-        given, names = self.id_of(value), " and ".join(field.name for field in self.ids)
+        given, names = self.id_of(value), " and ".join([field.name for field in self.ids])
         if None in given:
             raise UserError(
                 f"this {self.name} has no {names}, and a table generates no IDs. Nothing was saved. Give the field a "
                 "default, such as Field(default_factory=uuid4)."
             )
-        key = self.key_of(given)
-        texts = {field.name: field.text(part) for field, part in zip(self.ids, given, strict=True)}
-        if key is None or self.spec.id_texts(key) != texts:
+        if (key := self.key_of(given)) is None or not self.has_id(key, value):
             raise BadQuery(f"the {names} of this {self.name} is empty, too long or invalid. Nothing was saved.")
         return key
 
@@ -128,12 +144,26 @@ class Schema:
 
     def load(self, key: str, state: bytes) -> Any:  # noqa: ANN401 -- an object of the model
         """Return a copy of a record, or raise `StateMismatch`."""
+        if (value := try_load_text(state.decode(), self.model)) is not None and self.has_id(key, value):
+            return value
         state = self.with_ids(key, state)
         try:
-            value = try_load_text(state.decode(), self.model)
-            return as_model(key, decode(state), self.model) if value is None else value
+            return as_model(key, decode(state), self.model)
         except StateMismatch as error:
             raise self.misfit(key, state, error) from None
+
+    def load_exact(self, key: str, state: bytes) -> tuple[object, bytes] | None:
+        """Return a record and pydantic's JSON of it, if that holds exactly what is stored. There is then nothing to merge."""
+        if (codec := native_codec(self.model)) is None or (dumped := codec.dump(value := codec.load(state))) is None:
+            return None
+        is_exact = (dumped == state or decode(dumped) == decode(state)) and self.has_id(key, value)
+        return (value, dumped) if is_exact else None
+
+    def dump_exact(self, value: object, before: bytes) -> bytes | None:
+        """Return pydantic's JSON of a record, if that loses nothing and is a valid state."""
+        if (codec := native_codec(self.model)) is None or (dumped := codec.dump(value)) is None:
+            return None
+        return dumped if dumped == before or (len(dumped) <= STATE_BYTES_MAX and codec.is_valid(dumped)) else None
 
     def misfit(self, key: str, state: bytes, error: StateMismatch) -> StateMismatch:
         """Return the error for a record that cannot be loaded, with the cure for a table."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from asyncio import get_running_loop
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
@@ -93,7 +94,8 @@ class Table(Generic[T]):
         try:
             if fixture_lifetimes.ended:
                 await on_loop(session.engine.loop, fixture_lifetimes.delete_ended(session.engine))
-            return await on_loop(session.engine.loop, operation(session))
+            work, loop = operation(session), session.engine.loop
+            return await (work if loop is get_running_loop() else on_loop(loop, work))
         except NotApplied as error:
             if isinstance(session, Work) and not isinstance(error, Taken | BadQuery):
                 session.refusal = error

@@ -11,6 +11,7 @@ import contextlib
 import logging
 import weakref
 from contextvars import Context
+from functools import partial
 from typing import Final
 
 from synod.framework.state import watch_assignments
@@ -69,15 +70,24 @@ class UnsavedRecords:
             self._timer = self._timer or self.loop.call_later(CHECK_S, self._look, context=Context())
 
     def _look(self) -> None:
-        due, self._due, self._recent = self._due, self._recent, {}
+        references = self._compare_due()
         self._timer = self.loop.call_later(CHECK_S, self._look) if self._due else None
-        for identity, (value, watch) in due.items():
+        for reference, watch in references:
+            if (value := reference()) is not None:  # most records have died just now
+                watch.reference = weakref.ref(value, partial(self._watches.pop, id(value)))
+                self._watches[id(value)] = watch
+                watch_assignments(value, watch)
+
+    def _compare_due(self) -> list[tuple[weakref.ref[object], _Watch]]:
+        """Let go of the records that are due, and return those that are not watched yet."""
+        due, self._due, self._recent = self._due.values(), self._recent, {}
+        for value, watch in due:
             self._compare(value, watch)
-            if watch.reference is None:
-                with contextlib.suppress(TypeError):  # a class with slots has no weak references
-                    watch.reference = weakref.ref(value, lambda _, identity=identity: self._watches.pop(identity, None))  # type: ignore[misc]
-                    self._watches[identity] = watch
-                    watch_assignments(value, watch)
+        return [
+            (weakref.ref(value), watch)
+            for value, watch in due
+            if watch.reference is None and type(value).__weakrefoffset__  # a class with slots has no weak references
+        ]
 
     def _compare(self, value: object, watch: _Watch) -> None:
         schema, before = watch.schema, watch.fingerprint

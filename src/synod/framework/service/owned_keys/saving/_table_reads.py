@@ -25,5 +25,8 @@ async def read_tables(engine: Engine, app: App, scope: Scope, receive: Receive, 
         elif message.get("more_body"):  # the stream may have no end
             raise ConnectionError("the response was replaced by an error")
 
-    with engine.catalog.entered(reading):
+    before = engine.catalog.current.set(reading)
+    try:
         await app(scope, receive, send_if_unchanged)
+    finally:
+        before.var.reset(before)
