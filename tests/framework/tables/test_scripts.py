@@ -156,6 +156,7 @@ child = multiprocessing.get_context("fork").Process(target=deposit, args=["ann"]
 child.start()
 child.join()
 deposit("ann")
+assert accounts.migrate(lambda data: data.update(balance=data["balance"] | 4)) == 1
 print(accounts.first().balance, flush=True)
 while sys.stdin.readline():
     print(flush=True)
@@ -169,7 +170,7 @@ accounts.get("ann").balance = 0
 def test_a_script_forks_and_ends(synod_cell, ending):
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
     with subprocess.Popen([sys.executable, "-W", "ignore", "-c", SCRIPT], text=True, **pipes) as script:
-        assert script.stdout.readline() == "3\n"
+        assert script.stdout.readline() == "7\n"
         cell = synod_cell.connect_blocking()
         assert len(cell.children("/state/bank/clients")) == 1, "the child has left"
         if ending == "ctrl-c":

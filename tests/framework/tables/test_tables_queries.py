@@ -4,9 +4,11 @@
 
 import asyncio
 from contextvars import Context
+from typing import Annotated
 
 import fastapi
 import pytest
+from pydantic import AfterValidator, BaseModel
 
 import synod
 from framework.state.state_databases import server, url
@@ -181,3 +183,22 @@ async def test_find_is_complete_or_raises(library, monkeypatch):
         await library.loans.find()
     with pytest.raises(synod.UserError, match=r"page\(\)"):
         await library.transact(library.loans.find)
+
+
+async def test_a_value_is_stored_as_its_validator_makes_it(synod_cell):
+    class User(BaseModel):
+        name: str
+        email: Annotated[str, AfterValidator(str.lower)]
+
+    app = synod.Service("users")
+    users = app.table("/users/{name}", User, unique=["email"])
+
+    @app.transaction
+    async def set_email(name, email):
+        (await users.get(name) or await users.add(User(name=name, email=name))).email = email
+
+    async with app:
+        await set_email("ann", "Ann@Example.com")
+        assert (await users.first(email="ann@example.com")).name == "ann"
+        with pytest.raises(synod.Taken):
+            await set_email("bob", "ANN@example.com")

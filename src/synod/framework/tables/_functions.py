@@ -125,11 +125,16 @@ class _Joined:
             self._caller.lock.release()
 
 
-async def run_transaction(catalog: Catalog, name: str, function: Callable[[], Awaitable[T]]) -> T:
+async def run_transaction(
+    catalog: Catalog, name: str, function: Callable[[], Awaitable[T]], engine: Engine | None = None
+) -> T:
     """Run an `async def` function, as often as needed."""
     caller = catalog.current.get()
-    is_joined = isinstance(caller, Level) and caller.work.is_open
-    attempts = _Joined(caller, name) if is_joined else _Outermost(await catalog.engine(), caller)  # type: ignore[arg-type]
+    attempts: _Joined | _Outermost
+    if isinstance(caller, Level) and caller.work.is_open:
+        attempts = _Joined(caller, name)
+    else:
+        attempts = _Outermost(engine or await catalog.engine(), caller)
     try:
         while True:
             level = await on_loop(attempts.loop, attempts.begin())

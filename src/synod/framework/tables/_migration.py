@@ -30,7 +30,8 @@ Report = Callable[[int, int], object]
 
 _REPEATABLE: Final = (
     "So a migration that is run again would apply it twice. This batch was not saved. Make the function return early for "
-    "a converted record: mark the record, as in data['version'] = 2, or move the value to a new field."
+    "a converted record: mark it, as in data['version'] = 2, or move the value to a new field. A result has all fields of "
+    "the model, so test `data.get(name) is None`, not `name in data`."
 )
 
 
@@ -81,7 +82,7 @@ class Migration:
                 while (page := await on_loop(engine.loop, next_page())) is not None or keys:
                     keys += filter(spec.pattern.fullmatch, page or ())
                     while len(keys) >= (1 if page is None else self._size):
-                        del keys[: await self._commit_some(keys)]
+                        del keys[: await self._commit_some(engine, keys)]
                 if not self._changed:
                     break
         except Exception as error:
@@ -89,7 +90,7 @@ class Migration:
             raise
         return self._changed
 
-    async def _commit_some(self, keys: list[str]) -> int:
+    async def _commit_some(self, engine: Engine, keys: list[str]) -> int:
         """Migrate the first keys, and return their number."""
         attempts, changed = 0, None
 
@@ -102,7 +103,7 @@ class Migration:
 
         while True:
             try:
-                await run_transaction(self._catalog, "migrate", attempt)
+                await run_transaction(self._catalog, "migrate", attempt, engine)
                 break
             except (UserError, Collision) as error:  # a smaller batch fits into a commit, or shows the record at fault
                 if changed is None:

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Hashable, Sequence
+from datetime import date
+from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
 from synod.base import UserError
@@ -18,6 +20,7 @@ from synod.framework.state import EMPTY, KeyState, Seen, StateMismatch, decode, 
 from ._schema import Schema
 
 _PLAIN: Final = frozenset({str, int, bool, type(None)})
+_SCALARS: Final = (str, int, float, Decimal, date)
 
 
 class _Loaded:
@@ -162,11 +165,24 @@ class Record:
         is_same = state == self._base if is_exact else is_same_state(state, self._base)
         if is_same and not (self._is_put and self.schema.ttl_s):
             return None
+        if self._key_state is not None and self.value is not None and state != EMPTY and self._normalize(state):
+            state = self.state()
         ids = self._ids if self.value is None or state == EMPTY else self.schema.id_of(self.value)
         if ids is not None and ids != self._ids and self.schema.key_of(ids) != self.key:
             advice = "Delete the record, and add a copy with the new ID."
             raise unsaved(UserError, f"the ID of the record {self.key} was changed", advice)
         return state
+
+    def _normalize(self, state: bytes) -> bool:
+        """Give the fields what validators make of them at the next load, which queries and unique values must agree with."""
+        if not hasattr(self.value, "__pydantic_validator__") and not hasattr(self.value, "__post_init__"):
+            return False
+        loaded, is_changed = self.schema.load(self.key, state), False
+        for field in class_fields(self.schema.model):
+            if isinstance(item := getattr(loaded, field.name), _SCALARS) and item != getattr(self.value, field.name):
+                object.__setattr__(self.value, field.name, item)
+                is_changed = True
+        return is_changed
 
     def note_saved(self, seen: Seen) -> None:
         self.seen, self._base, self._is_put = seen, seen.state, False

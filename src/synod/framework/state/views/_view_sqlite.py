@@ -52,14 +52,22 @@ class SqliteViews:
         connect: returns a new client that has not started.
         options: of its state.
         name: of the service.
+        is_patient: whether a query waits for as long as the copy keeps loading, as a script should.
     """
 
     def __init__(
-        self, specs: Sequence[ViewSpec], connect: Callable[[], Cell], options: StateOptions, name: str
+        self,
+        specs: Sequence[ViewSpec],
+        connect: Callable[[], Cell],
+        options: StateOptions,
+        name: str,
+        *,
+        is_patient: bool = False,
     ) -> None:
         from ._view_tables import Tables  # imports sqlite3
 
         self._connect, self._options, self._name = connect, options, name
+        self._is_patient = is_patient
         self._tables = Tables(specs)
         self.dialects = self._tables.dialects
         self.is_loaded = asyncio.Event()
@@ -143,12 +151,16 @@ class SqliteViews:
             self._tables.followed.add(query.spec)
             if self._feed is not None:
                 self._feed.extend(query.spec.prefix, query.spec.pattern)
-        try:
-            async with asyncio.timeout(WAIT_S):
-                feed = await self._catch_up(query.spec, writer)
-                await self._lock.acquire()
-        except TimeoutError:
-            raise self._unavailable(query.spec) from None
+        while True:
+            keys = self._tables.keys
+            try:
+                async with asyncio.timeout(WAIT_S):
+                    feed = await self._catch_up(query.spec, writer)
+                    await self._lock.acquire()
+                break
+            except TimeoutError:
+                if not (self._is_patient and self._is_loading(query.spec) and self._tables.keys > keys):
+                    raise self._unavailable(query.spec) from None
         if feed is not self._feed:  # the copy is being rebuilt
             self._lock.release()
             raise self._unavailable(query.spec)
@@ -196,11 +208,13 @@ class SqliteViews:
         query.is_slow = time.thread_time() - began > _SLOW_S
         return rows
 
+    def _is_loading(self, spec: ViewSpec) -> bool:
+        return not self.is_loaded.is_set() or (self._feed is not None and spec.pattern in self._feed.backlog)
+
     def _unavailable(self, spec: ViewSpec) -> Unavailable:
-        is_extending = self._feed is not None and spec.pattern in self._feed.backlog
         if self._failure:
             reason = f"cannot read the state ({self._failure}; the log has the details)"
-        elif self.is_loaded.is_set() and self._cell is not None and not is_extending:
+        elif self._cell is not None and not self._is_loading(spec):
             reason = f"did not become current within {WAIT_S:g} s: {silence_of(self._cell)}, or other lists are slow"
         else:
             reason = "are still loading"

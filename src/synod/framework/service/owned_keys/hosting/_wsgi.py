@@ -38,6 +38,7 @@ from synod.framework.service.asgi import (
     Send,
     Upload,
     check_application,
+    deferring_django,
     is_wsgi,
     layer_with,
 )
@@ -60,13 +61,13 @@ _CALL: Final = "synod.wsgi_call"
 _FRAMING: Final = (b"content-length", b"transfer-encoding")
 
 
-def as_asgi(app: App | WSGIApplication, *, threads: int | None, max_body_bytes: int | None) -> App:
+def as_asgi(app: object, *, threads: int | None, max_body_bytes: int | None) -> App:
     """Return an ASGI application as it is, and a WSGI application in an adapter.
 
     Raises:
         UserError: `app` is neither, or `threads` is invalid.
     """
-    if is_wsgi(app):
+    if is_wsgi(app := deferring_django(app)):
         if threads is not None and (type(threads) is not int or threads < 1):
             raise UserError(f"wsgi_threads must be a positive integer, got {threads!r}")
         return WsgiAdapter(cast("WSGIApplication", app), threads=threads or THREADS, max_body_bytes=max_body_bytes)

@@ -358,7 +358,9 @@ class LocalInstance:
         assert options is not None
         if options.url is not None:
             return PostgresViews(self._view_specs, self.store)
-        return SqliteViews(self._view_specs, self.another_client, options, self.service)
+        return SqliteViews(
+            self._view_specs, self.another_client, options, self.service, is_patient=self.stateful is None
+        )
 
     async def _has_other_instances(self) -> bool:
         """Return whether the service has an instance, before this instance has joined."""
