@@ -428,6 +428,35 @@ async def test_the_only_instance_serves_writes_while_it_loads(may_load, monkeypa
         assert await shop.keys() == ["a"]
 
 
+async def test_a_script_waits_while_its_copy_keeps_loading(synod_cell, monkeypatch):
+    """Each wait of the query sees one more key."""
+    writer, script, arrivals = Shop(), Shop(), asyncio.Semaphore(0)
+    async with serving(writer.app):
+        for key in "abc":
+            await writer.put(key, {"stock": 1})
+    catch_up, apply = _view_sqlite.SqliteViews._catch_up, _view_sqlite.SqliteViews._apply
+    applied = asyncio.Queue()
+
+    async def one_by_one(views, batch):
+        for change in batch:
+            await arrivals.acquire()
+            await apply(views, [change])
+            applied.put_nowait(change)
+
+    async def time_out(views, *arguments):
+        if views._tables.keys < 3:
+            arrivals.release()
+            await applied.get()
+        if views._tables.keys < 3:
+            raise TimeoutError
+        return await catch_up(views, *arguments)
+
+    monkeypatch.setattr(_view_sqlite.SqliteViews, "_apply", one_by_one)
+    monkeypatch.setattr(_view_sqlite.SqliteViews, "_catch_up", time_out)
+    async with script.app.connect():
+        assert await script.keys() == ["a", "b", "c"]
+
+
 async def test_a_further_instance_loads_first_unless_the_others_leave(may_load, monkeypatch):
     first, second, checks = Shop(), Shop(), []
     wait = _instance_views.InstanceViews.wait
