@@ -15,6 +15,7 @@ from synod.base import UserError
 from synod.framework._loops import on_loop
 from synod.framework.conversion import Mismatch, dump, is_model, load
 from synod.framework.state import Collision, Progress, StateMismatch, decode, encode, is_same_state
+from synod.framework.state.location import LocatedStore
 
 from ._catalog import Catalog
 from ._engine import Engine
@@ -29,7 +30,8 @@ Report = Callable[[int, int], object]
 
 _REPEATABLE: Final = (
     "So a migration that is run again would apply it twice. This batch was not saved. Make the function return early for "
-    "a converted record: mark the record, as in data['version'] = 2, or move the value to a new field."
+    "a converted record: mark it, as in data['version'] = 2, or move the value to a new field. A result has all fields of "
+    "the model, so test `data.get(name) is None`, not `name in data`."
 )
 
 
@@ -65,7 +67,11 @@ class Migration:
 
     async def run(self, engine: Engine) -> int:
         """Return the number of changed records. The second pass finds those that were written behind the first."""
-        store, spec = (await on_loop(engine.loop, engine.writer())).located, self._schema.spec
+
+        async def open_store() -> LocatedStore:
+            return (await engine.writer()).located
+
+        store, spec = await on_loop(engine.loop, open_store()), self._schema.spec
         try:
             for _ in range(2):
                 pages, keys = store.keys(spec.shape.partition("{")[0]), list[str]()
@@ -76,7 +82,7 @@ class Migration:
                 while (page := await on_loop(engine.loop, next_page())) is not None or keys:
                     keys += filter(spec.pattern.fullmatch, page or ())
                     while len(keys) >= (1 if page is None else self._size):
-                        del keys[: await self._commit_some(keys)]
+                        del keys[: await self._commit_some(engine, keys)]
                 if not self._changed:
                     break
         except Exception as error:
@@ -84,7 +90,7 @@ class Migration:
             raise
         return self._changed
 
-    async def _commit_some(self, keys: list[str]) -> int:
+    async def _commit_some(self, engine: Engine, keys: list[str]) -> int:
         """Migrate the first keys, and return their number."""
         attempts, changed = 0, None
 
@@ -97,7 +103,7 @@ class Migration:
 
         while True:
             try:
-                await run_transaction(self._catalog, "migrate", attempt)
+                await run_transaction(self._catalog, "migrate", attempt, engine)
                 break
             except (UserError, Collision) as error:  # a smaller batch fits into a commit, or shows the record at fault
                 if changed is None:
