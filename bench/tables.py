@@ -47,9 +47,26 @@ ROWS: Final[Rows] = {
     "Transfer among 1,000 records": [Callers("pay")],
     "Transfer among 4 records": [Callers("pay", among=4)],
     "One popular record, 64 callers": [Callers("tip", 64, among=1)],
+    "Read, 96 callers": [Callers("show", 96)],
+    "Write, 96 callers": [Callers("add", 96)],
+    "Write with an `Idempotency-Key`, 96 callers": [Callers("once", 96)],
+    "Transfer among 1,000 records, 96 callers": [Callers("pay", 96)],
+    "Book if free": [Callers("book")],
     "Book if free, beside 500 writes per second": [Callers("book", 6), _VISITS],
     "Count and add, beside 500 writes per second": [Callers("number", 3), _VISITS],
 }
+
+ALONE: Final[Rows] = {
+    "Read, 1 caller": [Callers("show", 1)],
+    "Write, 1 caller": [Callers("add", 1)],
+    "Transfer, 1 caller": [Callers("pay", 1)],
+}
+"""The inverse of their rate is the mean latency."""
+
+ALL_ROWS: Final[Rows] = {**ROWS, **ALONE}
+
+COUNTS: Final = (3, 6, 12)
+"""The numbers of instances that `compare_counts` runs."""
 
 _RIVALS: Final = Callers("add", 6, among=1, rate=100)
 PROGRESS: Final[Rows] = {
@@ -73,14 +90,14 @@ PROGRESS: Final[Rows] = {
     ],
 }
 
-FULL: Final = Effort(turns=7, turn_s=1.0, size=1_000)
+FULL: Final = Effort(turns=5, turn_s=0.8, size=1_000)
 SMOKE: Final = Effort(turns=1, turn_s=0.2, size=20)
 PROGRESS_EFFORT: Final = Effort(turns=1, turn_s=25.0, size=1_000)
 """The others keep writing for as long as two attempts of the slowest handler take."""
 
 
 def compare(
-    directory: Path, effort: Effort, rows: Rows = ROWS, systems: Sequence[str] = tuple(SYSTEMS.values())
+    directory: Path, effort: Effort, rows: Rows = ALL_ROWS, systems: Sequence[str] = tuple(SYSTEMS.values())
 ) -> Result:
     """Measure, and audit. A case is named `ROW: SYSTEM`."""
     with ExitStack() as running:
@@ -115,6 +132,25 @@ def compare(
             audit(bank.front, bank.books)
             bank.check_grants()
         return Result(results, versions, sum(bank.errors.total() for bank in banks.values()))
+
+
+def compare_counts(directory: Path, effort: Effort) -> Result:
+    """Measure a write with 96 callers, for each of `COUNTS`. A case is named by its number of instances."""
+    with ExitStack() as running:
+        (cell, environment), banks = running.enter_context(patient_cell(directory / "synod")), {}
+        for count in COUNTS:
+            app = "bench._tables_app:tables"
+            front = Instance(directory / f"bank{count}", app, count=count, environment=environment, cell=cell)
+            banks[str(count)] = bank = Bank(running.enter_context(front), effort.size)
+            asyncio.run(settled_table(cell.hosts, front.name, count))
+            audit(front, bank.books)
+        cases = {name: partial(bank.measure, [Callers("add", 96)], effort.turn_s) for name, bank in banks.items()}
+        for warm_up in cases.values():
+            warm_up()
+        results = take_turns(cases, effort.turns)
+        for bank in banks.values():
+            audit(bank.front, bank.books)
+        return Result(results, {}, sum(bank.errors.total() for bank in banks.values()))
 
 
 def markdown(result: Result) -> str:
@@ -158,7 +194,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
     effort = SMOKE if options.smoke else PROGRESS_EFFORT if options.progress else FULL
     effort = effort._replace(turns=options.turns or effort.turns, turn_s=options.seconds or effort.turn_s)
     rows = {
-        title: row for title, row in (PROGRESS if options.progress else ROWS).items() if re.search(options.rows, title)
+        title: row
+        for title, row in (PROGRESS if options.progress else ALL_ROWS).items()
+        if re.search(options.rows, title)
     }
     if not options.systems and (need := Postgres.missing()):
         print(f"PostgreSQL is skipped: it needs {need}", file=sys.stderr)

@@ -38,6 +38,7 @@ PARTS: Final = {
     "popular": (_popular_key.compare, Effort(turns=11, turn_s=0.7)),
     "transfers": (_transfers.compare, Effort(turns=9, turn_s=0.6, size=1_000)),
     "tables": (tables.compare, tables.FULL),
+    "instances": (tables.compare_counts, tables.FULL),
     "lists": (_lists.compare, Effort(turns=5, turn_s=0.6, size=200_000)),
     "timers": (_services.stored_calls, Effort(turns=3, turn_s=3, size=10_000)),
     "requests": (_requests.compare, Effort(turns=5, turn_s=0.4, jvm_warm_s=20)),

@@ -15,7 +15,8 @@ CHART: Final = "docs/images/performance.svg"
 PARAGRAPH: Final = """\
 ![Throughput, failover time and memory of synod and its peers]({chart})
 
-Compiled and with TLS, three replicas sharing {cores} cores commit {writes} durable writes per second from 64 clients, where
+With everything on {cores} cores, three instances and three compiled replicas serve {transfers} transfers like the one above per second. The same
+route on one PostgreSQL server serves {sql}. With TLS, the replicas alone commit {writes} durable writes per second from 64 clients, where
 ZooKeeper commits {zookeeper}. Writes resume {killed} s after the leader is killed, or {frozen} s after it freezes. With default
 timeouts, a dead holder's lock is free after {lock} s, and a dead machine's keys are served again after {keys} s.
 See [performance](docs/reference/performance.md)."""
@@ -24,6 +25,8 @@ See [performance](docs/reference/performance.md)."""
 def headline(parts: Mapping[str, Part]) -> dict[str, str]:
     """Return the fields of `PARAGRAPH`."""
     figures = {
+        "transfers": parts["tables"].median("Transfer among 1,000 records: Tables in the cell"),
+        "sql": parts["tables"].median("Transfer among 1,000 records: SQL"),
         "writes": parts["cell"].median("Writes, 64 clients: synod"),
         "zookeeper": parts["cell"].median("Writes, 64 clients: ZooKeeper"),
         "killed": parts["leader"].median("killed: synod", "seconds"),

@@ -29,7 +29,10 @@ def tables(parts: Mapping[str, Part]) -> dict[str, Table]:
         **_failover(parts),
         **_memory(parts["memory"]),
         "keyed writes": _keyed_writes(parts["keyed"]),
-        **(_records(parts["tables"]) if "tables" in parts else {}),
+        **_records(parts["tables"]),
+        "instances": _relative(
+            parts["instances"], "Instances", {"cpu_us": "CPU time of a write, µs", "rate": "Writes per second"}
+        ),
         "state": _state(parts["state"]),
         "popular key": _relative(
             parts["popular"], "One key, 64 callers", {"rate": "Writes per second", "p99_ms": "p99, ms"}
@@ -167,7 +170,11 @@ def _records(part: Part) -> dict[str, Table]:
         return [title, *figures, max(part.cases[case]["slowest_ms"]), part.median(case, "runs")]
 
     head = "Requests per second", "Relative to SQL", "Requests per CPU second, relative to SQL", "Slowest, ms"
-    return {
+    alone = [
+        [title, *(1_000 / part.median(f"{title}: {system}") for system in records.SYSTEMS.values())]
+        for title in records.ALONE
+    ]
+    return {"one caller": [["Mean latency, ms", *records.SYSTEMS.values()], *alone]} | {
         system.lower(): [[system, *head, "Handler runs per request"], *(row(title, system) for title in records.ROWS)]
         for system in systems
     }
