@@ -4,64 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import random
 from dataclasses import replace
 from unittest.mock import MagicMock
 
 import pytest
 
 import synod
-from framework.service.service_world import client_of
+from framework.distributed_system.system_clients import client, simulated
 from synod.base import hook
 from synod.formats.state import Layout
-from synod.service import AsyncDistributedSystem, Request, lock_path
+from synod.service import Request, lock_path
 from synod.sim import Plan, check
-from synod.wire import ACL, Multi, SetData
-
-NODES = ["node1", "node2", "node3"]
-
-
-class Client:
-    """A system whose requests are recorded. `intercept` takes the place of sending its next direct transaction."""
-
-    def __init__(self, cell, system):
-        self.cell, self.system, self.sent, self.intercept = cell, system, [], None
-        submit = cell.submit
-
-        def recording(request, *args, **options):
-            self.sent.append(type(request).__name__)
-            if self.intercept and isinstance(request, Multi) and isinstance(request.changes[0], SetData):
-                intercept, self.intercept = self.intercept, None
-                return asyncio.ensure_future(intercept(lambda: submit(request, *args, **options)))
-            return submit(request, *args, **options)
-
-        cell.submit = recording
-
-    def write(self, key, value, **options):
-        return asyncio.ensure_future(self.system.process_request(Request("write", key, value), **options))
-
-    async def read(self, key):
-        return (await self.system.process_request(Request("read", key))).value
-
-
-@contextlib.asynccontextmanager
-async def client(hosts, nodes=NODES, **options):
-    async with client_of(hosts) as cell, AsyncDistributedSystem(nodes, cell, **options) as system:
-        yield Client(cell, system)
+from synod.wire import ACL
 
 
 @pytest.fixture
 async def pair(hosts, unique):
     async with client(hosts, namespace=unique) as ours, client(hosts, namespace=unique) as other:
         yield ours, other
-
-
-def simulated(test):
-    """Run a test in virtual time, with the address of a cell."""
-
-    def run():
-        check(lambda world: world.process(test, world.hosts), seeds=range(1), plan=Plan.calm(replicas=1), seconds=1)
-
-    return run
 
 
 @simulated
@@ -142,7 +103,7 @@ async def test_a_write_that_gives_up_is_never_sent_and_a_sent_one_is_never_calle
             await asyncio.sleep(2)
             return await send()
 
-        ours.intercept = slowly
+        ours.intercepts = [slowly]
         sent = ours.write("sent", 1, timeout=0.2)
         await asyncio.sleep(0.1)
         canceled, late = ours.write("canceled", 1), [ours.write(key, 2, timeout=0.2) for key in ("sent", "late")]
@@ -158,7 +119,7 @@ async def test_a_write_that_gives_up_is_never_sent_and_a_sent_one_is_never_calle
 @simulated
 async def test_closing_ends_the_waiting_writes(hosts):
     async with client(hosts) as ours, client(hosts) as other:
-        writes = [ours.write("k", value) for value in range(20)]
+        writes = [ours.write("k", value) for value in range(100)]
         await writes[3]
         await ours.system.close()
         outcomes = await asyncio.gather(*writes)
@@ -183,7 +144,7 @@ async def test_a_lock_that_is_taken_at_the_last_moment_holds_back_only_its_key(p
         locks.append(await other.system.get_lock("k"))
         return await send()
 
-    ours.intercept = lock_first
+    ours.intercepts = [lock_first]
     held, free = ours.write("k", 1), ours.write("free", 1)
     assert await free
     async with locks[0]:
@@ -221,7 +182,7 @@ async def test_a_write_whose_response_is_lost_gets_its_token_and_is_not_repeated
         tokens.append((await other.write("k", 2)).fencing_token)
         raise synod.OutcomeUnknown("the connection was lost")
 
-    ours.intercept = lose_response
+    ours.intercepts = [lose_response]
     assert tokens[0] < (await ours.write("k", 1)).fencing_token < tokens[1]
     assert await ours.read("k") == 2
 
@@ -235,7 +196,7 @@ async def test_a_lost_transaction_cannot_arrive_later(pair):
         raise synod.OutcomeUnknown("the connection was lost")
 
     await other.write("k", 0)
-    ours.intercept = lose_request
+    ours.intercepts = [lose_request]
     assert await ours.write("k", 1)
     assert await ours.read("k") == 1
     await other.write("k", 2)
@@ -254,39 +215,63 @@ async def test_a_direct_write_has_the_metrics_of_a_lock(local_hosts, unique, mon
     ]
 
 
+@pytest.mark.parametrize("burst", [1, 4])
 @pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 40), marks=pytest.mark.thorough)])
-def test_tokens_order_writes_and_locks_through_crashes_and_lost_connections(seeds):
+def test_tokens_order_writes_and_locks_through_crashes_and_lost_connections(seeds, burst):
     """A holder sees the write with the next lower token, or an unconfirmed one; never one that was reported as failed."""
 
     def scenario(world):
-        events, unknown = [], set()
+        events, unknown, rng = [], set(), random.Random(world.seed)
+
+        async def unreliably(send):
+            """Lose some responses, and delay some requests: the plan's faults seldom hit the moment of a flight."""
+            if (fate := rng.random()) > 0.1:
+                return await send()
+            if fate > 0.05:
+                await send()
+            else:
+                asyncio.get_running_loop().call_later(rng.random() / 20, send_unheard, send)
+            raise synod.OutcomeUnknown("the connection was lost")
+
+        def send_unheard(send):
+            with contextlib.suppress(synod.NotApplied):
+                send().add_done_callback(lambda reply: reply.cancelled() or reply.exception())
+
+        async def write(system, key, value):
+            began = world.now
+            try:
+                if outcome := await system.process_request(Request("write", key, value)):
+                    events.append((outcome.fencing_token, key, began, world.now, value, True))
+                    return outcome.fencing_token
+            except synod.OutcomeUnknown:
+                unknown.add(value)
+            except synod.NotApplied:
+                pass
+            return None
 
         async def caller(system, name):
             for step in range(30):
-                key, value, began = step % 2, f"{name}-{step}", world.now
-                try:
-                    if step % 7 != 6:
-                        if outcome := await system.process_request(Request("write", key, value)):
-                            events.append((outcome.fencing_token, key, began, world.now, value, True))
-                    elif lock := await system.get_lock(key):
-                        async with lock:
-                            seen = await system.process_request(Request("read", key))
-                            if lock.is_valid:
-                                events.append((lock.fencing_token, key, began, world.now, seen.value, False))
-                except synod.OutcomeUnknown:
-                    unknown.add(value)
-                except synod.NotApplied:
-                    pass
+                key, began = step % 2, world.now
+                if step % 7 != 6:
+                    tokens = await asyncio.gather(*(write(system, key, f"{name}-{step}-{n}") for n in range(burst)))
+                    assert list(filter(None, tokens)) == sorted(filter(None, tokens))
+                else:
+                    with contextlib.suppress(synod.SynodError):
+                        if lock := await system.get_lock(key):
+                            async with lock:
+                                seen = await system.process_request(Request("read", key))
+                                if lock.is_valid:
+                                    events.append((lock.fencing_token, key, began, world.now, seen.value, False))
                 await asyncio.sleep(0.6 * (step % 3 == 0))
 
         async def process(number):
-            system = AsyncDistributedSystem(NODES, world.hosts)
-            while True:
-                with contextlib.suppress(synod.SynodError):
-                    await system.start()
-                    break
-            async with system:
-                await asyncio.gather(caller(system, f"{number}a"), caller(system, f"{number}b"))
+            async with contextlib.AsyncExitStack() as stack:
+                while True:
+                    with contextlib.suppress(synod.SynodError):
+                        ours = await stack.enter_async_context(client(world.hosts))
+                        break
+                ours.intercepts = [unreliably] * 1000 if burst > 1 else []
+                await asyncio.gather(caller(ours.system, f"{number}a"), caller(ours.system, f"{number}b"))
 
         def verify():
             assert len({event[:2] for event in events}) == len(events) > 50

@@ -11,11 +11,16 @@ The deletion fails if the lock has a contender. So the transaction's zxid lies b
 holders, and is the fencing token. The receipt is the ephemeral znode that keeps `synod state` from changing the state.
 After a lost response, it tells whether the transaction was applied. No transaction is sent twice.
 
-With one transaction in flight, one receipt tells the outcome and the token, even if the value was overwritten. After
+With one transaction in flight, the receipt tells the outcome and the token, even if the value was overwritten. After
 the session has expired, only a surviving value is proof. A key is read first, which needs no vote, to protect a node
 function's state and the rules of `state_ttl_s`. Anything unusual takes the lock, so that errors have one explanation.
 That includes an unchanged value with a time to live. The node is picked after the commit, so a write that does not get
 its key counts for no node.
+
+Further writes to the same keys follow in transactions of their own, so that each has its own token. They are sent
+together with the first, as a *flight*, in which each transaction also sets its place (`_places`). A follower leaves the
+receipt alone, and checks that the receipt and its predecessor's place have advanced by exactly one version. So the
+applied transactions are always the first ones, and using up two versions of the receipt voids all others.
 
 Direct writes have these limits:
 
@@ -27,8 +32,9 @@ Direct writes have these limits:
 - The check that protects a node function's state misses a locked write that finishes and loses its directory between
   the read and the transaction. It also misses a recreated key that reaches the remembered version. Mutual exclusion
   holds in both cases.
+- If the cell does not respond for `OUTCOME_S`, every unanswered write of a flight has an unknown outcome.
 
-Call `DirectCommits.plan` and then `commit`, for one transaction at a time.
+Call `DirectCommits.plan`, then `plan_after` for each follower, and then `commit`, for one flight at a time.
 """
 
 from __future__ import annotations
@@ -36,10 +42,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from synod.base import BadVersion, NoNode, NotApplied, OutcomeUnknown, SynodError, UserError
+from synod.base import BadVersion, NoNode, NotApplied, SynodError, UserError
 from synod.client import Unavailable, directories
 from synod.formats.state import StateValue
 from synod.framework.state import EMPTY
@@ -50,9 +56,13 @@ from synod.wire import (
     ERR_BAD_VERSION,
     ERR_NO_NODE,
     ERR_NODE_EXISTS,
+    ERR_RUNTIME_INCONSISTENCY,
+    OK,
     OP_ERROR,
+    OP_SET_DATA,
     VERSION_ANY,
     Change,
+    Check,
     Create,
     Delete,
     GetData,
@@ -64,6 +74,7 @@ from synod.wire import (
     take_stat,
 )
 
+from ._places import Places, advanced
 from ._recent import Recent
 
 DISPOSABLE: Final = b"disposable"
@@ -76,6 +87,11 @@ _RESOLVE_S: Final = 6.0  # with the transaction itself, as long as a save under 
 _RETRY_S: Final = 0.05
 _READS_MAX: Final = 24  # twelve of the largest values, with their directories, fit into a frame
 _RESULT_HEADER_BYTES: Final = 9
+_RETRIED_ERRORS: Final = (ERR_NO_NODE, ERR_NODE_EXISTS, ERR_BAD_VERSION, ERR_RUNTIME_INCONSISTENCY)
+"""The errors of a key's operation that call for another read, not for the lock. The last means that a guard failed."""
+
+OUTCOME_S: Final = _REQUEST_S + _RESOLVE_S
+"""How long it can take to learn the outcome of a transaction."""
 
 _REMEMBER_S: Final = 0.25
 """How long a key that this system has written is written again without a read."""
@@ -106,6 +122,10 @@ class Rejected(NamedTuple):
     needs_lock: Value | None = None
 
 
+Outcome = int | Rejected | None
+"""A transaction's fencing token if it was applied, or None if that is unknown."""
+
+
 class DirectCommits:
     """The transactions of one system."""
 
@@ -115,6 +135,7 @@ class DirectCommits:
         self._written: Recent[tuple[int, int]] = Recent(_REMEMBER_S)  # by lock: the version, and the state's hash
         self._distrust_until = 0.0
         self._receipt = ("", 0)  # its path and version
+        self._places = Places(store)
         self._write_id = b""
 
     def forget(self, lock_path: str) -> None:
@@ -186,59 +207,110 @@ class DirectCommits:
     def _encoded(self, value: Value) -> bytes:
         return StateValue(self._write_id, self._store.ttl_ms, value.state).encoded()
 
-    async def commit(self, plans: Sequence[Plan]) -> int | Rejected:
-        """Send some of the latest plans as one transaction, and return its fencing token.
+    async def reserve(self, count: int) -> int:
+        """Prepare for a flight of this many transactions, and return how many it may have."""
+        with contextlib.suppress(SynodError):
+            return await self._places.reserve(count, timeout_s=_REQUEST_S)
+        return 0
 
-        Raises:
-            OutcomeUnknown: the response was lost, and the cell did not tell the outcome in time.
-        """
+    def plan_after(self, earlier: Plan, value: Value) -> Plan | None:
+        """Return the plan for a key's next write, or None if that must wait for the outcome of the earlier write."""
+        if earlier.value.state == EMPTY:
+            return None
+        return self._replace(value, _proof(value), earlier.version, hash(earlier.value.state), expected=VERSION_ANY)
+
+    async def commit(self, flight: Sequence[Sequence[Plan]]) -> AsyncIterator[Outcome]:
+        """Send each group of plans as one transaction, and yield each outcome as soon as it is known."""
         (path, version), self._receipt = self._receipt, ("", 0)
         stamp = SetData(path, self._write_id, version)
-        request = Multi((stamp, *[change for plan in plans for change in plan.changes]))
+        places = self._places.take() if len(flight) > 1 else []
+        replies = []
+        for number, plans in enumerate(flight):
+            guards: list[Change] = [Check(path, version + 1), advanced(places[number - 1])] if number else [stamp]
+            if places:
+                guards.append(SetData(places[number].path, b"", places[number].version))
+            replies.append((len(guards), self._submit(guards, plans)))
+        resolved: list[Outcome] = []
+        applied, are_places_valid = 0, True
+        for number, (plans, (guard_count, reply)) in enumerate(zip(flight, replies, strict=True)):
+            try:
+                result = await reply
+            except NotApplied:
+                yield Rejected()
+            except SynodError:
+                resolved = resolved or await self._resolve(stamp, flight, places[: len(flight)])
+                yield resolved[number]
+            else:
+                if isinstance(result, list):
+                    are_places_valid &= result[guard_count - 1] in (OK, ERR_RUNTIME_INCONSISTENCY)
+                    yield self._rejection(plans, result[guard_count:])
+                else:
+                    applied += 1
+                    self._remember(plans)
+                    yield result
+        if applied and not resolved:
+            self._receipt = (path, version + 1)
+        if places and are_places_valid and not resolved:
+            self._places.give_back(places, applied)
+
+    def _submit(self, guards: list[Change], plans: Sequence[Plan]) -> asyncio.Future[int | list[int]]:
+        request = Multi((*guards, *[change for plan in plans for change in plan.changes]))
         try:
-            result = await self._cell.submit(request, path, _take_result, timeout=_REQUEST_S)
-        except NotApplied:
-            return Rejected()
-        except SynodError:
-            return await self._resolve(stamp, plans)
+            return self._cell.submit(request, guards[0].path, _take_result, timeout=_REQUEST_S)
+        except NotApplied as error:
+            refused = asyncio.get_running_loop().create_future()
+            refused.set_exception(error)
+            return refused
+
+    def _rejection(self, plans: Sequence[Plan], errors: list[int]) -> Rejected:
+        self._distrust_until = self._clock() + _DISTRUST_S
+        owners = [plan.value for plan in plans for _ in plan.changes]
+        owner, error = next((pair for pair in zip(owners, errors, strict=False) if pair[1]), (None, 0))
+        return Rejected(None if error in _RETRIED_ERRORS else owner)
+
+    def _remember(self, plans: Sequence[Plan]) -> None:
         now = self._clock()
-        if isinstance(result, list):
-            self._distrust_until = now + _DISTRUST_S
-            owners = [None, *[plan.value for plan in plans for _ in plan.changes]]
-            owner, error = next((pair for pair in zip(owners, result, strict=False) if pair[1]), (None, 0))
-            return Rejected(None if error in (ERR_NO_NODE, ERR_NODE_EXISTS, ERR_BAD_VERSION) else owner)
-        token, version = result
-        self._receipt = (path, version)
         for value, _, version in plans:
             if version > 0:  # version 0 would also match a key that somebody else has deleted and created again
                 self._written.put(value.lock_path, (version, hash(value.state)), now)
             else:
                 self.forget(value.lock_path)
-        return token
 
-    async def _resolve(self, stamp: SetData, plans: Sequence[Plan]) -> int | Rejected:
-        """Use up the receipt's version, so that the transaction cannot be applied later, or see who has used it."""
-        with contextlib.suppress(TimeoutError, SynodError):
+    async def _resolve(self, stamp: SetData, flight: Sequence[Sequence[Plan]], places: list[Check]) -> list[Outcome]:
+        """Make sure that no transaction of a flight can be applied later, and return their outcomes."""
+        with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_RESOLVE_S):
-                while True:
-                    try:
-                        with contextlib.suppress(BadVersion):
-                            await self._cell.set(stamp.path, b"", version=stamp.version, timeout=_REQUEST_S)
-                            return Rejected()
-                        data, stat = await self._cell.get(stamp.path, timeout=_REQUEST_S)
-                        return stat.mzxid if data == stamp.data else Rejected()
-                    except NoNode:
-                        break
-                    except SynodError:
-                        if self._cell.is_closed:
-                            raise
-                        await asyncio.sleep(_RETRY_S)
-                # The receipt has ended with its session. Only a value that is still there proves anything.
-                for value, _, _ in plans:
-                    [found] = await self._read([value.path])
-                    if not found.err and found.value[0] == self._encoded(value):
-                        return int(found.value[1].mzxid)
-        raise OutcomeUnknown(UNCONFIRMED)
+                while not self._cell.is_closed:
+                    with contextlib.suppress(SynodError):
+                        return await self._void_all(stamp, places) if places else [await self._void(stamp, flight[0])]
+                    await asyncio.sleep(_RETRY_S)
+        return [None] * len(flight)
+
+    async def _void(self, stamp: SetData, plans: Sequence[Plan]) -> Outcome:
+        """Use up the receipt's version, or see who has used it."""
+        with contextlib.suppress(NoNode):
+            with contextlib.suppress(BadVersion):
+                await self._cell.set(stamp.path, b"", version=stamp.version, timeout=_REQUEST_S)
+                return Rejected()
+            data, stat = await self._cell.get(stamp.path, timeout=_REQUEST_S)
+            return stat.mzxid if data == stamp.data else Rejected()
+        # The receipt has ended with its session. Only a value that is still there proves anything.
+        for value, _, _ in plans:
+            [found] = await self._read([value.path])
+            if not found.err and found.value[0] == self._encoded(value):
+                return int(found.value[1].mzxid)
+        return None
+
+    async def _void_all(self, stamp: SetData, places: list[Check]) -> list[Outcome]:
+        """Use up both versions of the receipt that a flight expects, unless the receipt is gone, and read the places."""
+        for version in (stamp.version, stamp.version + 1):
+            with contextlib.suppress(BadVersion, NoNode):
+                await self._cell.set(stamp.path, b"", version=version, timeout=_REQUEST_S)
+        found = await self._read([place.path for place in places])
+        return [
+            None if now.err else Rejected() if now.value[1].version == place.version else now.value[1].mzxid
+            for place, now in zip(places, found, strict=True)
+        ]
 
 
 def _proof(value: Value) -> list[Change]:
@@ -246,12 +318,11 @@ def _proof(value: Value) -> list[Change]:
     return [Create(value.lock_path), Delete(value.lock_path, 0)]
 
 
-def _take_result(reader: Reader) -> tuple[int, int] | list[int]:
-    """Read the zxid and the receipt's new version; or, after a rejection, the error code of each operation."""
+def _take_result(reader: Reader) -> int | list[int]:
+    """Read the zxid from the first result that has one; or, after a rejection, the error code of each operation."""
     start = reader.at
-    if reader.take_int() == OP_ERROR:
+    if (op := reader.take_int()) == OP_ERROR:
         reader.at = start
         return [result.err for result in take_multi(reader)]
-    reader.at = start + _RESULT_HEADER_BYTES
-    stat = take_stat(reader)
-    return stat.mzxid, stat.version
+    reader.at = start + _RESULT_HEADER_BYTES * (1 if op == OP_SET_DATA else 3)  # a follower begins with two checks
+    return take_stat(reader).mzxid

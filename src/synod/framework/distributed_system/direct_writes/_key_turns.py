@@ -10,7 +10,10 @@ line. The first turn of a line proceeds when the turn before it is saved, or has
     a write behind turns in the cell's queue       it waits for them, and joins them if they make no progress
     any other write                                it goes into the next transaction
 
-Without the third rule, the queue of a busy key would never become empty again. Start with `KeyTurns._advance`.
+Without the third rule, the queue of a busy key would never become empty again. The writes right behind a sent write are
+sent with it as *followers*. They keep their positions in the line, so a rejected follower just waits again.
+
+Start with `KeyTurns._advance`.
 """
 
 from __future__ import annotations
@@ -20,19 +23,21 @@ from collections import deque
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import lru_cache
+from itertools import islice
 from typing import Final
 
 from synod.base import OutcomeUnknown, SynodError
 from synod.framework.state.cell import CellStore
 from synod.framework.state.location import LocatedStore
 
-from ._direct_commits import UNCONFIRMED, DirectCommits, Rejected, Value
+from ._direct_commits import OUTCOME_S, UNCONFIRMED, DirectCommits, Plan, Rejected, Value
 from ._recent import Recent
 
 _PATIENCE_S: Final = 0.05  # several writes under a lock
 _CONTENDED_S: Final = 0.1  # so that at most one in about ten contended writes pays for a futile read
 _ATTEMPTS_MAX: Final = 3
 _KEYS_MAX: Final = 64
+_FLIGHT_MAX: Final = 32  # transactions; more would save little, and delay the writes to other keys
 _BYTES_MAX: Final = 512 << 10  # half a frame
 
 GRACE_S: Final = 0.5
@@ -59,6 +64,7 @@ class Turn:
     result: asyncio.Future[int | Verdict]
     began: float
     has_waited: bool
+    may_follow: bool  # a sent write cannot give up, so a short timeout waits for the first position
     timer: asyncio.TimerHandle | None = None
     sent_at: float | None = None  # set while it may have been applied
     attempts: int = 0
@@ -108,7 +114,8 @@ class KeyTurns:
         if line is None:
             line = self._lines[lock_path] = _Line(lock_path)
         value = None if key is None or state is None else Value(lock_path, self._key_path(key), state)
-        turn = Turn(line, value, key is not None, self._loop.create_future(), self._loop.time(), has_waited)
+        result, now = self._loop.create_future(), self._loop.time()
+        turn = Turn(line, value, key is not None, result, now, has_waited, may_follow=seconds >= OUTCOME_S)
         line.waiting.append(turn)
         self._advance(line)
         if not turn.result.done():
@@ -203,33 +210,60 @@ class KeyTurns:
         while self._ready and len(batch) < _KEYS_MAX and size < _BYTES_MAX:
             turn, value = self._ready.popleft()
             batch[turn] = value
-            size += len(value.state) + 2 * len(value.path)
+            size += _size(value)
         return batch
 
     async def _send(self, batch: dict[Turn, Value]) -> None:
+        behind = [len(_followers(turn.line, _FLIGHT_MAX)) for turn in batch if turn.line.waiting]
+        depth = await self._commits.reserve(1 + max(behind)) if any(behind) else 1
         try:
             planned = await self._commits.plan(list(batch.values()))
         except SynodError:  # the lock waits for the cell, and explains the errors
             planned = [None] * len(batch)
-        now, plans = self._loop.time(), {}
+        first = {}
         for turn, plan in zip(batch, planned, strict=True):
             if plan is None:
                 self._use_lock(turn)
             elif not turn.result.done():
-                turn.sent_at, plans[turn] = now, plan
-        if not plans:
-            return
+                first[turn] = plan
+        if first:
+            await self._commit(self._flight(first, depth) if depth > 1 else [first])
+
+    def _flight(self, first: dict[Turn, Plan], depth: int) -> list[dict[Turn, Plan]]:
+        """Return the transactions: the first write of each key, then the second of each key, and so on."""
+        flight, size = [first], 0
+        for head, earlier in first.items():
+            for number, (turn, value) in enumerate(_followers(head.line, depth), 1):
+                if size >= _BYTES_MAX or (plan := self._commits.plan_after(earlier, value)) is None:
+                    break
+                if number == len(flight):
+                    flight.append({})
+                flight[number][turn] = earlier = plan
+                size += _size(value)
+        return flight
+
+    async def _commit(self, flight: list[dict[Turn, Plan]]) -> None:
+        now, transactions = self._loop.time(), iter(flight)
+        for plans in flight:
+            for turn in plans:
+                turn.sent_at = now
         try:
-            result = await self._commits.commit(list(plans.values()))
-        except OutcomeUnknown:
-            return
-        for turn in plans:
-            if isinstance(result, Rejected):
-                turn.sent_at = None
-                if turn.value is result.needs_lock:
-                    self._use_lock(turn)
-            else:
-                turn.end(result)
+            async for outcome in self._commits.commit([list(plans.values()) for plans in flight]):
+                for turn in next(transactions):
+                    if outcome is None:
+                        turn.end_unconfirmed()
+                    elif isinstance(outcome, Rejected):
+                        turn.sent_at = None
+                        if turn.is_late:
+                            self._time_out(turn)
+                        if turn.value is outcome.needs_lock:
+                            self._use_lock(turn)
+                    else:
+                        turn.end(outcome)
+        finally:
+            for plans in transactions:  # only if the event loop is shutting down
+                for turn in plans:
+                    turn.end_unconfirmed()
 
     def _use_lock(self, turn: Turn) -> None:
         turn.value = None
@@ -237,14 +271,24 @@ class KeyTurns:
 
     def _after_attempt(self, turn: Turn) -> None:
         """Continue with the line. A write that was certainly not applied stays first."""
-        if turn.sent_at is not None:
-            turn.end_unconfirmed()
-        elif turn.is_late:
-            self._time_out(turn)
-        else:
+        if not turn.result.done():
             turn.attempts += 1
             if turn.attempts == _ATTEMPTS_MAX:
                 self._use_lock(turn)
             turn.line.waiting.appendleft(turn)
         turn.line.direct = None
         self._advance(turn.line)
+
+
+def _followers(line: _Line, depth: int) -> list[tuple[Turn, Value]]:
+    """Return the writes that can follow a line's first write in a flight of this depth. None of them passes a turn."""
+    followers = []
+    for turn in islice((turn for turn in line.waiting if not turn.result.done()), depth - 1):
+        if turn.value is None or not turn.may_follow:
+            break
+        followers.append((turn, turn.value))
+    return followers
+
+
+def _size(value: Value) -> int:
+    return len(value.state) + 2 * len(value.path)
