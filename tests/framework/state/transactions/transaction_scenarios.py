@@ -254,10 +254,10 @@ async def abandoned_commit(stage: Stage) -> None:
 
 
 async def unconfirmed_commit(stage: Stage) -> None:
-    """A commit is applied, but its reply is lost, and a later write removes the evidence."""
+    """A commit is applied, but its reply is lost, and its receipt stays out of reach while a later write follows it."""
     response = await stage.stalled("grant")
     stage.network.resume()
-    stage.bank.instances.processes[stage.coordinator].cut(1.5)
+    stage.bank.instances.processes[stage.coordinator].cut(13.0)
     await stage.do("read", stage.lent)
     stage.network.reset(stage.lender)
     await stage.do("add", stage.lent)
