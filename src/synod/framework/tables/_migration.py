@@ -30,7 +30,7 @@ Report = Callable[[int, int], object]
 
 _REPEATABLE: Final = (
     "So a migration that is run again would apply it twice. This batch was not saved. Make the function return early for "
-    "a converted record: mark it, as in data['version'] = 2, or move the value to a new field. A result has all fields of "
+    "a converted record: mark the record, as in data['version'] = 2, or move the value to a new field. A result has all fields of "
     "the model, so test `data.get(name) is None`, not `name in data`."
 )
 
