@@ -243,7 +243,7 @@ def one_group(*programs: str, rival: str = "get c1") -> Script:
     return script
 
 
-def outage(seconds: float, *, is_applied: bool) -> Script:
+def outage(seconds: float, *, is_applied: bool, steps: str = "bump c1") -> Script:
     """Return a script in which an instance loses the cell just before or just after its commit has left."""
 
     async def script(stage: Stage) -> None:
@@ -255,7 +255,7 @@ def outage(seconds: float, *, is_applied: bool) -> Script:
 
         await stage.start("bump c1")
         stage.hall.traps[BEFORE_WRITE] = cut
-        await stage.start(stage.hall.request("bump c1", "function"))
+        await stage.start(stage.hall.request(steps, "function"))
 
     return script
 

@@ -149,5 +149,3 @@ def test_the_list_of_routes_shows_transactions_and_tables(monkeypatch):
     assert listed["tables"] == [
         {"key": "/users/{id}", "model": "User", "index": [], "unique": [["email"]], "ttl_s": 60}
     ]
-
-

@@ -38,7 +38,7 @@ class InstanceTables:
         self.engine = Engine(catalog, read, views, self._joined_writer)
         self._located, self._outbox = located, outbox
         self._writer: Writer | None = None
-        self._is_prepared = False
+        self._is_prepared, self._joining = False, 0
         self._site: tuple[EdgeLink, Callable[[Cell], tuple[LocatedStore, Outbox]]] | None = None
         self._old_shapes: set[str] = set()
         self._checks: asyncio.Task[None] | None = None
@@ -46,7 +46,7 @@ class InstanceTables:
     def commit_through(self, link: EdgeLink, store_on: Callable[[Cell], tuple[LocatedStore, Outbox]]) -> None:
         """Use the regular session of an edge site. `store_on` returns the store and the outbox for such a session."""
         self._site = link, store_on
-        link.is_in_use = lambda: self._writer is not None and self._writer.attempts > 0
+        link.is_in_use = lambda: self._joining > 0 or (self._writer is not None and self._writer.attempts > 0)
 
     async def _joined_writer(self) -> Writer:
         if self._site is not None:
@@ -55,10 +55,14 @@ class InstanceTables:
                 if self._writer is not None:
                     self._writer.close()
                 (self._located, self._outbox), self._writer = store_on(cell), None
-        await self._located.join()
-        if not self._is_prepared:  # a script may precede the first instance
-            await self._located.committer.backend.repair()
-            self._is_prepared = True
+        self._joining += 1
+        try:
+            await self._located.join()
+            if not self._is_prepared:  # a script may precede the first instance
+                await self._located.committer.backend.repair()
+                self._is_prepared = True
+        finally:
+            self._joining -= 1
         return self._writer_now()
 
     def _writer_now(self) -> Writer:
@@ -95,7 +99,9 @@ class InstanceTables:
 
     async def _check_records(self) -> None:
         with contextlib.suppress(SynodError):
-            await report_lifetimes(self.engine.catalog, self._located.locator, self._old_shapes, self._located.store.ttl_s)
+            await report_lifetimes(
+                self.engine.catalog, self._located.locator, self._old_shapes, self._located.store.ttl_s
+            )
         await report_duplicates(self.engine, self._located)
 
     def close(self) -> None:
