@@ -82,6 +82,19 @@ async def test_a_canceled_save_does_not_disturb_the_others_and_is_never_applied_
     assert await store.read(KEYS[0]) == loaded.state
 
 
+async def test_a_canceled_save_that_waits_behind_a_commit_is_never_applied_after_the_next_load(store):
+    entries = [await store.load(key, HOLDER, None) for key in KEYS[:2]]
+    saves = []
+    for entry in entries:
+        saves.append(asyncio.create_task(entry.save(b'{"a":1}', None)))
+        for _ in range(2):
+            await asyncio.sleep(0)
+    saves[1].cancel()
+    loaded = await store.load(KEYS[1], HOLDER, None)
+    await saves[0]
+    assert await store.read(KEYS[1]) == loaded.state
+
+
 async def test_concurrent_saves_of_one_request_take_turns(store):
     state = KeyState(KEYS[0], await store.load(KEYS[0], HOLDER, None))
 

@@ -248,6 +248,17 @@ async def test_what_a_commit_has_stored_proves_it_once_its_receipt_is_gone(store
     await commit(state, None, calls=[] if state else [new_call()])
 
 
+@in_znodes
+async def test_an_equal_state_does_not_prove_a_commit_whose_receipt_is_gone(store, other):
+    async def take_over():
+        await store.store.cell.delete(store.session_path)
+        await put(other, a=ONE)
+
+    lose_reply(store, is_applied=False, meanwhile=take_over)
+    with pytest.raises(OutcomeUnknown):
+        await put(store, a=ONE)
+
+
 async def test_a_borrowed_key_proves_a_commit_whose_reply_was_lost(store):
     for own, state in [("a", None), ("a", EMPTY), (creation_key("/pay", "r"), None)]:
         await put(store, a=ONE, b=ONE)
