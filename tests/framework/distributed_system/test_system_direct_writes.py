@@ -306,13 +306,14 @@ def test_tokens_order_writes_and_locks_through_crashes_and_lost_connections(seed
 
 @simulated
 async def test_a_direct_write_does_not_hide_the_outcome_of_a_locked_write(hosts):
+    later = []
+
     async def lose_reply(send):
         await send()
-        await ours.write("other", 1)
+        later.append(await ours.write("other", 1))
         raise synod.OutcomeUnknown("the reply was lost")
 
     async with client(hosts) as ours:
         await ours.cell.ensure_path(lock_path("k"))  # a directory of another client, so this key takes the lock
         ours.intercept = lose_reply
-        assert await ours.write("k", 1)
-        assert [await ours.read(key) for key in ("k", "other")] == [1, 1]
+        assert (await ours.write("k", 1)).fencing_token < later[0].fencing_token, "it was applied again"

@@ -360,15 +360,19 @@ async def test_changing_a_copy_is_reported(caplog):
 
 async def with_late_commit(world, monkeypatch, handler, meanwhile):
     """Hold a commit back, break the link to the lender, and let the lender continue before the commit arrives."""
-    save, held, resume = StoredEntry.save, asyncio.Event(), asyncio.Event()
+    held, resume = asyncio.Event(), asyncio.Event()
 
-    async def delayed(self, *args, **options):
-        if options.get("borrowed"):
-            held.set()
-            await resume.wait()
-        await save(self, *args, **options)
+    def delayed(method):
+        async def wait_first(*args, **options):
+            if options.get("borrowed") or method.__name__ == "validate":
+                held.set()
+                await resume.wait()
+            await method(*args, **options)
 
-    monkeypatch.setattr(StoredEntry, "save", delayed)
+        return wait_first
+
+    for method in (StoredEntry.save, StoredEntry.validate):
+        monkeypatch.setattr(StoredEntry, method.__name__, delayed(method))
     response = asyncio.create_task(world.post(world.key_at(0, "a"), handler))
     await asyncio.wait_for(held.wait(), 10)
     for link in list(world.first.app._instance.links.writable.values()):
