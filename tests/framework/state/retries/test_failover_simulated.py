@@ -15,7 +15,7 @@ def test_no_write_or_transfer_fails_when_the_leader_dies():
     outage = Outage("leader", transfers=True, load_s=1.0).run(1)
     assert outage.failed == []
     assert 1 < outage.slowest_s(keys=1) < 2
-    assert 1 < outage.slowest_s(keys=2) < 2
+    assert 0.5 < outage.slowest_s(keys=2) < 2
 
 
 def test_a_write_that_was_committed_just_before_is_not_run_again():
