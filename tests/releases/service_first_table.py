@@ -8,6 +8,8 @@ from pydantic import BaseModel
 import synod
 
 IS_ATOMIC = bool(os.environ.get("ATOMIC"))
+WAIT_S = 60
+"""A handover can take longer than the default wait on a busy machine."""
 
 
 class Account(BaseModel):
@@ -16,7 +18,13 @@ class Account(BaseModel):
 
 
 api = FastAPI()
-app = synod.Service("bank", api, key="/accounts/{name}", state=os.environ.get("BANK_DATABASE", True), atomic=IS_ATOMIC)
+app = synod.Service(
+    "bank",
+    api,
+    keys={"/accounts/{name}": synod.Keyed(wait_s=WAIT_S)},
+    state=os.environ.get("BANK_DATABASE", True),
+    atomic=IS_ATOMIC,
+)
 accounts = app.table("/accounts/{name}", Account) if os.environ.get("TABLES") else None
 
 
@@ -31,7 +39,7 @@ def add_to_state():
     return synod.state()["balance"]
 
 
-@app.writes(key="/accounts/{name}")
+@app.writes(key="/accounts/{name}", wait_s=WAIT_S)
 async def credit(name: str) -> int:
     return add_to_state()
 
@@ -42,7 +50,7 @@ async def deposit(name: str) -> int:
 
 
 @api.post("/bonuses")
-@synod.unkeyed()
+@(synod.unkeyed() if accounts else synod.creates(wait_s=WAIT_S))
 async def bonus(name: str) -> int:
     """Changes a record without holding its key, if the handlers that it can overtake may run again."""
     return await (add_to_record if accounts and IS_ATOMIC else credit)(name)

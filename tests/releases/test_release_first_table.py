@@ -101,7 +101,7 @@ class Fleet:
     ("store", "atomic"),
     [
         ("cell", "1"),
-        pytest.param("postgres", "", marks=POSTGRES),
+        pytest.param("postgres", "", marks=[POSTGRES, pytest.mark.thorough]),
         thorough("cell", ""),
         pytest.param("postgres", "1", marks=[POSTGRES, pytest.mark.thorough]),
     ],
