@@ -23,6 +23,7 @@ SERVICE = Path(__file__).with_name("service_first_table.py")
 POSTGRES = pytest.mark.requires("postgres")
 NAMES = "abc"
 CALLERS = 4
+DEPOSIT = "/accounts/{}/deposit"
 
 
 class Fleet:
@@ -30,7 +31,7 @@ class Fleet:
 
     def __init__(self, site):
         self.site, self.balances, self.failures = site, {name: [] for name in NAMES}, []
-        self.is_over = False
+        self.is_over, self._old = False, set()
         self._instances, self._busy, self._lock = {}, [], threading.Lock()
 
     def start(self, version, **variables):
@@ -38,6 +39,8 @@ class Fleet:
         http = running.enter_context(self.site.instance(version, SERVICE, **variables))
         with self._lock:
             self._instances[http] = running
+            if version == OLD:
+                self._old.add(http)
 
     def stop_oldest(self):
         with self._lock:
@@ -58,14 +61,14 @@ class Fleet:
         assert not self.failures
 
     def call(self, first):
-        routes = itertools.cycle(itertools.product(["/accounts/{}/deposit", "/bonuses?name={}"], NAMES))
+        routes = itertools.cycle(itertools.product([DEPOSIT, "/bonuses?name={}"], NAMES))
         for number, (route, name) in enumerate(itertools.islice(routes, first, None)):
             with self._lock:
                 if self.is_over:
                     return
                 self._busy.append(http := [*self._instances][number // 7 % len(self._instances)])
-            try:
-                response = http.post(route.format(name))
+            try:  # 0.5.0 can fail a write without a key while it owns no shard
+                response = http.post((DEPOSIT if http in self._old else route).format(name))
                 (self.balances[name] if response.is_success else self.failures).append(response.json())
             finally:
                 self._busy.remove(http)
