@@ -38,7 +38,7 @@ async def test_a_call_whose_answer_breaks_off_has_an_unknown_outcome():
     """The owner of its key died between two parts of the answer."""
 
     class Caller:
-        name = "orders"
+        name, catalog = "orders", None
 
         async def call(self, _new_write, _send) -> None:
             raise Broken("the connection was lost", is_begun=True)
