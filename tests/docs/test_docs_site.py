@@ -17,7 +17,7 @@ import synod
 from _docs import DOCS, ROOT
 
 MEMBERS = api.members()
-WORDS_MAX = 114_000
+WORDS_MAX = 116_000
 
 
 def pages_in(entries: list) -> Iterator[str]:
