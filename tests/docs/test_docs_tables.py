@@ -42,12 +42,17 @@ notes = app.table("/notes/{id}", Note).blocking
 """
 MIDDLEWARE = """# shop/middleware.py
 from django.utils.translation import gettext_lazy
-from shop.service import Note, notes, report_sold_out
+from shop.service import Note, app, notes, report_sold_out
+
+@app.transaction
+def greet():
+    notes.put(Note(1, gettext_lazy("hello")))
 
 def count_requests(get_response):
     def counting(request):
-        notes.add(Note(1, gettext_lazy("hello")))
-        report_sold_out.send(gettext_lazy("nothing"))
+        greet()
+        if request.method == "POST":
+            report_sold_out.send(gettext_lazy("nothing"))
         return get_response(request)
     return counting
 """
@@ -55,14 +60,14 @@ MIDDLEWARE_TEST = """# test_shop.py
 import asyncio
 from django.core import mail
 from shop.service import app, notes, restock
-from starlette.testclient import TestClient
+from django.test import Client
 
 def test_middleware_uses_tables_and_translations(synod_cell, caplog):
     mail.outbox = []
-    with TestClient(app) as client:
-        restock("tea", 2)
-        assert client.post("/items/tea/buy").json() == {"stock": 1}
-        asyncio.run(app.run_calls())
+    FIRST
+    restock("tea", 2)
+    assert Client().post("/items/tea/buy").json() == {"stock": 1}
+    asyncio.run(app.run_calls())
     assert (notes.get(1).text, [message.subject for message in mail.outbox]) == ("hello", ["nothing is sold out"])
     assert "comes back" not in caplog.text
 """
@@ -70,13 +75,9 @@ SETTINGS = """
 MIDDLEWARE = ["shop.middleware.count_requests"]
 EMAIL_BACKEND = "django.core.mail.backends.locmem.EmailBackend"
 """
-PROJECTS["django-middleware"] = [
-    PROJECTS["django"][0] + NOTES,
-    PROJECTS["django"][1],
-    PROJECTS["django"][2] + SETTINGS,
-    MIDDLEWARE,
-    MIDDLEWARE_TEST,
-]
+WITH_MIDDLEWARE = [PROJECTS["django"][0] + NOTES, PROJECTS["django"][1], PROJECTS["django"][2] + SETTINGS, MIDDLEWARE]
+PROJECTS["middleware-after-a-script"] = [*WITH_MIDDLEWARE, MIDDLEWARE_TEST.replace("FIRST", "notes.count()")]
+PROJECTS["middleware-in-a-request"] = [*WITH_MIDDLEWARE, MIDDLEWARE_TEST.replace("FIRST", "Client().get('/')")]
 
 
 @pytest.fixture

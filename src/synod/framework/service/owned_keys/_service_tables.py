@@ -14,7 +14,7 @@ from typing import Any
 from synod.base import UserError
 from synod.framework._loops import running_loop
 from synod.framework.service.asgi import App, Receive, Scope, Send, layers
-from synod.framework.service.routes import Keyed, KeyTable, RouteRule, table_rule
+from synod.framework.service.routes import Keyed, KeyTable, RouteRule, routes_of, table_rule
 from synod.framework.tables import Catalog, Engine, Fields, Schema
 
 from ._calls import Calls
@@ -135,6 +135,8 @@ class ServiceTables:
         async def serve() -> None:
             await self._serve(scope, receive, send)
 
+        if not self._keys.table.rules:
+            routes_of(self._app)  # imports views and middleware, whose declarations would end the event loop
         loop = self._access.test_loop
         if loop is not running_loop():
             Context().run(asyncio.run_coroutine_threadsafe, self._lifecycle.joined(), loop).result()

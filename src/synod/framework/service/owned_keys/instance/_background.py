@@ -76,9 +76,10 @@ class Background:
         with self._mutex:
             if (client := self._client) and (client.has_other_cell or client.cell.is_closed) and not self._users:
                 self.close()
+            # The client imports modules. This thread may hold their locks, and their declarations end the background thread.
+            client = self._client or self._make_client()
             thread = self.thread()
-            if (client := self._client) is None:
-                client = self._make_client()  # in this thread, which may hold the locks of modules that it imports
+            if self._client is None:
                 Context().run(thread.run, client.connect(needs_cell=needs_cell), lambda _: client.stop())
                 self._client = client
             self._users += 1
