@@ -300,5 +300,5 @@ async def test_a_direct_write_does_not_hide_the_outcome_of_a_locked_write(hosts)
 
     async with client(hosts) as ours:
         await ours.cell.ensure_path(lock_path("k"))  # a directory of another client, so this key takes the lock
-        ours.intercept = lose_reply
+        ours.intercepts.append(lose_reply)
         assert (await ours.write("k", 1)).fencing_token < later[0].fencing_token, "it was applied again"

@@ -504,7 +504,11 @@ async def _missed_lifetime(admin: StateAdmin, rows: list[Row]) -> str | None:
     """Return the option by which the service gives a lifetime to a key that was imported without one."""
     from synod.framework.state.location import pattern_of
 
-    keys, tables = [row.key for row in rows if row.expires_at is None], await admin.locator.lifetimes()
-    if any(map(pattern_of([shape for shape, ttl_s in tables.items() if ttl_s]).fullmatch, keys)):
-        return "a table with ttl_s"
-    return "state_ttl_s" if not all(map(pattern_of(tables).fullmatch, keys)) and await admin.has_ttl() else None
+    tables, has_other_keys = await admin.locator.lifetimes(), False
+    is_record = pattern_of(tables).fullmatch
+    expires = pattern_of([shape for shape, ttl_s in tables.items() if ttl_s]).fullmatch
+    async for row in admin.progress.each("checking lifetimes", rows):
+        if row.expires_at is None and expires(row.key):
+            return "a table with ttl_s"
+        has_other_keys |= row.expires_at is None and not is_record(row.key)
+    return "state_ttl_s" if has_other_keys and await admin.has_ttl() else None
