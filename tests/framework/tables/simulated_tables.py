@@ -234,7 +234,8 @@ class Hall:
         options = {"host": "127.0.0.1", "drain_s": 3.0, "session_timeout_ms": self._session_ms}
         options["cell"] = hosts.split(",")[instance % INSTANCES] if self._has_sites else hosts
         service = synod.Service(NAME, route, **options)
-        ttl_s = None if self.world._world.plan.versions else LIFETIME_S  # the old version lets no znode expire
+        plan = self.world._world.plan  # at the first feature level, no znode can expire, and such a table is refused
+        ttl_s = None if plan.versions or plan.late_starts else LIFETIME_S
         tables = {
             "s": service.table("/s/{id}", Row, index=["group"], unique=["name"]),
             "l": service.table("/l/{id}", Row, index=["group"], unique=["name"], ttl_s=ttl_s),
@@ -317,7 +318,7 @@ class Hall:
                 elif request.kind == "function":
                     port, path = self.instances.ports[at], b"/function?%d" % request.number
                     async with await client.request(
-                        port, "GET", path, headers=[], body=b"", connect_s=1.0, answer_s=None
+                        port, "GET", path, headers=[], body=b"", connect_s=1.0, answer_s=None, is_write=True
                     ) as response:
                         await response.read()
                 elif await self.instances.exchange(client, at, request, b"/run", self._acknowledge):

@@ -202,3 +202,23 @@ async def test_a_value_is_stored_as_its_validator_makes_it(synod_cell):
         assert (await users.first(email="ann@example.com")).name == "ann"
         with pytest.raises(synod.Taken):
             await set_email("bob", "ANN@example.com")
+
+
+async def test_a_query_omits_an_expiring_key_that_its_transaction_has_found_absent(synod_cell):
+    """The key may be absent again at the commit, which would then not notice the difference."""
+    app = synod.Service("users")
+    members, seen = app.table("/members/{name}", Member, ttl_s=60), []
+
+    @app.transaction
+    async def join():
+        await members.put(Member(name="ann"))
+
+    @app.transaction
+    async def look():
+        found = await members.get("ann")
+        await asyncio.create_task(join(), context=Context())
+        seen.append((found is not None, await members.count()))
+
+    async with app:
+        await look()
+    assert seen == [(False, 0), (True, 1)]

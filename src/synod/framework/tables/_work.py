@@ -189,7 +189,8 @@ class Work:
             await self._record(schema, self.own[1].key)
         if self.contention.ticket is not None:  # the view lacks the commits of the turns before
             await self._committer.drain()
-        without = {record.key for record in self._known(schema) if record.may_be_listed}
+        # A key with a lifetime can come and go again before the commit, which then finds it absent as expected.
+        without = {record.key for record in self._known(schema) if schema.ttl_s or record.may_be_listed}
         while True:
             version = self._committer.versions.get(schema.guard)
             search = TableSearch(self.writer.views, schema, selection, version=version, limit=limit, without=without)

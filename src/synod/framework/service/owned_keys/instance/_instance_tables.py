@@ -81,7 +81,8 @@ class InstanceTables:
         expiring = [schema.template for schema in self.engine.catalog.schemas if schema.ttl_s]
         if expiring and isinstance(store, CellStore) and not store.can_expire:
             raise UserError(
-                f"ttl_s of the table {expiring[0]} needs znodes with a time to live, which the server lacks. Apache "
+                f"ttl_s of the table {expiring[0]} needs znodes with a time to live, which the server lacks. A synod "
+                "cell has them once all its members have connected and are upgraded: check `synod status`. Apache "
                 "ZooKeeper needs extendedTypesEnabled=true."
             )
         writer = await self._joined_writer()
