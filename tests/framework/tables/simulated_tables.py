@@ -362,7 +362,7 @@ class Hall:
     def _cause_of_restart(self, lost: TableTransaction, later: TableTransaction) -> str:
         """Judge by the first step that has another result in the later execution."""
         for step, other in zip(lost.steps, later.steps, strict=False):
-            if step[0] in ("find", "count") and step != other:
+            if step[0] == other[0] and step[0] in ("find", "count") and step != other:
                 is_new = step[-1] < other[-1] if step[0] == "count" else dict(other[-1]).keys() - dict(step[-1])
                 return "refused phantoms" if is_new else "other restarts"
             if step[0] == "get" and step != other:
