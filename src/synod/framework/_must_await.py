@@ -50,7 +50,7 @@ class _CoroutineFunction:
     def __get__(self, instance: object, owner: type | None = None) -> Callable[..., Any]:
         return self if instance is None else MethodType(self, instance)
 
-    @property  # type: ignore[misc]
+    @property  # type: ignore[misc]  # object declares it writable
     def __class__(self) -> type:
         return FunctionType
 
@@ -110,7 +110,7 @@ class UnawaitedCall:
         coroutines: list[object] = [task.get_coro() for task in tasks]
         return any(coroutine is self for coroutine in coroutines)
 
-    @property  # type: ignore[misc]
+    @property  # type: ignore[misc]  # object declares it writable
     def __class__(self) -> type:
         return CoroutineType
 

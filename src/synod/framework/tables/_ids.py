@@ -76,7 +76,7 @@ class IdField:
 
 def _parser_of(kind: object) -> Callable[[str], object] | None:
     if typing.get_origin(kind) is Literal or isinstance(kind, enum.EnumType):
-        choices = {text_of(value): value for value in typing.get_args(kind) or list[object](kind)}  # type: ignore[call-overload]
+        choices = {text_of(value): value for value in typing.get_args(kind) or list[object](kind)}  # type: ignore[call-overload]  # an enum class is iterable
         return choices.__getitem__
     if not isinstance(kind, type):
         return None

@@ -194,7 +194,7 @@ def body_of(function: Callable[..., Any], app: object) -> Callable[..., Any]:
     body: Any = functools.wraps(function)(in_loop if inspect.iscoroutinefunction(function) else in_thread)
     signature, first = inspect.signature(function), inspect.Parameter(_CALL, inspect.Parameter.POSITIONAL_ONLY)
     body.__signature__ = signature.replace(parameters=[first, *signature.parameters.values()])
-    return body  # type: ignore[no-any-return]
+    return body  # type: ignore[no-any-return]  # it is `Any` so that it can take a signature
 
 
 def add_senders(wrapper: Any, keyed: KeyedFunction[..., Any] | str) -> None:  # noqa: ANN401 -- a function

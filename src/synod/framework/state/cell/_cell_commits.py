@@ -288,7 +288,7 @@ class CellCommits:
         """Apply a plan."""
         member = self._membership.member or await self._membership.join()
         write, fresh_until = b"%0*x" % (ID_DIGITS, next(self._store.write_ids)), self._now() + FRESH_S
-        guards: dict[int, tuple[Member, int]] = plan.guards  # type: ignore[assignment]
+        guards: dict[int, tuple[Member, int]] = plan.guards  # type: ignore[assignment]  # from `guards`
         checks, changes, after, advanced = {*plan.fences}, list[Change](), list[tuple[Seen, _Terms]](), set[str]()
         for key, seen in plan.base.items():
             terms, new = seen.terms, plan.writes.get(key)

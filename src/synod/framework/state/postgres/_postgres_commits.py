@@ -198,7 +198,7 @@ class PostgresCommits:
         if self._has_guards is None:
             await self.repair()
         save = Save(self._store)
-        guards: dict[int, tuple[int, ...]] = plan.guards  # type: ignore[assignment]
+        guards: dict[int, tuple[int, ...]] = plan.guards  # type: ignore[assignment]  # from `guards`
         expected = {row: one for guard in guards for row, one in zip(_rows_of(guard), guards[guard], strict=True)}
         advanced = {_rows_of(guard_of(key))[self._slot] for key in plan.writes} if self._has_guards else set()
         if expected or advanced:
