@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from _certificates import CELL_ID, authority, replica_files
 from synod.certs import CertError, Files, Identity, explain, load, names_of, replica_uri
@@ -60,7 +61,7 @@ def test_a_client_of_tls_1_2_is_served(tmp_path: Path) -> None:
         ({"usage": "user"}, "replica.pem cannot be used as a server certificate"),
         (
             {"days": -2, "begins": NOW - timedelta(days=9)},
-            f"replica.pem expired on {NOW - timedelta(days=2):%Y-%m-%d}. Run `synod certs renew` on the machine with the CA",
+            "replica.pem expired on {end:%Y-%m-%d}. Run `synod certs renew` on the machine with the CA",
         ),
         (
             {"begins": NOW + timedelta(days=2)},
@@ -72,8 +73,10 @@ def test_a_client_of_tls_1_2_is_served(tmp_path: Path) -> None:
 def test_files_that_others_would_refuse_are_refused_at_home(
     tmp_path: Path, made: dict[str, object], sentence: str
 ) -> None:
-    with pytest.raises(CertError, match=sentence):
-        load(replica_files(tmp_path, **made))
+    files = replica_files(tmp_path, **made)
+    end = x509.load_pem_x509_certificate(files.cert.read_bytes()).not_valid_after_utc
+    with pytest.raises(CertError, match=sentence.format(end=end)):
+        load(files)
 
 
 def swapped(files: Files, other: Files) -> None:

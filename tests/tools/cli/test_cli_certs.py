@@ -214,11 +214,14 @@ def test_certs_find_the_directory_of_the_cell(run: Run, tmp_path: Path, monkeypa
     monkeypatch.chdir(tmp_path / "prod")
     assert run("certs", "replica", 2, "db2")[:2] == (0, "db2.tar\n")
     monkeypatch.chdir(tmp_path)
+    before = datetime.now(UTC)
     code, out, _ = run("certs", "renew", "--days", 90)
     assert code == 0
     assert out.split() == [f"prod/{name}" for name in ("db1.tar", "db2.tar", "admin/client.toml", "app/client.toml")]
     found = json.loads(run("certs", "check", "prod", "--json")[1])
-    assert {entry["expires"][:10] for entry in found} == {f"{datetime.now(UTC) + timedelta(days=90):%Y-%m-%d}"}
+    ends = {f"{moment + timedelta(days=90):%Y-%m-%d}" for moment in (before, datetime.now(UTC))}
+    assert found
+    assert {entry["expires"][:10] for entry in found} <= ends
     shutil.copytree(tmp_path / "prod", tmp_path / "test")
     for command in (("user", "other"), ("replica", 1, "db1"), ("shared",), ("renew",), ("new-ca",)):
         assert "found several cells: prod and test" in (told := sentence(run("certs", *command)[2]))
