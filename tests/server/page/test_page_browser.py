@@ -258,3 +258,18 @@ def test_a_hundred_edge_sites_are_folded(cell, browser):
     assert rows.count() == 100
     assert page.evaluate("document.documentElement.scrollWidth") <= 390
     page.unroute_all(behavior="ignoreErrors")
+
+
+def test_a_tab_says_that_it_is_loading_until_its_data_arrives(cell, browser):
+    """An empty layout would claim that there is nothing to show."""
+    page = browser(f"http://127.0.0.1:{cell.http_ports[0]}/#calls")
+    waiting = []
+    page.route("**/page/now*", lambda route: waiting.append(route))
+    with page.expect_request("**/page/now*"):
+        page.reload()
+    page.get_by_role("link", name="Overview").wait_for()
+    assert page.get_by_text("Loading…").is_visible()
+    page.unroute("**/page/now*")  # lets the waiting request through
+    page.get_by_text("No calls are pending.").wait_for()
+    assert page.get_by_text("Loading…").count() == 0
+    page.close()

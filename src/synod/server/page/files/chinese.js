@@ -109,6 +109,7 @@ export const CHINESE = {
   "Replica {0} is not responding. Retrying. The data shown is {1} old.": "副本 {0} 没有响应，正在重试；这是 {1}前的状态。",
   "Replica {0} cannot reach a majority. The data shown may be stale, and you cannot make changes here.": "副本 {0} 联系不上多数派。这里显示它最后所知的状态，不能修改。",
   "Another client has overwritten these settings. Their last version is shown here. To restore it, roll back to it under History.": "别的程序覆盖了这些配置。这里显示的是最后一个版本：请从历史版本中重新发布。",
+  "Loading…": "正在加载…",
   "State": "状态数据",
   "The data that services keep in the cell, and its limits.": "各服务保存在集群中的数据及其上限。",
   "No service keeps its state in the cell.": "没有服务在集群中保存状态数据。",

@@ -118,6 +118,7 @@ const refresh = async () => {
     heard(first);
     refused = "";
     if (!page) show(false);
+    loaded();
     page(mine);
     caveats(id, mine);
   } catch (failed) {
@@ -125,6 +126,7 @@ const refresh = async () => {
     if (failed instanceof Refused) {
       view.lost = 0;
       refused = failed.message;
+      loaded();
     } else view.lost = view.lost || seenAt || now();
     if (!page) document.querySelector("main").replaceChildren(h("p.none", {}, failed.message));
   }
@@ -144,6 +146,11 @@ const heard = (first) => {
     (view.cell.looked_ms ? " · " + t("locks last scanned {0} ago", span(now() - view.cell.looked_ms)) : "");
 };
 
+const loaded = () => {
+  document.getElementById("loading")?.remove();
+  document.querySelector("main").removeAttribute("aria-busy");
+};
+
 const show = (focus) => {
   const main = document.querySelector("main");
   main.replaceChildren();
@@ -156,12 +163,15 @@ const show = (focus) => {
       h("span", {}, t("Shortcuts: {0} to search, {1} to {2} to switch tabs", "/", 1, Object.keys(pages).length)),
     );
   page = pages[here()].draw(main);
+  main.setAttribute("aria-busy", "true"); // hides the empty layout
+  main.append(h("p.none", { id: "loading" }, t("Loading…")));
   if (focus) main.querySelector("h1")?.focus({ preventScroll: true });
 };
 
 const turnTo = async (focus) => {
   view.filter = here() === "locks" ? decoded(location.hash.slice(1).split(":").slice(1).join(":")) : "";
   show(focus);
+  menu();
   await refresh();
   const wanted = document.getElementById("lock:" + view.filter);
   if (wanted) wanted.open = true;
