@@ -25,8 +25,9 @@ from _tls import TlsCell, user_files
 from _waiting import PATIENCE_S, wait_for
 from server.page.conftest import browser as browser
 from server.page.page_states import stored
+from synod.server.page._routes import FILES
 from synod.tools.cli.dashboard._gate import Gate
-from synod.tools.cli.dashboard._proxy import Proxy
+from synod.tools.cli.dashboard._proxy import ROUTES, Proxy
 
 
 async def echo(_request, path):
@@ -188,3 +189,10 @@ def test_a_browser_is_opened_privately_and_outlives_its_replica(tmp_path, browse
             page.close()
             browser.said[:] = [text for text in browser.said if not text.startswith((url, root, other))]
         assert not file.exists()
+
+
+def test_every_action_of_the_page_is_forwarded():
+    script = "".join(file.read_text() for file in FILES.values())
+    actions = set(re.findall(r'operate\("([\w-]+)"', script))
+    assert len(actions) >= 6
+    assert [action for action in actions if not ROUTES.fullmatch(f"POST /operator/{action}")] == []

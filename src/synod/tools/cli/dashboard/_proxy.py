@@ -20,7 +20,7 @@ from synod.tools.cli._operator import RESPONSE_S, Deadline, find_member, is_reac
 from synod.tools.cli._survey import StatusCredentials, probe_cell, status_row
 
 ROUTES: Final = re.compile(
-    r"GET /(page/[\w-]+(\.\w+)?)?|POST /operator/(break-lock|drain|job|settings|transfer-leader)"
+    r"GET /(page/[\w-]+(\.\w+)?)?|POST /operator/(break-lock|drain|job|call|record|settings|transfer-leader)"
 )
 """What the page requests. A browser gets no access to backups or to the cell's membership."""
 
