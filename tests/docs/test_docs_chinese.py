@@ -29,6 +29,7 @@ TRANSLATED = [
             "containers",
             "security",
             "sizing",
+            "grow",
             "edge-sites",
             "observers",
             "upgrading",

@@ -32,7 +32,7 @@ def test_it_lists_shows_and_reads_state(run, synod_cell):
     assert run().stdout == "no service has state\n"
     with shop() as client:
         client.post("/items/a", headers={"Idempotency-Key": "one"})
-        assert run("shop").stdout == example(page("guide/state"), "show").partition("\n")[2]
+        assert run("shop").stdout == example(page("operations/grow"), "show").partition("\n")[2]
         assert "not as a snapshot" in run("shop", "--export").stderr
     assert run("shop", "/items/a").stdout == '{"stock":1}\n'
     assert "no state for the key" in run("shop", "/items/b", code=1).stderr
@@ -139,7 +139,7 @@ def test_a_mistake_in_the_command_is_explained(run, words, why):
 @with_postgres
 def test_the_procedure_of_the_guide_moves_a_service_and_back(run, url, monkeypatch):
     def follow(name):
-        return run(*shlex.split(example(page("guide/state"), name).partition(">")[0])[2:])
+        return run(*shlex.split(example(page("operations/grow"), name).partition(">")[0])[2:])
 
     monkeypatch.setenv("DATABASE_URL", url)
     retry = {"Idempotency-Key": "one"}
