@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from ._restore_online import read_selection, restore_online
     from ._restore_replica import begin_from, begin_replica, warn_of_repeated_tokens
     from ._schedule import repeat
-    from ._series import series_directory
+    from ._series import backup_at, series_directory
     from ._source import as_backup_file
     from ._take import CellBackups, Facts, back_up_directory
     from ._verify import verify
@@ -38,7 +38,7 @@ else:
             "_restore_online": ["read_selection", "restore_online"],
             "_restore_replica": ["begin_from", "begin_replica", "warn_of_repeated_tokens"],
             "_schedule": ["repeat"],
-            "_series": ["series_directory"],
+            "_series": ["backup_at", "series_directory"],
             "_source": ["as_backup_file"],
             "_take": ["CellBackups", "Facts", "back_up_directory"],
             "_verify": ["verify"],
@@ -54,6 +54,7 @@ __all__ = [
     "as_backup_file",
     "as_regular_file",
     "back_up_directory",
+    "backup_at",
     "begin_from",
     "begin_replica",
     "facts_of",

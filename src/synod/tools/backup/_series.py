@@ -1,18 +1,21 @@
-"""The names of the backups in a directory, and the deletion of old ones.
+"""The names of the backups in a directory, the search for one by its time, and the deletion of old ones.
 
 A series is named after the cell's origin as well as its id. With `--join`, the id comes from the secret, so a cell that
 has lost all its disks can start empty with the same id. Its backups must not replace those with the data.
 
-Each name also has the time in UTC. The directory is created if its parent exists. Only `--keep` deletes files, and only
-this cell's backups under the names that they were given. A corrupted file is reported and kept, and does not count as
-one of the backups to keep.
+Each name also has the time in UTC. The directory is created if its parent exists. Only `--keep` and `--backups` delete
+files, and only this cell's backups under the names that they were given. With `--keep`, a corrupted file is reported
+and kept, and does not count as one of the backups to keep.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
+import re
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from synod.base import Corruption, UserError
 from synod.tools.common import Report
@@ -21,6 +24,8 @@ from ._file import taken_at
 
 if TYPE_CHECKING:
     from synod.core.storage import BackupHeader
+
+_NAME: Final = re.compile(r"([0-9a-f]{8})-[0-9a-f]{8}-(\d{8}T\d{6}\.\d{3}Z)\.synod")
 
 
 class Series:
@@ -92,6 +97,45 @@ class Series:
             self._warn(f"{str(failure).rstrip('.')}. The file was kept, but does not count as a backup.")
             return None
         return reader.header
+
+
+def backup_at(directory: Path, at: datetime | None, cell_id: str = "") -> Path:
+    """Return the last backup in a directory that was taken by the end of the second `at`; with None, the newest one.
+
+    A corrupted backup can be the result, so that the caller reports it instead of silently reading older data.
+
+    Raises:
+        UserError: there is no such backup, or the backups are of several cells, and none is of `cell_id`.
+    """
+    try:
+        found = sorted(one for path in directory.iterdir() if path.suffix == ".synod" and (one := _dated(path)))
+    except OSError as failure:
+        raise UserError(f"{failure.filename} cannot be read: {failure.strerror}") from failure
+    if not found:
+        raise UserError(f"{directory} contains no backup. Specify the directory of --backups, or a backup file.")
+    earlier = [one for one in found if at is None or one[0].replace(microsecond=0) <= at]
+    if not earlier:
+        raise UserError(
+            f"the first backup in {directory} was taken at {found[0][0]:%Y-%m-%d %H:%M:%S} UTC. Specify a later time."
+        )
+    earlier = [one for one in earlier if one[1] == cell_id[:8]] or earlier
+    if len({cell for _, cell, _ in earlier}) > 1:
+        raise UserError(f"{directory} contains backups of several cells. Specify one of its files instead.")
+    return earlier[-1][2]
+
+
+def _dated(path: Path) -> tuple[datetime, str, Path] | None:
+    """Return the time of a backup, the start of its cell's id, and its path; None for any other file."""
+    from synod.core.storage import BackupHeader
+
+    with contextlib.suppress(ValueError, OverflowError, Corruption, UserError):
+        if named := _NAME.fullmatch(path.name):
+            return datetime.fromisoformat(named[2]).astimezone(UTC), named[1], path
+        if path.is_file():
+            with path.open("rb") as file:
+                header = BackupHeader.read(file.read, str(path))
+            return taken_at(header), header.cell_id.hex()[:8], path
+    return None
 
 
 def series_directory(name: str) -> Path:
