@@ -19,8 +19,8 @@ import pytest
 ROOT = Path(__file__).parent.parent
 BUILDS = runpy.run_path(str(ROOT / ".ci" / "builds.py"))
 
-DEFAULT = {"demo", "lint", "types", "test", "test-rest"}
-RELEASE = DEFAULT | {"test-builds", "machines", "platforms", "docs", "bench-smoke", "readme", "mutants-sample"}
+DEFAULT = {"demo", "lint", "types", "docs", "test", "test-rest"}
+RELEASE = DEFAULT | {"test-builds", "machines", "platforms", "bench-smoke", "readme", "mutants-sample"}
 RELEASE |= {"test-lowest", "test-newest", "test-latest"}
 
 STAND_IN = """#!/bin/sh
@@ -95,7 +95,8 @@ def test_an_unknown_option_runs_nothing(clone):
 
 
 @pytest.mark.parametrize(
-    "failing", ["demo", "test", "test-rest WITHOUT=needs_build", "test-builds", ".venv-compiled/.wheel", "bench-smoke"]
+    "failing",
+    ["demo", "docs", "test", "test-rest WITHOUT=needs_build", "test-builds", ".venv-compiled/.wheel", "bench-smoke"],
 )
 def test_a_failure_fails_the_run_also_in_a_pipe_or_in_the_background(clone, failing):
     assert clone.run("--release", failing=f"make {failing}").returncode == 1

@@ -1,4 +1,4 @@
-"""The generated reference in docs/, and the input of the site: docs/ without the contributors' pages.
+"""The generated reference in docs/, and the input of the site: the manual, the examples, and the files that they link to.
 
 The site has the same reference, except that its API pages show the whole docstrings.
 """
@@ -6,6 +6,7 @@ The site has the same reference, except that its API pages show the whole docstr
 from __future__ import annotations
 
 import functools
+import os
 import re
 from pathlib import Path
 
@@ -14,9 +15,10 @@ from . import api, commands, signatures, tables
 ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
 INTERNALS = DOCS / "internals"
+EXAMPLES = ROOT / "examples"
 MARK = "<!-- `make reference` generates the rest of this page from the code. -->\n"
 
-_CODE_OR_LINK = re.compile(r"```.*?```|`[^`\n]*`|(?<!!)\[([^\[\]]+)\]\(([^)#:\s]+)(?:#[^)\s]*)?\)", re.DOTALL)
+_CODE_OR_LINK = re.compile(r"```.*?```|`[^`\n]*`|\]\(([^)#:\s]+)(#[^)\s]*)?\)", re.DOTALL)
 
 
 @functools.cache
@@ -61,34 +63,50 @@ def write_reference() -> None:
         page.write_text(text, encoding="utf-8")
 
 
-def site_files() -> set[Path]:
-    """Return the pages, images and data files of the site, as paths in docs/."""
-    return {path for path in DOCS.rglob("[!.]*") if path.is_file() and _is_on_site(path)} | set(generated())
+def site_files() -> dict[Path, Path]:
+    """Return the pages, images and data files of the site: the path on the site for each file of the repository."""
+    manual = {path for path in DOCS.rglob("[!.]*") if path.is_file() and not path.is_relative_to(INTERNALS)}
+    files = {path: path.relative_to(DOCS) for path in manual | set(generated())}
+    return files | {path: path.relative_to(ROOT) for path in (EXAMPLES / "README.md", *EXAMPLES.glob("*/README.md"))}
 
 
 def stage(directory: Path) -> None:
     """Write the site's input. Unchanged files are left alone, so that a preview rebuilds only what was edited."""
-    sources = {directory / path.relative_to(DOCS): path for path in site_files()}
-    for stale in {path for path in directory.rglob("*") if path.is_file()} - set(sources):
+    contents = {directory / path: data for path, data in _site_contents().items()}
+    for stale in {path for path in directory.rglob("*") if path.is_file()} - set(contents):
         stale.unlink()
-    for target, source in sources.items():
-        data = _for_site(source).encode() if source.suffix == ".md" else source.read_bytes()
+    for target, data in contents.items():
         if not target.exists() or target.read_bytes() != data:
             target.parent.mkdir(parents=True, exist_ok=True)
             target.write_bytes(data)
 
 
-def _is_on_site(path: Path) -> bool:
-    return path.is_relative_to(DOCS) and not path.is_relative_to(INTERNALS)
+def _site_contents() -> dict[Path, bytes]:
+    """Return the site's files, and a listing of each other file of the repository that a page links to."""
+    files = site_files()
+    contents: dict[Path, bytes] = {}
 
-
-def _for_site(page: Path) -> str:
-    """Replace each link to a file that only the repository has by the path of that file."""
-
-    def replace(link: re.Match[str]) -> str:
-        if link[2] is None or _is_on_site(target := (page.parent / link[2]).resolve()):
+    def relink(page: Path, link: re.Match[str]) -> str:
+        if link[1] is None:
             return link[0]
-        path = target.relative_to(ROOT).as_posix()
-        return f"`{path}`" if path.endswith(link[1].strip("`/")) else f"{link[1]} (`{path}`)"
+        target = (page.parent / link[1]).resolve()
+        if target in files:
+            place, anchor = files[target], link[2] or ""
+        else:
+            place, anchor = Path("files", f"{target.relative_to(ROOT)}.md"), ""
+            contents[place] = _listing(target).encode()
+        return f"]({os.path.relpath(place, files[page].parent)}{anchor})"
 
-    return _CODE_OR_LINK.sub(replace, full_text(page))
+    for source, place in files.items():
+        if source.suffix == ".md":
+            contents[place] = _CODE_OR_LINK.sub(functools.partial(relink, source), full_text(source)).encode()
+        else:
+            contents[place] = source.read_bytes()
+    return contents
+
+
+def _listing(file: Path) -> str:
+    """Return a page that shows a file as it is. Its fence is longer than any fence in the file."""
+    head = "---\nhide: [navigation, toc]\nsearch: {exclude: true}\n---\n"
+    text = file.read_text(encoding="utf-8")
+    return f"{head}\n# `{file.relative_to(ROOT)}`\n\n`````{file.suffix[1:]}\n{text.rstrip()}\n`````\n"

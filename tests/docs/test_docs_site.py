@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from website import __main__ as command
 from website import api
 from website.pages import reference, site_files, stage, written
 
@@ -25,7 +26,8 @@ def pages_in(entries: list) -> Iterator[str]:
         if isinstance(entry, str):
             yield entry
         else:
-            yield from pages_in(*entry.values())
+            [value] = entry.values()
+            yield from pages_in([value] if isinstance(value, str) else value)
 
 
 def resolve(path: str) -> object:
@@ -39,9 +41,7 @@ def resolve(path: str) -> object:
 
 def test_every_page_is_in_the_navigation() -> None:
     navigation = tomllib.loads((ROOT / "zensical.toml").read_text())["project"]["nav"]
-    assert sorted(pages_in(navigation)) == sorted(
-        str(page.relative_to(DOCS)) for page in site_files() if page.suffix == ".md"
-    )
+    assert sorted(pages_in(navigation)) == sorted(str(page) for page in site_files().values() if page.suffix == ".md")
 
 
 def test_the_manual_stays_short() -> None:
@@ -59,15 +59,47 @@ def test_the_reference_in_the_repository_is_current() -> None:
     assert not stale, "run `make reference` (or `python -m website reference`), and commit the result"
 
 
-def test_the_site_has_the_generated_reference_and_no_link_to_what_it_leaves_out(tmp_path: Path) -> None:
+def test_the_site_has_the_reference_the_examples_and_the_linked_files(tmp_path: Path) -> None:
     (tmp_path / "removed.md").touch()
     stage(tmp_path)
     assert not {"removed.md", "internals"} & {path.name for path in tmp_path.iterdir()}
     text = "".join(page.read_text() for page in tmp_path.rglob("*.md"))
     assert sorted(re.findall(r"^::: (\S+)", text, flags=re.MULTILINE)) == sorted(MEMBERS)
-    assert not re.findall(r"\]\([./]*(?:internals/|src/|CHANGELOG).*", text)
-    metrics = (tmp_path / "reference" / "metrics.md").read_text()
-    assert metrics.index("(`src/synod/server/_metrics.py`)") < metrics.index("`synod_requests_total`")
+    assert "](examples/auction/README.md)" in (tmp_path / "index.md").read_text()
+    auction = (tmp_path / "examples" / "auction" / "README.md").read_text()
+    assert "](../../images/auction.png)" in auction
+    assert "](../../files/examples/auction/auction.py.md)" in auction
+    listing = (tmp_path / "files" / "examples" / "auction" / "auction.py.md").read_text()
+    assert (ROOT / "examples" / "auction" / "auction.py").read_text() in listing
+    assert "`synod_requests_total`" in (tmp_path / "reference" / "metrics.md").read_text()
+
+
+@pytest.mark.parametrize(
+    ("link", "problem"),
+    [
+        ('<a href="../index.html#%E9%94%81">', None),
+        ('<a href="#here"><a href=".."><a href="/index.html"><a href="https://example.com/gone">', None),
+        ('<a href="gone.html">', "gone.html is not on the site"),
+        ('<img src="../gone.png">', "../gone.png is not on the site"),
+        ('<a href="../../README.md">', "../../README.md is not on the site"),
+        ('<a href="../index.html#here">', "../index.html#here has no such anchor"),
+        ('<a href="#gone">', "#gone has no such anchor"),
+    ],
+)
+def test_a_dead_link_fails_the_build(
+    link: str, problem: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """A file that exists only outside of the site does not count."""
+    site = tmp_path / "site"
+    (site / "guide").mkdir(parents=True)
+    (tmp_path / "README.md").touch()
+    (site / "index.html").write_text('<h2 id="锁">')
+    (site / "guide" / "locks.html").write_text(f'<h2 id="here">{link}')
+    monkeypatch.setattr(command, "SITE", site)
+    monkeypatch.setattr(command, "run_zensical", lambda: 0)
+    monkeypatch.setattr("sys.argv", ["website", "build"])
+    expected = (1, f"dead link in guide/locks.html: {problem}\n") if problem else (0, "")
+    assert (command.main(), capsys.readouterr().err) == expected
 
 
 def test_every_page_of_the_manual_is_linked_from_the_index() -> None:
