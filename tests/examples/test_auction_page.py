@@ -52,6 +52,7 @@ def test_two_bidders_compete_through_kills(tmp_path, browser):
         seller.get_by_label("Duration").select_option("10 minutes")
         button(seller, "Sell").click()
         assert button(card(seller, TITLE), "Bid").is_disabled()
+        assert card(seller, TITLE).locator(".price").inner_text() == "From $1"
         seller.close()
         countdown = card(phone, TITLE).locator("time")
         before = countdown.inner_text()
