@@ -114,6 +114,7 @@ def _sizes(plan: Plan) -> list[str]:
             f"Throughput: at most {load.writes_per_s_max:,.0f} writes per second with "
             f"{counted(needs.open_requests, 'concurrent request')}.{busy}"
         ),
+        "A write here changes one znode. A service's transaction costs more: see docs/reference/performance.md.",
         "These estimates are for the compiled build without TLS. Pure Python takes about twice the CPU time per write.",
         (
             f"Timeouts: timing.election_timeout_ms = {plan.election_timeout_ms}, and a session timeout of at least "
