@@ -64,7 +64,7 @@ def _stuck(row: Document) -> Iterator[Finding]:
             ["Stored calls of {0} are overdue", name],
             [["More than a minute late: {0} of {1} pending calls.", f"{row['overdue']:,}", pending]],
             [
-                ["Check that the service is running on synod 0.4.0 or later, and that it can reach its state."],
+                ["Check that the service is running, and that it can reach its state."],
                 ["Then look for a slow function or a busy key with `{0}`.", command],
             ],
             _TAB,

@@ -367,7 +367,7 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
         "state-calls-overdue": Kind(
             ("warning",),
             "A stored call was due more than a minute ago.",
-            "Start or upgrade the service, or look for a slow function or a busy key.",
+            "Start the service, or look for a slow function or a busy key.",
         ),
         "state-limit": Kind(
             ("warning", "critical"),
