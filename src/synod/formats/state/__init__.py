@@ -12,6 +12,7 @@ from ._call_report import (
     describe_call,
     retried_call_name,
 )
+from ._edits import EDIT_PREFIX, EditOutcome, EditRequest, KeyEdit, digest_of
 from ._functions import ANY_FUNCTION, FUNCTIONS, FunctionRecord, Misfit, Signature
 from ._key_types import KeyTypes, decode_shapes, encode_shapes
 from ._layout import BUCKETS, HAS_CALLS, ID_DIGITS, Layout, RequestId, StateValue
@@ -35,6 +36,7 @@ __all__ = [
     "CALL_OVERDUE_MS",
     "CALL_REPORT",
     "CELL",
+    "EDIT_PREFIX",
     "FAILED_SUFFIX",
     "FUNCTIONS",
     "HAS_CALLS",
@@ -46,7 +48,10 @@ __all__ = [
     "AttemptCounts",
     "CallFields",
     "CallSummary",
+    "EditOutcome",
+    "EditRequest",
     "FunctionRecord",
+    "KeyEdit",
     "KeyTypes",
     "Layout",
     "ListedCall",
@@ -60,6 +65,7 @@ __all__ = [
     "arguments_text",
     "decode_shapes",
     "describe_call",
+    "digest_of",
     "encode_limits",
     "encode_shapes",
     "retried_call_name",

@@ -44,12 +44,14 @@ class Seen:
     Attributes:
         terms: what the store checks to know that the state is current. None if it was not read there, or is not saved yet.
         fresh_until: the event loop's time after which a commit must read the key again, because its check ignores expiry.
+        ttl_s: a lifetime that an operator gives to this write, in place of the key's usual one.
     """
 
-    __slots__ = ("fresh_until", "state", "terms")
+    __slots__ = ("fresh_until", "state", "terms", "ttl_s")
 
     def __init__(self, state: bytes, terms: Any = None, fresh_until: float = math.inf) -> None:  # noqa: ANN401 -- each store has its own
         self.state, self.terms, self.fresh_until = state, terms, fresh_until
+        self.ttl_s: float | None = None
 
 
 class Plan(NamedTuple):

@@ -13,6 +13,7 @@
     records that nothing will save                           `_reading`, `_unsaved`
     records that are older than their `unique=` or `ttl_s=`  `_duplicates`, `_lifetime_changes`
     changing all records                                     `_migration`
+    an operator's change of records                          `_edits`
     lifetimes under the clock of a test                      `_test_clock`
     progress on popular keys. Safety does not depend on it   `_turns`, `_contention`
 
@@ -26,6 +27,7 @@ from ._blocking import BlockingTable
 from ._catalog import Catalog
 from ._contention import Contention
 from ._duplicates import report_duplicates
+from ._edits import commit_edit, edited_record, unknown_fields
 from ._engine import Engine, Writer
 from ._entry import CheckedEntry, CheckedStore
 from ._functions import forced_restarts, run_transaction, run_transaction_blocking
@@ -53,10 +55,13 @@ __all__ = [
     "Taken",
     "Work",
     "Writer",
+    "commit_edit",
+    "edited_record",
     "fixture_lifetimes",
     "forced_restarts",
     "report_duplicates",
     "report_lifetimes",
     "run_transaction",
     "run_transaction_blocking",
+    "unknown_fields",
 ]

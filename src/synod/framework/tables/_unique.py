@@ -31,10 +31,12 @@ class Taken(UserError):
     fields: tuple[str, ...] = ()
 
 
-def taken(schema: Schema, fields: tuple[str, ...]) -> Taken:
+def taken(schema: Schema, fields: tuple[str, ...], *keys: str) -> Taken:
     """Return the error. It omits the values, which may be personal data."""
     error = unsaved(Taken, f"another {schema.name} has this {' and '.join(fields) or 'key'}")
     error.fields = fields
+    if keys:
+        error.add_note(f"{' and '.join(keys)} would have the same value.")
     return error
 
 

@@ -241,7 +241,7 @@ class Work:
                 self._records.setdefault(key, Record(schema, key, Seen(state)))
             self._claimed.add((schema, claim))
 
-    async def _check_unique(self, reads: Mapping[str, Seen], writes: Mapping[str, Seen]) -> None:
+    async def check_unique(self, reads: Mapping[str, Seen], writes: Mapping[str, Seen]) -> None:
         """Raise `Taken` if the new states would repeat a unique value. Two records may swap theirs."""
         claims: dict[Schema, dict[Claim, tuple[str, dict[str, object]]]] = {}
         kept: dict[Schema, dict[str, dict[Claim, dict[str, object]]]] = {}
@@ -250,7 +250,7 @@ class Work:
                 new = self._new_claims(schema, key, reads[key].state, schema.spec.forms(key, decode(state)))
                 for claim, filters in new.items():
                     if claims.setdefault(schema, {}).setdefault(claim, (key, filters))[0] != key:
-                        raise taken(schema, claim[0])
+                        raise taken(schema, claim[0], claims[schema][claim][0], key)
                 if schema.ttl_s:
                     held = stored_claims(schema, key, state)
                     kept.setdefault(schema, {})[key] = {claim: held[claim] for claim in held if claim not in new}
@@ -262,7 +262,7 @@ class Work:
                 state = writes.get(record.key, record.seen).state
                 for claim in stored_claims(schema, record.key, state):
                     if claim in wanted and wanted[claim][0] != record.key:
-                        raise taken(schema, claim[0])
+                        raise taken(schema, claim[0], record.key, wanted[claim][0])
 
     async def _check_kept(self, schema: Schema, kept: dict[str, dict[Claim, dict[str, object]]]) -> None:
         """Changed records may expire, and lose their values, just before the commit. Older duplicates are still there."""
@@ -337,7 +337,7 @@ class Work:
         for key, state in changes.items():
             reads.setdefault(key, self._records[key].seen)
             writes.setdefault(key, Seen(state))
-        await self._check_unique(reads, writes)
+        await self.check_unique(reads, writes)
         for key, record in self._records.items():
             if record.is_checked:
                 reads.setdefault(key, record.seen)

@@ -3,6 +3,7 @@
 subject                                     module
 ------------------------------------------  -------------
 import, move and deletion of a whole state  `_admin`
+an edit's way to a running instance         `_handoff`
 the format of an export                     `_lines`
 a state's restore from a backup             `_restore`
 the list, retry and drop of stored calls    `_call_admin`
@@ -12,10 +13,13 @@ from __future__ import annotations
 
 from ._admin import StateAdmin, state_names
 from ._call_admin import all_calls, drop_call, retry_call
-from ._lines import line_of, line_of_call, parse_lines
+from ._handoff import APPLY_S, EditTaker, submit_edit
+from ._lines import line_of, line_of_call, parse_lines, parse_state
 from ._restore import StateRestore, is_state_root
 
 __all__ = [
+    "APPLY_S",
+    "EditTaker",
     "StateAdmin",
     "StateRestore",
     "all_calls",
@@ -24,6 +28,8 @@ __all__ = [
     "line_of",
     "line_of_call",
     "parse_lines",
+    "parse_state",
     "retry_call",
     "state_names",
+    "submit_edit",
 ]

@@ -116,6 +116,22 @@ def parse_lines(
     return rows
 
 
+def parse_state(text: str | bytes, called: str, *, may_be_empty: bool = False) -> bytes:
+    """Return the state that an operator has typed, as it is stored. Raise `UserError`, whose text states no outcome."""
+    try:
+        state = json.loads(text, object_pairs_hook=_without_duplicates)
+    except (ValueError, RecursionError) as error:
+        raise UserError(f"{called} is not valid JSON: {error}.") from None
+    if not isinstance(state, dict):
+        raise UserError(f'{called} must be a JSON object such as {{"stock": 3}}, got {json.dumps(state):.60}.')
+    if not state and not may_be_empty:
+        raise UserError(f"{called} is empty, which means that the key does not exist. Delete the key instead.")
+    try:
+        return encode("the key", state)
+    except UserError as error:
+        raise UserError(cause_of(error, with_advice=False)) from None
+
+
 def _opens_indented_json(line: str) -> bool:
     return line == "{" or (line.startswith("[") and not line.endswith("]") and len(line) <= _LINE_CHARACTERS_MAX)
 

@@ -341,7 +341,8 @@ class CellCommits:
         if new is None and version is not None and not terms.is_expired:
             changes.append(Check(path, version))
             return None
-        state, ttl_s = EMPTY if new is None else new.state, self._lifetimes(key)
+        state, own_ttl_s = (EMPTY, None) if new is None else (new.state, new.ttl_s)
+        ttl_s = own_ttl_s or self._lifetimes(key)
         ttl_ms = None if ttl_s is None else round(ttl_s * 1000)
         value = StateValue(write, ttl_ms, state).encoded()
         if version is not None:
@@ -353,7 +354,7 @@ class CellCommits:
         if state != EMPTY:
             changes.append(_create(path, value, ttl_ms))
             advanced.add(self._stamp_path(key, of_creation=True))
-        return terms._replace(version=0, ttl_ms=ttl_ms) if version is None else None
+        return terms._replace(version=0, ttl_ms=ttl_ms) if version is None and not own_ttl_s else None
 
     async def _commit(self, member: Member, write: bytes, changes: list[Change], guards: set[int]) -> None:
         """Send a transaction, and find out its outcome."""

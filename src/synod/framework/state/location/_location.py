@@ -105,9 +105,17 @@ class Locator:
                 await self.cell.set(self.path, found[0]._replace(has_tables=True).encode(), version=found[1])
         await self._refuse_earlier_versions()
 
-    async def _refuse_earlier_versions(self) -> None:
+    async def has_earlier_versions(self) -> bool:
+        """Return whether a version of synod before 0.6.0 uses the state."""
         names = set(await self.clients()) - {_COMMAND, HAS_CALLS}
-        if not all(name.startswith((_WITH_TABLES, _WITHOUT_TABLES)) for name in names):
+        return not all(name.startswith((_WITH_TABLES, _WITHOUT_TABLES)) for name in names)
+
+    async def has_clients_with_tables(self) -> bool:
+        """Return whether a process with tables uses the state."""
+        return any(name.startswith(_WITH_TABLES) for name in await self.clients())
+
+    async def _refuse_earlier_versions(self) -> None:
+        if await self.has_earlier_versions():
             raise unsaved(
                 UserError,
                 f"{self.name} has tables, and another of its instances runs a version of synod before 0.6.0",

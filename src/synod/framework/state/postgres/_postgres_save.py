@@ -97,7 +97,8 @@ class Save:
         rows, read = [], []
         for key, seen in base.items():
             expected, new = None if seen.terms == ABSENT else seen.terms, writes.get(key)
-            rows.append((id_of(key), as_text(key), expected, EMPTY if new is None else new.state, lifetimes(key)))
+            ttl_s = (new and new.ttl_s) or lifetimes(key)
+            rows.append((id_of(key), as_text(key), expected, EMPTY if new is None else new.state, ttl_s))
             if new is None and expected is not None:
                 read.append(rows[-1][0])
         columns = map(self._bind, zip(*rows, strict=True))

@@ -88,7 +88,7 @@ class TableSpec(ViewSpec):
     """
 
     def __init__(self, shape: str, ids: tuple[str, ...], model: type, index: Sequence[str | Sequence[str]]) -> None:
-        self.ids, self.model = ids, model
+        self.ids = ids
         self.warned: set[tuple[str, ...]] = set()
         self.quiet_until = 0.0
         self._described = {field.name: _described(field) for field in class_fields(model)}

@@ -212,6 +212,7 @@ class ViewSpec:
 
     def __init__(self, shape: str, model: type, index: Sequence[str | Sequence[str]]) -> None:
         check_model(model)
+        self.model = model
         self.shape, self.prefix, self.pattern = shape, shape.partition("{")[0].rstrip("/"), pattern_of([shape])
         if not isinstance(index, list | tuple) or not all(isinstance(one, str | list | tuple) for one in index):
             raise UserError(f'index must be a list such as ["price", ("status", "ends_at")], got {index!r:.60}')

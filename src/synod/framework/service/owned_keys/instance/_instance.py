@@ -42,6 +42,7 @@ from synod.system.own_address import LOOPBACK, host_variable, means_loopback, pu
 from synod.system.version import __version__
 
 from ._edge import EdgeLink, check_service, check_state
+from ._editor import Editor
 from ._health import Health
 from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
 from ._instance_reports import InstanceReports, Traffic, address_text
@@ -150,6 +151,7 @@ class LocalInstance:
         """Set this before `start`. Otherwise, the first list loads the views."""
         self._reports: InstanceReports | None = None
         self._health: Health | None = None
+        self._editor: Editor | None = None
         self.stateful: StatefulApp | None = None
         """Runs requests with their state, if the service has any."""
         self.edge: EdgeLink | None = None
@@ -234,7 +236,7 @@ class LocalInstance:
             ownership = self._ownership = make(count=DEVELOPMENT_SHARDS) if is_disposable else make()
             await check_environment(cell, ownership.directory.path, f"the service {self.service}")
             await ownership.agree()
-            await self._open_state(cell)
+            store = await self._open_state(cell)
             if self.preloads_views:
                 await self.views().wait(self._has_other_instances)
             host = await _own_address(cell, self._host or host_variable())
@@ -260,6 +262,8 @@ class LocalInstance:
             await self.stop()
             raise
         self._has_started = True
+        if store is not None:
+            self._editor = Editor(store, self.borrower, self._view_specs, lambda: self.tables)
         self._start_deliveries()
         if self.tables is not None:
             self.tables.note_started()
@@ -407,10 +411,10 @@ class LocalInstance:
         self.tables = InstanceTables(catalog, self.store.read, lambda: self.views().engine, located, outbox)
         return self.tables
 
-    async def _open_state(self, cell: Cell) -> None:
+    async def _open_state(self, cell: Cell) -> LocatedStore | None:
         options = self._state_options
         if options is None:
-            return
+            return None
         store = await open_store(options, cell, self.service)
         outbox = self._outbox(store, is_pipelined=options.is_pipelined)
         self.stateful = StatefulApp(
@@ -439,6 +443,7 @@ class LocalInstance:
                 self.service,
                 "`synod run` exits" if is_supervisors else "the service stops",
             )
+        return store
 
     def _others(self) -> list[LocalInstance]:
         """Return the other instances of this service in this process, as tests have them."""
@@ -565,6 +570,8 @@ class LocalInstance:
         if self._port is not None and self._ownership is not None:
             loop = asyncio.get_running_loop()
             until = loop.time() + drain_s
+            if self._editor is not None:
+                await self._editor.close(min(drain_s, ANSWER_S))
             if self.stateful is not None and not self._ownership.has_heirs:
                 self.stateful.outbox.stop()
             await self._ownership.drain()
@@ -582,6 +589,8 @@ class LocalInstance:
         """Stop immediately, without waiting for requests."""
         self.end_watches()
         _local_instances.pop(self, None)
+        if self._editor is not None:
+            await self._editor.close()
         if self._health is not None:
             self._health.stop()
         if self._release_check is not None:

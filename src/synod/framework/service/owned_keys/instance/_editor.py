@@ -1,0 +1,145 @@
+"""Applies the edits of `synod state` and of the dashboard, which `state.admin` hands to this instance.
+
+An edit is a transaction without a handler. It borrows its keys from their owners, compares them with what the operator has seen,
+and commits. So it waits for the requests of those keys, ends their pipelines, and is safe for the reasons in `transactions`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import Callable, Sequence
+from contextvars import Context
+from typing import Final
+
+from synod.base import BadVersion, NotApplied, UserError, counted, printable
+from synod.formats.state import EditOutcome, EditRequest, KeyEdit, digest_of
+from synod.framework.conversion import Mismatch, load
+from synod.framework.service.owned_keys.transactions import Borrower, HeldKeys
+from synod.framework.service.routes import Keyed, spell_key
+from synod.framework.state import EMPTY, Collision, Commit, Seen, StoredEntry, decode
+from synod.framework.state.admin import APPLY_S, EditTaker, parse_state
+from synod.framework.state.location import LocatedStore
+from synod.framework.state.views import TableSpec, ViewSpec
+from synod.framework.tables import Schema, commit_edit, edited_record, unknown_fields
+
+from ._instance_tables import InstanceTables
+
+_log = logging.getLogger("synod.state")
+
+_ATTEMPTS: Final = 8
+"""A commit can lose although its keys are unchanged: to a write that moves a table's guard, or with a lender."""
+
+
+class Editor:
+    """Takes edits until `close`. `tables` returns the instance's tables, which it can get after its start."""
+
+    def __init__(
+        self,
+        store: LocatedStore,
+        borrower: Borrower,
+        views: Sequence[ViewSpec],
+        tables: Callable[[], InstanceTables | None],
+    ) -> None:
+        self._store, self._borrower, self._views, self._tables = store, borrower, views, tables
+        self._taker = EditTaker(store.locator, self._is_suited, self._apply)
+        self._task = Context().run(store.locator.cell.run_in_background, self._taker.run())
+
+    async def close(self, wait_s: float = 0.0) -> None:
+        """Stop, after the present edit if that ends in time."""
+        try:
+            if wait_s and self._taker.busy.locked():
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(self._taker.busy.acquire(), wait_s)
+        finally:
+            self._task.cancel()
+
+    async def _is_suited(self) -> bool:
+        """During a deploy that adds tables, only the new release knows their models."""
+        has_tables = any(isinstance(view, TableSpec) for view in self._views)
+        return has_tables or not await self._store.locator.has_clients_with_tables()
+
+    async def _apply(self, request: EditRequest) -> EditOutcome:
+        edits = {edit.key: edit for edit in sorted(request.edits, key=lambda edit: edit.key)}  # the order of loans
+        states = {key: self._checked_state(edit) for key, edit in edits.items()}
+        for _ in range(_ATTEMPTS):
+            with contextlib.suppress(Collision):
+                commit, claims = await self._attempt(edits, states, is_check=request.is_check)
+                break
+        else:
+            raise NotApplied("other writes keep preceding the commit. Try again later.")
+        if not request.is_check:
+            for verb, is_deleted in (("set", False), ("deleted", True)):
+                if keys := [key for key, state in states.items() if (state == EMPTY) == is_deleted]:
+                    name, count = self._store.locator.name, counted(len(keys), "key")
+                    _log.warning(
+                        "%s: %s %s %s: %s", name, printable(request.by), verb, count, printable(" ".join(keys))
+                    )
+        return EditOutcome(warning=self._unknown_fields(commit), claims=claims)
+
+    def _checked_state(self, edit: KeyEdit) -> bytes:
+        """Return what to store, or raise `UserError`."""
+        key, model = edit.key, object
+        if edit.state is None:
+            return EMPTY
+        state = parse_state(edit.state, f"the state of {key}")
+        if edit.seen == digest_of(EMPTY) and (spelled := spell_key(self._borrower.table.spellings(), key)) != key:
+            raise UserError(f"no request would find {key}, because the service spells that key {spelled}.")
+        try:
+            if (schema := self._schema_of(key)) is not None:
+                model = schema.model
+                state = edited_record(schema, key, decode(state))
+            for view in self._views:
+                if not isinstance(view, TableSpec) and view.pattern.fullmatch(key):
+                    load(decode(state), model := view.model)
+        except UserError:
+            raise
+        except Exception as error:  # noqa: BLE001 -- a validator may raise anything
+            cause = error if isinstance(error, Mismatch) else repr(error)
+            raise UserError(f"the state of {key} does not fit {model.__name__}: {cause}.") from None
+        return state
+
+    async def _attempt(
+        self, edits: dict[str, KeyEdit], states: dict[str, bytes], *, is_check: bool
+    ) -> tuple[Commit, dict[str, str]]:
+        held, is_settled, committer = HeldKeys(self._borrower, "", (), APPLY_S, {}), True, self._store.committer
+        try:
+            await self._store.join()
+            if is_check:
+                found = await committer.backend.read([*edits], is_current=True) if edits else []
+                commit = Commit(dict(zip(edits, found, strict=True)), {key: Seen(states[key]) for key in edits})
+            else:
+                borrowed = [(await held.use(key, Keyed(), may_restart=False), states[key]) for key in edits]
+                commit = StoredEntry(committer, "", None, None).commit_of(None, None, (), borrowed)
+            for key, edit in edits.items():
+                if digest_of(commit.reads[key].state) != edit.seen:
+                    raise BadVersion(f"{key} has changed since it was read.")
+                if edit.expires_at is not None and key in commit.writes:
+                    commit.writes[key].ttl_s = max(edit.expires_at - time.time(), 0.001)
+            is_settled, claims = False, {}
+            if (tables := self._tables()) is not None:
+                claims = await commit_edit(tables.engine, commit, is_check=is_check)
+            elif not is_check:
+                await committer.submit(commit)
+        except NotApplied:
+            is_settled = True
+            raise
+        else:
+            is_settled = True
+            return commit, claims
+        finally:
+            held.release(is_settled=is_settled)
+
+    def _unknown_fields(self, commit: Commit) -> str:
+        """Describe the first new field that its table's model lacks, which is most likely a typing error."""
+        for key, new in commit.writes.items():
+            if (schema := self._schema_of(key)) is not None:
+                for name in unknown_fields(schema, decode(new.state)):
+                    if name not in decode(commit.reads[key].state):
+                        return f"{key} now has the field {name!r:.60}, which {schema.name} lacks"
+        return ""
+
+    def _schema_of(self, key: str) -> Schema | None:
+        return None if (tables := self._tables()) is None else tables.engine.catalog.schema_of(key)
