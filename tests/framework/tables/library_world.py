@@ -11,6 +11,7 @@ from pydantic import BaseModel, Field
 
 import synod
 from framework.state.state_stores import needing
+from synod.framework.state.location import accept_release
 
 
 class Member(BaseModel):
@@ -87,6 +88,14 @@ async def library(options):
 async def rival(options, library):
     async with (rival := Library(**options)).app, rival.http:
         yield rival
+
+
+async def accept(app):
+    """Have a release refused for the stored records, and allow it as an operator would."""
+    with pytest.raises(synod.UserError, match="--accept-release"):
+        await app.start()
+    async with synod.connect() as cell:
+        await accept_release(cell, app.name)
 
 
 in_cell = pytest.mark.parametrize("options", ["cell"], indirect=True)

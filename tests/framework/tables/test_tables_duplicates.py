@@ -10,7 +10,7 @@ import synod
 from _waiting import wait_until
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options
-from framework.tables.library_world import in_both, in_cell
+from framework.tables.library_world import accept, in_both, in_cell
 from synod.framework.state.views import _selection_sql
 from synod.framework.tables import _duplicates
 
@@ -44,6 +44,7 @@ async def test_existing_duplicates_are_reported_and_can_be_changed_and_repaired(
     async with app:
         emails = [None, None, "a", "b", "c", "z", "z", ["odd"]]
         await put(*(Older(name=f"u{number}", email=email) for number, email in enumerate(emails)))
+    await accept(release(options)[0])
     app, users, put = release(options, unique=["email"], ttl_s=ttl_s)
     async with app:
         await wait_until(lambda: "as unique" in caplog.text, "the warning")

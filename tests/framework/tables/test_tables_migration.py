@@ -16,7 +16,7 @@ from starlette.testclient import TestClient
 import synod
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options
-from framework.tables.library_world import Library, Loan, Member, in_both, in_cell, library
+from framework.tables.library_world import Library, Loan, Member, accept, in_both, in_cell, library
 from synod.framework.state import _progress
 
 
@@ -180,6 +180,7 @@ async def test_blocking_code_migrates_and_logs_its_progress(options, place, capl
     else:
         task = app.task(migrate)
         send = app.transaction(lambda: task.send())
+        await accept(release(options)[0])
         async with app:
             await asyncio.to_thread(send)
             await app.run_calls()

@@ -14,9 +14,10 @@ from ._call_report import (
 )
 from ._edits import EDIT_PREFIX, EditOutcome, EditRequest, KeyEdit, digest_of
 from ._functions import ANY_FUNCTION, FUNCTIONS, FunctionRecord, Misfit, Signature
-from ._key_types import KeyTypes, decode_shapes, encode_shapes
+from ._key_types import KeyTypes, decode_shapes, encode_shapes, pattern_of, unescape_id
 from ._layout import BUCKETS, HAS_CALLS, ID_DIGITS, Layout, RequestId, StateValue
 from ._location import CELL, POSTGRESQL, RESTORE, Location
+from ._schemas import SCHEMAS, ModelSchema, RecordMisfit, Schemas
 from ._stored_calls import (
     BACKOFF_S_MAX,
     FAILED_SUFFIX,
@@ -43,6 +44,7 @@ __all__ = [
     "ID_DIGITS",
     "POSTGRESQL",
     "RESTORE",
+    "SCHEMAS",
     "SET_ASIDE_MS",
     "UNFINISHED_ERROR",
     "AttemptCounts",
@@ -57,7 +59,10 @@ __all__ = [
     "ListedCall",
     "Location",
     "Misfit",
+    "ModelSchema",
+    "RecordMisfit",
     "RequestId",
+    "Schemas",
     "Signature",
     "StateValue",
     "StoredCall",
@@ -68,6 +73,8 @@ __all__ = [
     "digest_of",
     "encode_limits",
     "encode_shapes",
+    "pattern_of",
     "retried_call_name",
     "shown_call",
+    "unescape_id",
 ]

@@ -7,11 +7,29 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+import re
+from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from synod.base import read_json
 from synod.formats import read_object
+
+
+def pattern_of(shapes: Collection[str]) -> re.Pattern[str]:
+    """Return a pattern whose `fullmatch` accepts the keys that have one of these shapes."""
+    regexes = (
+        re.escape(re.sub(r"/\{path\}$", "{rest}", shape))  # a key has no trailing slash if that path is empty
+        .replace(r"\{rest\}", "(?:/.*)?")
+        .replace(r"\{path\}", ".*")
+        .replace(r"\{\}", "[^/]+")
+        for shape in shapes
+    )
+    return re.compile("|".join(regexes) or "(?!)", re.DOTALL)
+
+
+def unescape_id(segment: str) -> str:
+    """Return the text of an ID, given its segment in the key of a record."""
+    return re.sub("%25(?=(?:25)*2F)", "%", segment.replace("%2F", "/")) if "%" in segment else segment
 
 
 def encode_shapes(shapes: Iterable[str]) -> bytes:

@@ -48,6 +48,7 @@ def routes(app: str, name: str | None, keys: tuple[str, ...], factory: bool, che
 
     Example: synod routes shop:app
     """
+    from synod.framework.service.owned_keys import tables_of
     from synod.tools.runner import load
 
     with contextlib.redirect_stdout(sys.stderr):  # the application may print while it is imported
@@ -61,7 +62,7 @@ def routes(app: str, name: str | None, keys: tuple[str, ...], factory: bool, che
             "unique": one.unique,
             "ttl_s": one.ttl_s,
         }
-        for one in service.table_schemas
+        for one in tables_of(service)
     ]
     unprotected = sum(row.kind == "unprotected" for row in rows)
     if unprotected:

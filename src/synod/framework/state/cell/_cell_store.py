@@ -205,6 +205,11 @@ class CellStore:
         self.cell.check_owner()
         return await self._state_at(key, self.layout.key_path(key))
 
+    async def read_many(self, keys: list[str]) -> list[tuple[str, bytes]]:
+        """Return those of some keys that have a state, each with that state."""
+        states = await asyncio.gather(*map(self.read, keys))
+        return [(key, state) for key, state in zip(keys, states, strict=True) if state != EMPTY]
+
     async def _state_at(self, key: str, path: str) -> bytes:
         try:
             [found] = await self.batches.read([path])

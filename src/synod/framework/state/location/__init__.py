@@ -6,27 +6,36 @@ the arguments that choose a store             `_options`
 the cell's record of the store                `_location`
 reading without being an instance             `_reader`
 which keys a service had at its latest start  `_shapes`
+the schemas of its tables and views           `_schemas`
 """
 
 from __future__ import annotations
 
+from synod.formats.state import pattern_of
+
 from ._location import LocatedStore, Locator
 from ._options import TTL_S_MAX, TTL_S_MIN, StateOptions, open_store, options_of, reader_of
 from ._reader import StateReader
-from ._shapes import keys_of_shapes, pattern_of, record_shapes, recorded_shapes
+from ._schemas import Checker, accept_release, checker_of, read_schemas, write_schemas
+from ._shapes import keys_of_shapes, record_shapes, recorded_shapes
 
 __all__ = [
     "TTL_S_MAX",
     "TTL_S_MIN",
+    "Checker",
     "LocatedStore",
     "Locator",
     "StateOptions",
     "StateReader",
+    "accept_release",
+    "checker_of",
     "keys_of_shapes",
     "open_store",
     "options_of",
     "pattern_of",
+    "read_schemas",
     "reader_of",
     "record_shapes",
     "recorded_shapes",
+    "write_schemas",
 ]

@@ -17,24 +17,12 @@ from collections.abc import AsyncGenerator, Collection
 
 from synod.base import NodeExists, NoNode, UserError
 from synod.client import Cell
-from synod.formats.state import Layout, decode_shapes, encode_shapes
+from synod.formats.state import Layout, decode_shapes, encode_shapes, pattern_of
 from synod.framework.state import EMPTY, Store
 
 from ._reader import StateReader
 
 _log = logging.getLogger("synod.state")
-
-
-def pattern_of(shapes: Collection[str]) -> re.Pattern[str]:
-    """Return a pattern whose `fullmatch` accepts the keys that have one of these shapes."""
-    regexes = (
-        re.escape(re.sub(r"/\{path\}$", "{rest}", shape))  # a key has no trailing slash if that path is empty
-        .replace(r"\{rest\}", "(?:/.*)?")
-        .replace(r"\{path\}", ".*")
-        .replace(r"\{\}", "[^/]+")
-        for shape in shapes
-    )
-    return re.compile("|".join(regexes) or "(?!)", re.DOTALL)
 
 
 async def keys_of_shapes(name: str, store: Store | StateReader, shapes: Collection[str]) -> AsyncGenerator[str, None]:

@@ -37,6 +37,11 @@ _READ: Final = f"""
     LEFT JOIN (SELECT * FROM synod_state WHERE name = $1 AND id = $3 AND {IS_LIVE}) AS state ON true
 """
 
+_READ_MANY: Final = f"""
+    SELECT state.id, convert_to(state.value::text, 'UTF8') FROM (SELECT {IS_HERE}) AS here
+    LEFT JOIN (SELECT * FROM synod_state WHERE name = $1 AND id = ANY ($3::bytea[]) AND {IS_LIVE}) AS state ON true
+"""
+
 
 class PostgresStore:
     """The states of one service or system, in PostgreSQL. Set `state_id`, then call `open`.
@@ -85,6 +90,11 @@ class PostgresStore:
         """Return the current state of a key."""
         [[state]] = await self.fetch(key, _READ, id_of(key))
         return state or EMPTY
+
+    async def read_many(self, keys: list[str]) -> list[tuple[str, bytes]]:
+        """Return those of some keys that have a state, each with that state."""
+        by_id = {id_of(key): key for key in keys}
+        return [(by_id[id_], state) for id_, state in await self.fetch("some keys", _READ_MANY, [*by_id]) if state]
 
     async def keys(self, prefix: str = "") -> AsyncIterator[list[str]]:
         """Yield the keys that start with a prefix, without reading their states."""

@@ -10,6 +10,7 @@ from typing import Any, Final, get_origin
 from urllib.parse import quote
 
 from synod.base import UserError
+from synod.formats.state import unescape_id
 from synod.framework.conversion import ClassField, alternatives, class_fields, dump, is_model, load
 from synod.framework.state import BadQuery
 
@@ -29,10 +30,6 @@ _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 def escape_id(text: str) -> str:
     """Return the segment of a key for the text of an ID. Different texts have different segments."""
     return re.sub("%(?=(?:25)*2F)", "%25", text).replace("/", "%2F") if "/" in text or "%" in text else text
-
-
-def _unescape_id(segment: str) -> str:
-    return re.sub("%25(?=(?:25)*2F)", "%", segment.replace("%2F", "/")) if "%" in segment else segment
 
 
 def _is_nested(option: object) -> bool:
@@ -151,7 +148,7 @@ class TableSpec(ViewSpec):
 def _id_text(column: Column, key: str) -> str:
     if column.is_path:
         return "".join(key.split("/", column.segment)[column.segment :])
-    return _unescape_id(key.split("/")[column.segment])
+    return unescape_id(key.split("/")[column.segment])
 
 
 def _id_form(column: Column, key: str) -> object:

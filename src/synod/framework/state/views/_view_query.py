@@ -210,9 +210,9 @@ class ViewSpec:
     ids: tuple[str, ...] = ()
     is_lazy = False
 
-    def __init__(self, shape: str, model: type, index: Sequence[str | Sequence[str]]) -> None:
+    def __init__(self, shape: str, model: type, index: Sequence[str | Sequence[str]], *, template: str = "") -> None:
         check_model(model)
-        self.model = model
+        self.model, self.template = model, template or shape
         self.shape, self.prefix, self.pattern = shape, shape.partition("{")[0].rstrip("/"), pattern_of([shape])
         if not isinstance(index, list | tuple) or not all(isinstance(one, str | list | tuple) for one in index):
             raise UserError(f'index must be a list such as ["price", ("status", "ends_at")], got {index!r:.60}')

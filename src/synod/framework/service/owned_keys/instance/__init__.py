@@ -9,6 +9,7 @@ from ._instance import LocalInstance
 from ._instance_options import internal_ports_of, session_timeout_of
 from ._instance_reports import Traffic
 from ._lifecycle import InstanceLifecycle, respond_to_health_check
+from ._models import Model, declared_models
 from ._stored_keys import recorded_spellings
 from ._websocket_start import WebSocketStart
 
@@ -17,10 +18,12 @@ __all__ = [
     "EdgeLink",
     "InstanceLifecycle",
     "LocalInstance",
+    "Model",
     "ServiceAccess",
     "Traffic",
     "WebSocketStart",
     "close_backgrounds",
+    "declared_models",
     "internal_ports_of",
     "recorded_spellings",
     "respond_to_health_check",

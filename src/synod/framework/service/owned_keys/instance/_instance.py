@@ -49,6 +49,8 @@ from ._instance_reports import InstanceReports, Traffic, address_text
 from ._instance_tables import InstanceTables
 from ._instance_views import InstanceViews, check_view_keys
 from ._internal_port import InternalPort
+from ._model_check import ModelCheck
+from ._models import declared_models
 from ._stored_keys import check_and_record_keys, check_client_keys
 
 _log = logging.getLogger("synod.service._member")
@@ -170,6 +172,7 @@ class LocalInstance:
         self.receivers: dict[str, Receiver] = {}
         """Set this before `start`, for each keyed function."""
         self._release_check: ReleaseCheck | None = None
+        self._model_check: ModelCheck | None = None
         self.delivers_calls = False
         """Set this before `start`. A standby delivers none, because functions may need what the lifespan sets up."""
         self.loop: asyncio.AbstractEventLoop | None = None
@@ -250,6 +253,8 @@ class LocalInstance:
                 partial(probe, self.peer_client),
                 expects_others=self._expects_others(host),
             )
+            if self._model_check is not None:
+                await self._model_check.publish()
             self._reports = InstanceReports(cell, ownership, self._traffic)
             self._reports.start()
             self._health = Health(cell, ownership, None if self.stateful is None else self.stateful.store)
@@ -434,6 +439,9 @@ class LocalInstance:
         self.watchers = Watchers(store)
         old_shapes = await StateAdmin(cell, self.service).shapes()
         self._release_check = ReleaseCheck(self.ownership, store.calls, self.receivers, old_shapes)
+        models = declared_models(() if self._catalog is None else self._catalog.schemas, self._view_specs)
+        self._model_check = ModelCheck(self.ownership, store, models)
+        await self._model_check.check()
         await check_and_record_keys(cell, self.service, store, self._key_table)
         is_supervisors = self._named_cell is not None and self._named_cell == os.environ.get(PRIVATE_CELL)
         if options.url is None and (cell.is_in_process or is_supervisors):
@@ -595,6 +603,8 @@ class LocalInstance:
             self._health.stop()
         if self._release_check is not None:
             self._release_check.stop()
+        if self._model_check is not None:
+            self._model_check.stop()
         if self.stateful is not None:
             await self.stateful.outbox.close()
         port, self._port = self._port, None

@@ -1,0 +1,153 @@
+"""`/state/NAME/schemas`: the models of a service's tables and views, for programs that do not import the application.
+
+The znode is in the cell for either store. `conversion/_json_schema` describes how a schema differs from pydantic's.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final, NamedTuple
+
+from synod.formats import compact_json, list_of, number_of, objects_of, read_object, text_of
+
+from ._key_types import pattern_of, unescape_id
+
+SCHEMAS: Final = "schemas"
+
+
+class RecordMisfit(NamedTuple):
+    """A stored record that a model rejects.
+
+    Attributes:
+        key: of the record.
+        reason: the field, and what is wrong with it.
+        checksum: the CRC-32 of its state.
+    """
+
+    key: str
+    reason: str
+    checksum: int
+
+
+class ModelSchema(NamedTuple):
+    """One table or view. Fields have the names under which they are stored.
+
+    Attributes:
+        template: of its keys, such as "/users/{id}".
+        shape: the same without names, such as "/users/{}".
+        is_table: False for a view.
+        model: the name of the class.
+        schema: the JSON Schema of a record.
+        ids: the field of each parameter of a table's template.
+        unique: the groups of fields that are unique.
+        ttl_s: the lifetime of a table's records.
+        digest: changes with the model's types, constraints and validators.
+        misfit: an example, if a check has found one.
+    """
+
+    template: str
+    shape: str
+    is_table: bool
+    model: str
+    schema: dict[str, Any]
+    ids: tuple[str, ...] = ()
+    unique: tuple[tuple[str, ...], ...] = ()
+    ttl_s: float | None = None
+    digest: str = ""
+    misfit: RecordMisfit | None = None
+
+    def __str__(self) -> str:
+        """Return how messages name it."""
+        return f"the {'table' if self.is_table else 'view'} {self.template}"
+
+    def matches(self, key: str) -> bool:
+        """Return whether a key has this template. For many keys, use `pattern_of`."""
+        return pattern_of([self.shape]).fullmatch(key) is not None
+
+    def id_texts(self, key: str) -> dict[str, str]:
+        """Return the text of each ID field in a key of this table."""
+        segments = self.shape.split("/")
+        texts = [
+            text if segment == "{path}" else unescape_id(text)
+            for segment, text in zip(segments, key.split("/", len(segments) - 1), strict=False)
+            if segment in ("{}", "{path}")
+        ]
+        return dict(zip(self.ids, texts, strict=False))
+
+    def fields(self) -> dict[str, dict[str, Any]]:
+        """Return the schema of each top-level field, together with the definition that it refers to."""
+        definitions = _objects_in(self.schema.get("$defs"))
+        return {
+            name: definitions.get(re.sub(r"^#/\$defs/", "", str(field.get("$ref"))), {}) | field
+            for name, field in _objects_in(self.schema.get("properties")).items()
+        }
+
+    def with_defaults(self, state: dict[str, Any]) -> dict[str, Any]:
+        """Return a state with the top-level fields that it has under another name, or that have a constant default."""
+        filled = dict(state)
+        for name, field in self.fields().items():
+            values = [state[other] for other in map(str, list_of(field, "x-names")) if other in state]
+            if name not in state and (values or "default" in field):
+                filled[name] = values[0] if values else field["default"]
+        return filled
+
+
+class Schemas(NamedTuple):
+    """The value of the znode.
+
+    Attributes:
+        models: of the newest instance, the tables first.
+        accepted: the digests of the latest models that may start whatever is stored, the newest first.
+        refused: the tables for which the latest start has failed.
+        refused_ms: the wall time of that start.
+    """
+
+    models: tuple[ModelSchema, ...] = ()
+    accepted: tuple[str, ...] = ()
+    refused: tuple[ModelSchema, ...] = ()
+    refused_ms: int = 0
+
+    def of_key(self, key: str) -> list[ModelSchema]:
+        """Return the table and the views that a key belongs to."""
+        return [model for model in self.models if model.matches(key)]
+
+    def encode(self) -> bytes:
+        """Return the value of the znode."""
+        models, refused = (
+            [model._asdict() | {"misfit": model.misfit and model.misfit._asdict()} for model in group]
+            for group in (self.models, self.refused)
+        )
+        return compact_json(self._asdict() | {"models": models, "refused": refused})
+
+    @classmethod
+    def decode(cls, data: bytes) -> Schemas:
+        """Read the znode. Raise `ValueError` if it holds something else."""
+        fields = read_object(data)
+        return cls(
+            tuple(map(_model_of, objects_of(fields, "models"))),
+            tuple(map(str, list_of(fields, "accepted"))),
+            tuple(map(_model_of, objects_of(fields, "refused"))),
+            int(number_of(fields.get("refused_ms"), 0)),
+        )
+
+
+def _objects_in(value: object) -> dict[str, dict[str, Any]]:
+    return {name: item for name, item in value.items() if isinstance(item, dict)} if isinstance(value, dict) else {}
+
+
+def _model_of(fields: dict[str, Any]) -> ModelSchema:
+    objects, misfit = _objects_in(fields), None
+    if found := objects.get("misfit"):
+        misfit = RecordMisfit(str(found.get("key")), text_of(found, "reason"), int(number_of(found.get("checksum"), 0)))
+    return ModelSchema(
+        text_of(fields, "template"),
+        text_of(fields, "shape"),
+        fields.get("is_table") is True,
+        text_of(fields, "model"),
+        objects.get("schema", {}),
+        tuple(map(str, list_of(fields, "ids"))),
+        tuple(tuple(map(str, group)) for group in list_of(fields, "unique") if isinstance(group, list)),
+        number_of(fields.get("ttl_s"), 0) or None,
+        text_of(fields, "digest"),
+        misfit,
+    )

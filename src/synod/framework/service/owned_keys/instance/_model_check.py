@@ -1,0 +1,258 @@
+"""Checks a release's models against the stored records, and publishes their schemas.
+
+    a starting instance has a model that    it reads                  a record that does not fit
+    --------------------------------------  ------------------------  -----------------------------------------------
+    is new, of a table                      records for `CHECK_S`     refuses the start, unless it was unreadable before
+    is new, of a view                       the same                  is a warning, because 0.5.0 started such releases
+    has started lately, or was accepted     the recorded example      is a warning
+
+So a restart or a rollback is never refused. Clients are not checked, and `Jobs.once` runs before its instance starts, so both
+can migrate records for a release that would be refused.
+
+The newest instance keeps the znode current. It publishes its own models again if a later release has left, and it tries a
+small sample whenever an instance has left, which may have written old records until then. It follows each example until that
+is repaired, and then looks for another one.
+
+Both stores list keys in the order of their hashes, so the first keys of a template are a fair sample of it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os.path
+import zlib
+from collections.abc import Sequence
+from contextvars import Context
+from itertools import zip_longest
+from typing import Final
+
+from synod.base import BadVersion, NodeExists, SynodError, UserError, printable, shortened
+from synod.client import clock_here
+from synod.formats.state import ModelSchema, RecordMisfit, Schemas, pattern_of
+from synod.framework.service.owned_keys.hosting import supervisor
+from synod.framework.shards import Ownership
+from synod.framework.state.location import Checker, LocatedStore, checker_of, read_schemas, write_schemas
+
+from ._models import Model
+
+_log = logging.getLogger("synod.state")
+
+CHECK_S: Final = 5.0
+"""Maximum time of one search. Listing keys gets half of it. With the waits for views and calls, it fits Gunicorn's 30 s."""
+
+RECORDS_MAX: Final = 100_000
+"""Of each model in one search, which bounds the memory for their keys."""
+
+ROUTINE_RECORDS: Final = 1000
+"""The same for a search without a suspicion, in an instance that serves requests."""
+
+RECHECK_S: Final = 2.0
+
+_PAGE: Final = 200
+
+_EARLIER_MODELS: Final = 8
+"""How many replaced models stay accepted, beyond those of one whole release."""
+
+
+class ModelCheck:
+    """The check of one instance. Call `check` before it joins the service, and `publish` afterward."""
+
+    def __init__(self, ownership: Ownership, store: LocatedStore, models: Sequence[Model]) -> None:
+        self._ownership, self._store, self._models = ownership, store, list(models)
+        self._cell, self._service = store.locator.cell, store.locator.name
+        self._is_stale = True
+        self._task: asyncio.Task[None] | None = None
+
+    async def check(self) -> None:
+        """Warn about records that do not fit. Raise `UserError` if a table's new model is the cause."""
+        if not self._models:
+            return
+        await self._cell.sync()
+        old, _ = await read_schemas(self._cell, self._service)
+        models, checked, refused = self._with_examples(old), [], []
+        try:
+            new = [_blaming(model, old) for model in models if model.published.digest not in old.accepted]
+            blamed = await self._search(new, RECORDS_MAX)
+            if not (refused := [model for model in blamed if model.is_table and model.misfit]):
+                found = {model.digest: model.misfit for model in blamed}
+                models = [_with(model, found.get(model.published.digest, model.published.misfit)) for model in models]
+                checked = await self._search(models, 0)
+        except SynodError as error:
+            _warn(f"{self._service} starts without a check of its stored records: {error}")
+        if refused:
+            await self._change(refused=tuple(refused), refused_ms=clock_here().wall_ms())
+            raise UserError(
+                f"{self._service} cannot start, because {self._describe(refused[0])} No record was changed. Give a new "
+                "field a default, or keep the old name or type. Or convert the records first, with Table.migrate in a "
+                "script or in a job with `once`. If this release converts them itself, allow it with `synod state "
+                f"{self._service} --accept-release`."
+            )
+        self._note(checked)
+
+    def _with_examples(self, old: Schemas) -> list[Model]:
+        """Return this instance's models, with the examples that other instances have found."""
+        found = {model.digest: model.misfit for model in (*old.models, *old.refused)}
+        return [_with(model, model.published.misfit or found.get(model.published.digest)) for model in self._models]
+
+    def _describe(self, model: ModelSchema) -> str:
+        assert model.misfit is not None
+        return printable(
+            f"stored records of {model} do not fit {model.model}, such as {model.misfit.key!r:.100}: "
+            f"{model.misfit.reason}."
+        )
+
+    def _note(self, checked: Sequence[ModelSchema]) -> None:
+        """Keep the results for this instance's models, and warn about those that had no example before."""
+        for number, model in enumerate(checked):
+            if model.misfit and not self._models[number].published.misfit:
+                _warn(
+                    f"{self._service}: {self._describe(model)} "
+                    f"{'Loading them fails' if model.is_table else 'Lists omit them'}. Give a new field a default, or "
+                    f"keep the old name or type, or repair the records. `synod state {self._service} --check` lists them."
+                )
+            self._models[number] = _with(self._models[number], model.misfit)
+
+    async def publish(self) -> None:
+        """Publish the schemas, and keep them current until `stop`."""
+        await self._change(refused=(), refused_ms=0)
+        self._task = Context().run(self._cell.run_in_background, self._follow())
+
+    def stop(self) -> None:
+        """End the background work."""
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _change(self, *, refused: tuple[ModelSchema, ...], refused_ms: int) -> None:
+        """Record how a start has ended. A failure to do so does not change that."""
+        try:
+            while True:
+                old, version = await read_schemas(self._cell, self._service)
+                new = (old if refused else self._with_own_models(old))._replace(refused=refused, refused_ms=refused_ms)
+                with contextlib.suppress(BadVersion, NodeExists):
+                    if new != old:
+                        await write_schemas(self._cell, self._service, new, version)
+                    return
+        except SynodError as error:
+            _log.warning("%s could not publish the schemas of its tables and views: %s", self._service, error)
+
+    def _with_own_models(self, old: Schemas) -> Schemas:
+        models = tuple(model.published for model in self._models)
+        accepted = tuple(dict.fromkeys((*(model.digest for model in models), *old.accepted)))
+        return old._replace(models=models, accepted=accepted[: len(models) + len(old.models) + _EARLIER_MODELS])
+
+    async def _follow(self) -> None:
+        """Sends no request while nothing changes, and no record is known not to fit."""
+        seen: set[str] | None = None
+        session_id = 0
+        while True:
+            await asyncio.sleep(RECHECK_S)
+            instances = self._ownership.directory.instances
+            if max(instances, key=lambda name: (instances[name].started_ms, name), default="") != self._ownership.name:
+                seen = None
+                continue
+            names = set(instances)
+            is_due = seen is None or not seen <= names
+            try:
+                if is_due or self._is_stale or session_id != self._cell.session_id:
+                    session_id = self._cell.session_id
+                    await self._update(ROUTINE_RECORDS if is_due else 0)
+                seen = names
+            except SynodError as error:
+                self._is_stale = True
+                _log.debug("%s will check its stored records again: %s", self._service, error)
+
+    def _on_change(self, _event: object) -> None:
+        self._is_stale = True
+
+    async def _update(self, count: int) -> None:
+        self._is_stale = False
+        await self._cell.exists(self._store.locator.layout.schemas, watch=self._on_change)
+        old, version = await read_schemas(self._cell, self._service)
+        self._note(await self._search(self._with_examples(old), count))
+        refused = [model for model in await self._search([*map(_refused, old.refused)], 0) if model.misfit]
+        if (new := self._with_own_models(old)._replace(refused=tuple(refused))) != old:
+            await write_schemas(self._cell, self._service, new, version)
+        self._is_stale |= any(model.misfit for model in (*new.models, *refused))
+
+    async def _search(self, models: Sequence[Model], count: int) -> list[ModelSchema]:
+        """Return each model with a record that does not fit, out of its last example and `count` others."""
+        found: dict[int, RecordMisfit] = {}
+        counts: dict[int, int] = {}
+        for number, (published, check) in enumerate(models):
+            if (example := published.misfit) and (misfit := await self._first(check, [example.key])):
+                found[number] = misfit
+            elif count or example:  # a repaired example may have had relatives
+                counts[number] = RECORDS_MAX if example else count
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(CHECK_S):
+                keys = await self._sample([(models[number].published.shape, size) for number, size in counts.items()])
+                pages = [[some[at : at + _PAGE] for at in range(0, len(some), _PAGE)] for some in keys]
+                for turn in zip_longest(*pages):  # a large table must not use up the time of a small one
+                    for number, page in zip(counts, turn, strict=True):
+                        if page and number not in found and (misfit := await self._first(models[number].check, page)):
+                            found[number] = misfit
+        return [model.published._replace(misfit=found.get(number)) for number, model in enumerate(models)]
+
+    async def _first(self, check: Checker, keys: list[str]) -> RecordMisfit | None:
+        for key, state in await self._store.store.read_many(keys):
+            if reason := check(key, state):
+                return RecordMisfit(key, shortened(reason, 300), zlib.crc32(state))
+        return None
+
+    async def _sample(self, wanted: list[tuple[str, int]]) -> list[list[str]]:
+        """Return up to a number of keys for each shape. Only names are listed, so other keys cost little."""
+        samples = [(pattern_of([shape]).fullmatch, size, list[str]()) for shape, size in wanted]
+        prefix = os.path.commonprefix([shape.partition("{")[0].removesuffix("/") for shape, _ in wanted])  # noqa: RUF071 -- not paths
+        if wanted:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_S / 2):
+                    async for page in self._store.keys(prefix):
+                        for matches, size, keys in samples:
+                            keys.extend(filter(matches, page) if len(keys) < size else ())
+                        if all(len(keys) >= size for _, size, keys in samples):
+                            break
+        # The cell sorts the names within a bucket, which would put the oldest IDs first.
+        return [sorted(keys, key=lambda key: zlib.crc32(ascii(key).encode()))[:size] for _, size, keys in samples]
+
+
+def _with(model: Model, misfit: RecordMisfit | None) -> Model:
+    return Model(model.published._replace(misfit=misfit), model.check)
+
+
+def _by_schema(published: ModelSchema) -> Checker:
+    """Return the check for another release's model. If its schema cannot be used, every record counts as fitting."""
+    try:
+        return checker_of(published, trusts_code=True)
+    except UserError:
+        return lambda _key, _state: None
+
+
+def _refused(published: ModelSchema) -> Model:
+    """Return a table of a refused release. Its validators are not here, so an unchanged example counts as a misfit."""
+    example, by_schema = published.misfit, _by_schema(published)
+
+    def check(key: str, state: bytes) -> str | None:
+        if example is not None and (key, zlib.crc32(state)) == (example.key, example.checksum):
+            return example.reason
+        return by_schema(key, state)
+
+    return Model(published, check)
+
+
+def _blaming(model: Model, old: Schemas) -> Model:
+    """Return a table that overlooks the records which the previous release could not load either."""
+    own = model.published
+    before = [other for other in old.models if own.is_table and other.is_table and other.shape == own.shape]
+    if not before:
+        return model
+    check_before = _by_schema(before[0])
+    return Model(
+        own, lambda key, state: None if not (why := model.check(key, state)) or check_before(key, state) else why
+    )
+
+
+def _warn(text: str) -> None:
+    _log.warning("%s", text)
+    supervisor.tell("warning", text=text)

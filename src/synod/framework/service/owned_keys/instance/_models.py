@@ -1,0 +1,68 @@
+"""The models of a release's tables and views: what it publishes of each, and how it tries a stored record."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from synod.formats.state import ModelSchema, Schemas
+from synod.framework.conversion import Outline, class_fields, json_schema, load, simple_schema, try_load_text
+from synod.framework.state import decode
+from synod.framework.state.location import Checker
+from synod.framework.state.views import TableSpec, ViewSpec
+from synod.framework.tables import Schema
+
+_BYTES_MAX: Final = 400_000
+"""Of all schemas. A znode holds 1 MB, and may have those of a refused release too."""
+
+
+class Model(NamedTuple):
+    """A table or a view, with what checks its records."""
+
+    published: ModelSchema
+    check: Checker
+
+
+def declared_models(tables: Sequence[Schema], specs: Sequence[ViewSpec]) -> list[Model]:
+    """Return the tables, and then the views among `specs`."""
+    declared = [(table.spec, table) for table in tables]
+    declared_views = [(spec, None) for spec in specs if not isinstance(spec, TableSpec)]
+    for describe in (json_schema, simple_schema):
+        models = [_model(spec, table, describe) for spec, table in (*declared, *declared_views)]
+        if len(Schemas(tuple(model.published for model in models)).encode()) <= _BYTES_MAX:
+            break
+    return models
+
+
+def _model(spec: ViewSpec, table: Schema | None, describe: Callable[[type], dict[str, object]]) -> Model:
+    kind = spec.model
+    published = ModelSchema((table or spec).template, spec.shape, table is not None, kind.__name__, describe(kind))
+    if table is not None:
+        stored = {field.name: field.keys[0] for field in class_fields(kind)}
+        published = published._replace(
+            ids=tuple(field.stored_names[0] for field in table.ids),
+            unique=tuple(tuple(stored[name] for name in names) for names in table.unique),
+            ttl_s=table.ttl_s,
+        )
+
+    def check(key: str, state: bytes) -> str | None:
+        value = try_load_text(state.decode(errors="replace"), kind)
+        if value is None or (table is not None and not table.has_id(key, value)):
+            try:
+                load(decode(state if table is None else table.with_ids(key, state)), kind)
+            except ValueError as error:  # a `Mismatch`, or a znode that is not JSON
+                return str(error)
+        return None
+
+    return Model(published._replace(digest=_digest(published, kind)), check)
+
+
+def _digest(published: ModelSchema, kind: type) -> str:
+    """The schema would not do: it lacks the validators, and may have a default that differs in each process."""
+    outline = Outline()
+    with contextlib.suppress(Exception):  # an annotation can be anything
+        outline.add(kind, "", ())
+    facts = published.shape, published.is_table, sorted(outline.accepts), sorted(outline.requires)
+    return hashlib.blake2b(ascii(facts).encode(), digest_size=8).hexdigest()

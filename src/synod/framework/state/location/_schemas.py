@@ -1,0 +1,67 @@
+"""Reads and writes the schemas that a service has published, and checks records by them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from synod.base import NoNode, UserError
+from synod.client import Cell
+from synod.formats.state import Layout, ModelSchema, Schemas
+from synod.framework.conversion import schema_validator
+
+Checker = Callable[[str, bytes], str | None]
+"""Takes a key and its state. Returns the field that does not fit with the reason, or None."""
+
+
+async def read_schemas(cell: Cell, name: str, *, chroot: str = "") -> tuple[Schemas, int | None]:
+    """Return the schemas of a service, and the version of their znode if it exists. A damaged znode has none."""
+    try:
+        data, stat = await cell.get(Layout(name, chroot=chroot).schemas)
+    except NoNode:
+        return Schemas(), None
+    try:
+        return Schemas.decode(data), stat.version
+    except ValueError:
+        return Schemas(), stat.version
+
+
+async def write_schemas(cell: Cell, name: str, schemas: Schemas, version: int | None) -> None:
+    """Replace what `read_schemas` has returned. Raise `BadVersion` or `NodeExists` if another client was faster."""
+    layout = Layout(name)
+    if version is not None:
+        await cell.set(layout.schemas, schemas.encode(), version=version)
+    else:
+        acl, _ = await cell.get_acl(layout.root)
+        await cell.create(layout.schemas, schemas.encode(), acl=acl)
+
+
+async def accept_release(cell: Cell, name: str) -> tuple[ModelSchema, ...]:
+    """Let the release that was last refused start, and return the tables for which it was refused.
+
+    Raises:
+        UserError: no refusal is recorded.
+    """
+    await cell.sync()
+    old, version = await read_schemas(cell, name)
+    if not old.refused:
+        raise UserError(f"{name} has no refused release. Nothing was changed. Start or reload the release first.")
+    accepted = (*(model.digest for model in old.refused), *old.accepted)
+    await write_schemas(cell, name, Schemas(old.models, accepted), version)
+    return old.refused
+
+
+def checker_of(model: ModelSchema, *, trusts_code: bool = False) -> Checker:
+    """Return what checks records without the application's validators. It ignores a table's IDs, which come from the key.
+
+    Args:
+        model: a table or a view.
+        trusts_code: accept any value that a validator of the application could convert.
+
+    Raises:
+        UserError: pydantic is not installed, or the schema is damaged.
+    """
+    schema = model.schema
+    if model.ids and isinstance(fields := schema.get("properties"), dict):
+        schema = schema | {"properties": {name: field for name, field in fields.items() if name not in model.ids}}
+    reason_of = schema_validator(schema, trusts_code=trusts_code)
+    return lambda _key, state: reason_of(state)
