@@ -6,7 +6,7 @@
 # See docs/operations/containers.md.
 x-shop: &shop
   image: shop
-  entrypoint: [synod, run, "shop:app", --host, 0.0.0.0]
+  entrypoint: [synod, run, "shop:app", --host, 0.0.0.0, --backups, /var/lib/synod/backups]
   environment:
     SYNOD_JOIN: shop1,shop2,shop3
     SYNOD_SECRET_FILE: /run/secrets/synod-secret

@@ -78,7 +78,7 @@ spec:
       containers:
         - name: shop
           image: shop
-          command: [synod, run, "shop:app", --host, 0.0.0.0, --linger, "5"]
+          command: [synod, run, "shop:app", --host, 0.0.0.0, --linger, "5", --backups, /var/lib/synod/backups]
           env:
             - {name: SYNOD_JOIN, value: "shop-0.shop-cell,shop-1.shop-cell,shop-2.shop-cell"}
             - {name: SYNOD_SECRET_FILE, value: /etc/synod-secret/synod-secret}

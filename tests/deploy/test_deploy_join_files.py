@@ -69,6 +69,18 @@ def test_a_stop_waits_for_the_other_voters_as_long_as_the_manual_says(command: l
     assert f"up to {options['wait']:g} s" in page("operations/containers")
 
 
+def test_the_backups_are_beside_the_data_directory() -> None:
+    """Its parent is the one place that is writable and persistent, and a recovery may move the data directory aside."""
+    for command, data_dir in (
+        (shlex.split(setting("ExecStart")), setting("Environment=SYNOD_DATA_DIR")),
+        (COMPOSE["x-shop"]["entrypoint"], COMPOSE["x-shop"]["environment"]["SYNOD_DATA_DIR"]),
+        (CONTAINER["command"], VARIABLES["SYNOD_DATA_DIR"]),
+    ):
+        assert Path(run_service.make_context("run", command[2:]).params["backups"]) == Path(data_dir).with_name(
+            "backups"
+        )
+
+
 def test_the_containers_have_an_init_process_and_a_temporary_directory() -> None:
     assert POD["shareProcessNamespace"]
     assert {"name": "tmp", "emptyDir": {}} in POD["volumes"]

@@ -99,6 +99,7 @@ class Machine:
         self.hosts = ",".join(entry.address("client") for entry in self._listed)
         self.waits_for = "the machine has not asked the others yet"
         self.data_dir = Path(data_dir or os.environ.get("SYNOD_DATA_DIR") or DATA_DIR).absolute()
+        self._backup_failure = self.data_dir / "backup-failure"
         self._keyring = keyring
         self._backup = None if restore is None else "-" if restore == "-" else str(Path(restore).absolute())
         self._settings = settings
@@ -125,6 +126,19 @@ class Machine:
         """The client address of this machine's replica; None if the machine is not listed."""
         return None if self._me is None else self._me.address("client")
 
+    @property
+    def own_replica(self) -> tuple[int, str] | None:
+        """This machine's position in the list, and its replica's local HTTP address; None if the machine is not listed."""
+        return None if self._me is None else (self._listed.index(self._me), local_http(self._me))
+
+    def report_backup(self, failure: str) -> None:
+        """Let the replica report why this machine's backups fail. An empty string ends the report."""
+        with contextlib.suppress(OSError):  # the replica itself reports a data directory that is full or lost
+            if failure:
+                write_file(self._backup_failure, failure.encode(errors="replace"))
+            else:
+                self._backup_failure.unlink(missing_ok=True)
+
     def start(self) -> None:
         """Lock the data directory, and start the supervisor's thread.
 
@@ -134,6 +148,7 @@ class Machine:
         """
         self._look_for_self()
         lock = self._lock = self._directory.lock()
+        self.report_backup("")  # the command may no longer have --backups
         self._thread = threading.Thread(target=self._run, args=(lock,), name="synod-machine", daemon=True)
         self._thread.start()
 
@@ -444,7 +459,7 @@ class Machine:
             command = [*SYNOD, "serve", config, *(f"--set={each}" for each in self._settings)]
             listed = [] if self._me is None else [entry.address("peer") for entry in self._listed]
             told = {"list": listed, "deadline": _deadline(self._keyring), "restores": self._backup is not None}
-            told["new_secret"] = self._keyring.rotates_to
+            told |= {"new_secret": self._keyring.rotates_to, "backup_failure": str(self._backup_failure)}
             environment = child_environment() | {MACHINE_VARIABLE: json.dumps(told)}
             self._replica = ChildProcess(command, None, environment=environment)
 

@@ -18,6 +18,7 @@ from synod.base import Address, is_compiled  # programs that were written for 0.
 
 from ._config import Config, Limits, apply_override, config_keys, load_config, parse_config
 from ._config_help import CONFIG_HELP
+from ._disk_space import disk_space
 from ._host import Host
 from ._logging import log_to_stderr
 from ._ports import free_ports
@@ -34,6 +35,7 @@ __all__ = [
     "Server",
     "apply_override",
     "config_keys",
+    "disk_space",
     "event_loop",
     "free_ports",
     "is_compiled",

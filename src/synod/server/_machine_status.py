@@ -1,10 +1,12 @@
-"""What a replica's status says about its machine with `--join`, so that one secret does not run two cells."""
+"""What a replica's status says about its machine with `--join`: whether it could create a second cell, and why its backups fail."""
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import time
+from pathlib import Path
 from typing import Final
 
 from synod.admin import MachineStatus
@@ -22,7 +24,10 @@ def machine_status() -> MachineStatus | None:
         return None
     told = json.loads(os.environ[MACHINE_VARIABLE])
     listed = told["list"] if time.time() < told["deadline"] else []
-    return {"creates_with": listed, "restores": bool(listed) and told["restores"]}
+    status: MachineStatus = {"creates_with": listed, "restores": bool(listed) and told["restores"]}
+    with contextlib.suppress(KeyError, OSError):  # a supervisor of 0.5.0 names no file
+        status["backup_failure"] = Path(told["backup_failure"]).read_text("utf-8", "replace")
+    return status
 
 
 def new_secret() -> str:

@@ -50,7 +50,7 @@ class Cell:
 
     def one(self, id_: int, **fields: Any) -> Cell:
         for name, value in fields.items():
-            self.statuses[id_][name] = self.statuses[id_][name] | value if isinstance(value, dict) else value
+            self.statuses[id_][name] = self.statuses[id_].get(name, {}) | value if isinstance(value, dict) else value
         return self
 
     def seen(self, id_: int, by: tuple[int, ...] = (), **fields: Any) -> Cell:

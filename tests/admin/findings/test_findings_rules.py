@@ -25,6 +25,8 @@ def only(failure: Any, **fields: Any) -> Observations:
 
 ROLLED_BACK = "replica 3 has forgotten: its disk was wiped or rolled back"
 OTHER = Probe(Address("db9", 2181), Cell(1).all(cell_id="d").statuses[1])
+NO_CALLS = {"pending": 0, "failing": 0, "overdue": 0}
+
 CASES = {
     "healthy": (Cell().observed(), ""),
     "one replica": (Cell(1).observed(), ""),
@@ -131,6 +133,14 @@ CASES = {
     "no backup": (Cell().all(last_backup=None).observed(), "note backup-missing"),
     "a backup is required": (Cell().all(last_backup=None).observed(backup_age_max_s=60), "warning backup-missing"),
     "old backup": (Cell().all(last_backup=(NOW_MS - 3 * DAY_MS) // 1_000).observed(), "warning backup-old"),
+    "failing backups": (
+        Cell().one(2, machine={"creates_with": [], "restores": False, "backup_failure": "why"}).observed(),
+        "warning backup-failing:2",
+    ),
+    "state in PostgreSQL": (
+        Cell().observed(calls=[{"name": "shop", "store": "postgresql", "usage": None} | NO_CALLS]),
+        "note state-not-backed-up:shop",
+    ),
     "older than allowed": (Cell().observed(backup_age_max_s=60), "warning backup-old"),
     "busy and pure": (Cell().all(compiled=False, uptime_ms=60_000, requests=10_000).observed(), "note pure-build"),
     "mixed": (Cell().old(1).observed(), "warning mixed-versions"),

@@ -82,6 +82,7 @@ def diagnose(seen: Observations) -> Diagnosis:
         *job_findings(seen.jobs, seen.now_ms),
         *_applications.state(seen),
         *call_findings(seen.calls),
+        *_upkeep.state_outside_backups(cell, seen),
         *seen.reported,
     ]
     for name, beginnings in TREE_CHECKS.items():

@@ -248,6 +248,11 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
         ),
     },
     "backup": {
+        "backup-failing": Kind(
+            ("warning",),
+            "The last attempt of a machine with `--backups` has failed. The machine retries.",
+            "Make the directory writable, or free disk space. See docs/operations/backup.md.",
+        ),
         "backup-missing": Kind(
             ("note", "warning"),
             "No backup of this cell has been recorded.",
@@ -368,6 +373,11 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
             ("warning",),
             "A stored call was due more than a minute ago.",
             "Start the service, or look for a slow function or a busy key.",
+        ),
+        "state-not-backed-up": Kind(
+            ("note",),
+            "The cell is backed up, but a service keeps its state in PostgreSQL, which those backups do not contain.",
+            "Back up the database too.",
         ),
         "state-limit": Kind(
             ("warning", "critical"),

@@ -8,6 +8,7 @@ from typing import Final
 
 from synod.admin import ReplicaStatus
 
+from ._coverage import located
 from ._finding import Finding, Level, Sentence, quoted
 from ._members import CellView, listed
 from ._observations import BACKUP_AGE_MAX_S, Observations
@@ -125,7 +126,7 @@ def _date(wall_ms: int) -> str:
 
 
 def backup(cell: CellView, seen: Observations) -> Iterator[Finding]:
-    """Yield a backup that is old or missing.
+    """Yield the machines whose backups fail, and a backup that is old or missing.
 
     A cell that only holds locks needs no backup, so a missing one is a warning only if the user has asked for one. A cell that
     was backed up before has data that matters, and its backups have probably stopped.
@@ -133,13 +134,16 @@ def backup(cell: CellView, seen: Observations) -> Iterator[Finding]:
     times = [status["last_backup"] for status in cell.statuses if "last_backup" in status]
     if not times or not cell.is_serving:  # without a majority, `synod backup` would be the wrong advice
         return
-    schedule: Sentence = [
-        "Schedule backups with `synod backup DIRECTORY --every 1h --keep 24`, or check why they have stopped."
-    ]
+    failing = [*_failing_backups(cell)]
+    yield from failing
+    schedule: Sentence = ["Schedule backups with `synod backup DIRECTORY --every 1h --keep 24`."]
+    if failing:
+        schedule = ["Fix the backups that fail."]
+    elif cell.uses_join:
+        schedule = ["Add `--backups DIRECTORY` to the command of each machine, and restart one machine at a time."]
     if not any(times):
         level: Level = "note" if seen.backup_age_max_s is None else "warning"
         details: list[Sentence] = [["Locks need no backup, but settings, state and users do."]]
-        schedule = ["Schedule backups with `synod backup DIRECTORY --every 1h --keep 24`."]
         yield Finding(level, "backup-missing", "", ["The cell has never been backed up"], details, [schedule])
         return
     last_s = max(filter(None, times))
@@ -147,7 +151,36 @@ def backup(cell: CellView, seen: Observations) -> Iterator[Finding]:
     if age_s > (BACKUP_AGE_MAX_S if seen.backup_age_max_s is None else seen.backup_age_max_s):
         at = f"{datetime.fromtimestamp(last_s, UTC):%Y-%m-%d %H:%M} UTC"
         details = [["A restore would lose every change since {0}.", at]]
-        yield Finding("warning", "backup-old", "", ["The last backup is {0} old", _age(age_s)], details, [schedule])
+        advice = (
+            [schedule] if failing else [schedule, ["If backups are already scheduled, check why they have stopped."]]
+        )
+        yield Finding("warning", "backup-old", "", ["The last backup is {0} old", _age(age_s)], details, advice)
+
+
+def _failing_backups(cell: CellView) -> Iterator[Finding]:
+    for member, status in cell.responses:
+        if (machine := status.get("machine")) and (failure := machine.get("backup_failure")):
+            yield Finding(
+                "warning",
+                "backup-failing",
+                str(member.id),
+                ["The backups of replica {0} on {1} are failing", member.id, member.host],
+                [quoted(failure)],
+                [
+                    ["Check that the service may write to the directory of --backups, and that its disk has space."],
+                    ["The machine retries automatically, and its log shows each attempt."],
+                ],
+            )
+
+
+def state_outside_backups(cell: CellView, seen: Observations) -> Iterator[Finding]:
+    """Yield the services whose state an operator could wrongly expect in the cell's backups."""
+    if any(status.get("last_backup") for status in cell.statuses):
+        for row in seen.calls:
+            if row["store"] != "cell":
+                problem: Sentence = ["The cell's backups do not contain the state of {0}", row["name"]]
+                advice: Sentence = ["That state is in PostgreSQL, so back up the database too."]
+                yield located(Finding("note", "state-not-backed-up", row["name"], problem, advice=[advice]), row)
 
 
 def _age(seconds: float) -> str:

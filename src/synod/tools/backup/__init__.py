@@ -1,6 +1,7 @@
 """Take, verify and restore backups.
 
-    taking              _take, _download (a running cell), _rescue (a data directory), _output, _series, _schedule
+    taking              _take, _download (a running cell), _rescue (a data directory), _output, _series
+    on a schedule       _schedule (`--every`), _hourly (`--backups`)
     reading             _file, _source, _verify
     to a new cell       _restore_replica (one data directory), _restore_machines (a cell of `synod init`)
     to a running cell   _restore_online, _restore_counters, _restore_states
@@ -17,6 +18,7 @@ from synod.tools.common import lazy_exports
 
 if TYPE_CHECKING:
     from ._file import STREAM, Damaged, as_regular_file, facts_of, name_of, open_backup
+    from ._hourly import back_up_if_due
     from ._output import is_stdout, open_output, save
     from ._restore_counters import GAP_MAX
     from ._restore_machines import restore_machines
@@ -32,6 +34,7 @@ else:
         __name__,
         {
             "_file": ["Damaged", "STREAM", "as_regular_file", "facts_of", "name_of", "open_backup"],
+            "_hourly": ["back_up_if_due"],
             "_output": ["is_stdout", "open_output", "save"],
             "_restore_counters": ["GAP_MAX"],
             "_restore_machines": ["restore_machines"],
@@ -54,6 +57,7 @@ __all__ = [
     "as_backup_file",
     "as_regular_file",
     "back_up_directory",
+    "back_up_if_due",
     "backup_at",
     "begin_from",
     "begin_replica",

@@ -131,15 +131,19 @@ def _check_file_name(path: Path, *, force: bool) -> None:
 
 
 @contextlib.contextmanager
-def new_file(directory: Path, name: Callable[[BackupHeader], str]) -> Iterator[Output]:
+def new_file(directory: Path, name: Callable[[BackupHeader], str], *, owner: str = "") -> Iterator[Output]:
     """Open a temporary file in a directory. `name` chooses its final name.
+
+    A caller that gives a unique `owner` replaces the temporary file that it has left when it was killed.
 
     Raises:
         UserError: the directory cannot be written to.
     """
-    temporary = directory / f".synod-backup-{secrets.token_hex(8)}.tmp"  # in a container, the pid would repeat
+    temporary = directory / f".synod-backup-{owner or secrets.token_hex(8)}.tmp"  # in a container, the pid would repeat
     try:
         try:
+            if owner:
+                temporary.unlink(missing_ok=True)
             fd = os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         except OSError as failure:
             raise UserError(f"{directory} cannot be written to: {failure.strerror}") from failure

@@ -77,7 +77,17 @@ class Series:
                 ) from failure
         return old
 
-    def _header_of(self, path: Path) -> BackupHeader | None:
+    def listed(self) -> list[tuple[Path, BackupHeader]]:
+        """Return the backups by descending slot. Only their headers are read."""
+        named = self._directory.glob(f"{self._prefix}*Z.synod")
+        found = [(path, header) for path in named if (header := self._header_of(path, reads_all=False))]
+        return sorted(found, key=lambda one: (one[1].slot, one[0]), reverse=True)
+
+    def is_sound(self, path: Path) -> bool:
+        """Whether all checksums of a backup are correct."""
+        return self._header_of(path) is not None
+
+    def _header_of(self, path: Path, *, reads_all: bool = True) -> BackupHeader | None:
         """Return the header of a backup of this series whose checksums are correct; None for any other file."""
         from synod.core.storage import BackupReader
 
@@ -89,8 +99,9 @@ class Series:
                 reader = BackupReader(lambda at, size: os.pread(fd, size, at), os.fstat(fd).st_size, str(path))
                 if reader.header.cell_id.hex() != self._cell_id or self.name(reader.header) != path.name:
                     return None
-                for _ in reader.chunks():
-                    pass
+                if reads_all:
+                    for _ in reader.chunks():
+                        pass
         except FileNotFoundError:
             return None  # another command has pruned it
         except (OSError, Corruption, UserError) as failure:
@@ -144,7 +155,7 @@ def series_directory(name: str) -> Path:
     try:
         path.mkdir(mode=0o700, exist_ok=True)
     except FileExistsError:
-        raise UserError(f"{path} is not a directory, which --every and --keep need. Nothing was written.") from None
+        raise UserError(f"{path} is not a directory, which a series of backups needs. Nothing was written.") from None
     except OSError as failure:
         raise UserError(f"the directory {path} cannot be created: {failure.strerror}") from failure
     return path

@@ -12,8 +12,14 @@ from synod.base import ConfigError, UserError
 from ._options import F, option
 
 
+def _check_directory(_context: click.Context, _parameter: click.Parameter, value: str | None) -> str | None:
+    if value in ("", "-"):
+        raise click.BadParameter(f"{value!r} is not the name of a directory")
+    return value
+
+
 def join_options(command: F) -> F:
-    """Declare `--join` and `--restore`."""
+    """Declare `--join`, `--backups` and `--restore`."""
     declarations: tuple[Callable[[F], F], ...] = (
         option(
             "--join",
@@ -22,6 +28,13 @@ def join_options(command: F) -> F:
             metavar="MACHINES",
             about="form a cell with these 1, 3, 5 or 7 machines, as HOST,HOST,... or HOST:PORT,...; needs "
             "SYNOD_SECRET or SYNOD_SECRET_FILE",
+        ),
+        option(
+            "--backups",
+            metavar="DIR",
+            callback=_check_directory,
+            about="with --join: back up the cell to this directory every hour; keeps a day of these backups, and then "
+            "one a day for 30 days, within 20% of the disk",
         ),
         option("--restore", metavar="FILE", about="with --join: if a new cell begins, begin it from this backup"),
     )

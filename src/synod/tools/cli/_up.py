@@ -48,6 +48,7 @@ def up(
     client_port: int,
     data_dir: str,
     join: str | None,
+    backups: str | None,
     restore: str | None,
     restart: bool,
     settings: tuple[str, ...],
@@ -71,9 +72,11 @@ def up(
     if join is not None:
         refuse_options("replicas", "client_port", because="cannot be combined with --join or SYNOD_JOIN")
         chosen = data_dir if is_given("data_dir") else None
-        _run_machine(join_cell(join, data_dir=chosen, restore=restore, settings=settings), as_json=as_json)
+        joined = join_cell(join, data_dir=chosen, restore=restore, settings=settings, backups=backups)
+        _run_machine(joined, as_json=as_json)
         return
     refuse_options("restore", because="needs --join. For a local cell, use `synod restore FILE --data-dir DIR`")
+    refuse_options("backups", because="needs --join. For another cell, run `synod backup DIR --every 1h --keep 24`")
     refuse_empty_join()
     raise SystemExit(
         LocalCell(

@@ -3,7 +3,7 @@
     in the supervisor   _launch, _supervisor, _instance_process, _watchdog, _release, _reload, _reload_socket
     in each instance    _instance, _application, _http_protocol
     in both             _options, _heartbeat, _logging
-    replicas            _joined (one machine of a cell), _local_cell (a whole cell on this machine)
+    replicas            _joined (one machine of a cell), _backups (its schedule), _local_cell (a whole cell on this machine)
 
 The supervisor starts `python -m synod instance`, which may be another release. That command's options and the pipes
 between the two processes must therefore stay compatible. Start with `run_instances`.
