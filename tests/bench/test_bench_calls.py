@@ -11,7 +11,7 @@ from bench.calls import main
 from synod.testing import CellFixture
 
 
-@pytest.mark.parametrize(("write", "calls_max"), [(LOCAL, 35), (IDEMPOTENT, 43)], ids=["plain", "idempotent"])
+@pytest.mark.parametrize(("write", "calls_max"), [(LOCAL, 39), (IDEMPOTENT, 47)], ids=["plain", "idempotent"])
 def test_a_local_write_makes_few_calls(synod_cell: CellFixture, write, calls_max):
     """Each call costs about 0.5% of a small request. `python -m bench.calls --functions` lists them."""
     calls = asyncio.run(calls_of(write, synod_cell.hosts))

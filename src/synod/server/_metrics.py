@@ -87,6 +87,12 @@ FAMILIES: Final[dict[str, tuple[Kind, str]]] = {
     "synod_batch_bytes": ("histogram", "Size of each log write"),
     "synod_loop_lag_seconds": ("histogram", "Event loop lag, measured as the delay of a timer"),
     "synod_heartbeat_gap_seconds": ("histogram", "Time between consecutive messages from the leader"),
+    "synod_route_requests": ("counter", "HTTP requests to a route of a service, as its instances report them"),
+    "synod_route_restarts": (
+        "counter",
+        "Handlers of a route that ran again, because their transaction met another one",
+    ),
+    "synod_route_seconds": ("histogram", "Time from a request to a route until its response starts"),
 }
 """Name (a counter's without `_total`), type and help."""
 
@@ -109,6 +115,15 @@ LABELS: Final = {
     "synod_findings": (
         "`id`, `level` and `subject` are those in docs/reference/findings.md. Findings about locks are counted "
         "without a subject, because paths may be confidential. A finding that has ended has no sample."
+    ),
+    "synod_route_requests": (
+        "The labels are those of `synod_route_seconds`, and `outcome`: `ok`, `busy` (423), `client_error` (another 4xx) "
+        "or `error` (5xx)."
+    ),
+    "synod_route_restarts": "The labels are those of `synod_route_seconds`.",
+    "synod_route_seconds": (
+        "`service` and `chroot` are as in `synod_calls_pending`. `process` names an instance of the service, and `method` "
+        "and `route` one of its routes. See docs/reference/metrics.md#requests-of-a-service."
     ),
     "synod_plain_connections": "`of` is `clients` or `peers`.",
     "synod_peer_connected": "`peer` is the other replica's ID.",

@@ -11,6 +11,8 @@ from typing import Final, NamedTuple
 from synod.base import read_json
 from synod.formats import compact_json, number_of, read_object, text_of
 
+from ._traffic import Overload
+
 _NAME: Final = re.compile(r"(.+)-([0-9]{1,10})-[0-9a-f]{8}")
 """The name of an instance of `Service`: its host, its process id, and a random part."""
 
@@ -36,6 +38,7 @@ class Instance(NamedTuple):
         stutters: whether its event loop pauses again and again.
         is_replaceable: whether it has `fenced=True` and state in the cell, so that it saves nothing after a takeover.
         is_atomic: whether it has `atomic=True`, so that its handlers expect the retries of other instances.
+        overloads: the keys that keep refusing or restarting its writes, or did so in the last minutes.
     """
 
     name: str
@@ -55,12 +58,15 @@ class Instance(NamedTuple):
     stutters: bool = False
     is_replaceable: bool = False
     is_atomic: bool = False
+    overloads: tuple[Overload, ...] = ()
 
     def encode(self) -> bytes:
         """Return the value of the instance's znode."""
         fields = dict(zip(self._fields[1:], self[1:], strict=True))
         if not self.store_failure and not self.stutters:
             del fields["store_failure"], fields["stutters"]
+        if fields.pop("overloads"):
+            fields["overloads"] = [overload._asdict() for overload in self.overloads]
         return compact_json(fields)
 
     @classmethod
@@ -90,6 +96,7 @@ class Instance(NamedTuple):
                 entry.get("stutters") is True,
                 entry.get("is_replaceable") is True,
                 entry.get("is_atomic") is True,
+                Overload.all_in(entry),
             )
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
             return None

@@ -1,4 +1,4 @@
-"""The reports that callers and instances write while someone has the dashboard open, and those of supervisors.
+"""The reports that callers and instances write while someone is looking, and those of supervisors.
 
 /callers/SERVICE             a `ReportRequest`, which a replica writes
 /callers/SERVICE/c-NUMBER    a `CallerReport`
@@ -13,6 +13,8 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from synod.formats import TEXT_CHARS_MAX, compact_json, number_of, objects_of, read_object, text_of
+
+from ._traffic import ContendedKey, RouteCounts
 
 REFUSALS_PATH: Final = "/refusals"
 
@@ -29,14 +31,16 @@ class ReportRequest(NamedTuple):
     Attributes:
         share: of the callers that should report.
         every_s: the pause between two reports of an instance; 0 from a replica of 0.2.0, which asks only callers.
+        is_scraped: whether Prometheus reads the reports. Instances then report without a time limit.
     """
 
     share: float = 0.0
     every_s: float = 0.0
+    is_scraped: bool = False
 
     def encode(self) -> bytes:
         """Return the value of the znode."""
-        return json.dumps(self._asdict()).encode()
+        return json.dumps({name: value for name, value in self._asdict().items() if value is not False}).encode()
 
     @classmethod
     def decode(cls, data: bytes) -> ReportRequest:
@@ -45,7 +49,8 @@ class ReportRequest(NamedTuple):
             fields = read_object(data)
         except ValueError:
             return cls()
-        return cls(*(float(number_of(fields.get(key), 0)) for key in cls._fields))
+        share, every_s = (float(number_of(fields.get(key), 0)) for key in ("share", "every_s"))
+        return cls(share, every_s, fields.get("is_scraped") is True)
 
 
 class CallerReport(NamedTuple):
@@ -107,7 +112,7 @@ class BusyKey(NamedTuple):
 
 
 class InstanceReport(NamedTuple):
-    """An instance's requests per second, its requests in flight, and the number of their keys."""
+    """An instance's requests per second, its requests in flight, the number of their keys, and what `_traffic` describes."""
 
     rate: float
     running: float
@@ -116,10 +121,16 @@ class InstanceReport(NamedTuple):
     requests: Sequence[BusyKey]
     has_stalled: bool
     public_address: str
+    routes: Sequence[RouteCounts] = ()
+    contended: Sequence[ContendedKey] = ()
 
     def encode(self) -> bytes:
         """Return the value of the znode."""
-        return compact_json(self._asdict() | {"requests": [request._asdict() for request in self.requests]})
+        fields = self._asdict() | {"requests": [request._asdict() for request in self.requests]}
+        for name in ("routes", "contended"):
+            if rows := fields.pop(name):
+                fields[name] = [row._asdict() for row in rows]
+        return compact_json(fields)
 
     @classmethod
     def decode(cls, data: bytes) -> InstanceReport:
@@ -137,4 +148,9 @@ class InstanceReport(NamedTuple):
             for request in objects_of(fields, "requests")[:REQUESTS_MAX]
         ]
         has_stalled = fields.get("has_stalled") is True
-        return cls(rate, running, waiting, keys, requests, has_stalled, text_of(fields, "public_address"))
+        address, routes, contended = (
+            text_of(fields, "public_address"),
+            RouteCounts.all_in(fields),
+            ContendedKey.all_in(fields),
+        )
+        return cls(rate, running, waiting, keys, requests, has_stalled, address, routes, contended)

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from synod.client import Unavailable
+from synod.framework.shards import ContendedKeys
 from synod.framework.state import Collision, Search, unsaved
 
 from ._turns import ATTEMPT_S_MAX, Items, Ticket, Turns, key_item, table_item
@@ -37,6 +38,10 @@ _SLOW_S: Final = 0.25
 _SETTLING: Final = 0.1
 """A slow handler begins its turn this share of its duration late, so that the commits in flight have arrived."""
 
+_SUFFERING_S: Final = 2.0
+"""A transaction that has lost this much time suffers from its key (see `ContendedKeys`), unless it has only stood in a line of
+quick handlers, which moves."""
+
 _GROUP_MAX: Final = 8
 """So many popular keys that are used together share their turns."""
 
@@ -52,7 +57,8 @@ class _Key:
 class Popularity:
     """The keys and tables on which the transactions of one process have recently collided."""
 
-    def __init__(self, turns: Turns) -> None:
+    def __init__(self, turns: Turns, contended: ContendedKeys) -> None:
+        self.contended = contended
         self.turns, self.now = turns, asyncio.get_running_loop().time
         self.crowded_until: dict[int, float] = {}  # by guard
         self._keys: dict[str, _Key] = {}
@@ -93,10 +99,12 @@ class Contention:
     _items: Items = frozenset()
     _writes: Collection[str] = ()
     _give_up_at = _settle_s = 0.0
+    _lost_to = ""  # the key of the latest loss, if the transaction may suffer from it
+    _has_suffered = False
 
     def __init__(self, popularity: Popularity) -> None:
         self._popularity, self._turns = popularity, popularity.turns
-        self._began = popularity.now()
+        self._began = self._first_began = popularity.now()
 
     def close(self) -> None:
         """End the turn, if there is one."""
@@ -110,6 +118,9 @@ class Contention:
             if self._settle_s:
                 await asyncio.sleep(self._settle_s)
         self._began = self._popularity.now()
+        if self._lost_to and not self._has_suffered and self._began - self._first_began >= _SUFFERING_S:
+            self._has_suffered = True
+            self._popularity.contended.note(self._lost_to, suffers=True)
 
     async def before_read(self, key: str) -> None:
         """Wait for a turn if a key is popular, unless the attempt has one."""
@@ -119,6 +130,7 @@ class Contention:
             self.ticket = self._turns.take(entry.group, entry.attempt_s, changes=entry.group)
             await self.ticket.wait()
             self._began += self._popularity.now() - before
+            self._popularity.contended.note(key, waits=1)
 
     async def before_commit(self, writes: Collection[str], searches: Sequence[Search]) -> float:
         """Wait for the claims that a commit would spoil. Return how long the attempt has run."""
@@ -133,6 +145,7 @@ class Contention:
     async def after_crowding(self, collision: Collision, guards: Collection[int], commit_s: float) -> None:
         """Wait for a quiet moment in some tables, or raise `Unavailable`."""
         self._count(collision)
+        self._note(collision, waits=1)
         self._popularity.crowded_until.update(dict.fromkeys(guards, self._popularity.now() + _POPULAR_S))
         await self._take_tables(guards, commit_s)
 
@@ -146,10 +159,13 @@ class Contention:
         """Prepare the next attempt, or raise `Unavailable`."""
         self._count(collision)
         is_slow, is_writer = attempt_s >= _SLOW_S, collision.key in self._writes
+        self._lost_to = collision.key if is_slow or self.losses > 2 else ""
         needs_turn = self.losses > 1 or self.ticket is not None
         if needs_turn and attempt_s > ATTEMPT_S_MAX:
             advice = f"Others wait for a transaction only if it takes less than {ATTEMPT_S_MAX:g} s. Move slow work to a task."
+            self._note(collision, refusals=1)
             raise unsaved(Unavailable, f"{collision.cause} while this transaction ran for {attempt_s:.1f} s", advice)
+        self._note(collision, restarts=1)
         if collision.is_query:
             self._items |= {table_item(search.guard) for search in searches if search.what == collision.key}
         elif collision.key:
@@ -167,9 +183,14 @@ class Contention:
         elif spoiled is not None:
             spoiled.close()
 
+    def _note(self, collision: Collision, *, waits: int = 0, restarts: int = 0, refusals: int = 0) -> None:
+        if collision.key:
+            self._popularity.contended.note(collision.key, waits=waits, restarts=restarts, refusals=refusals)
+
     def _count(self, collision: Collision) -> None:
         self.losses += 1
         self._give_up_at = self._give_up_at or self._popularity.now() + CONTENTION_S_MAX
         losses_max = LOSSES_MAX if self._turns.are_shared else _UNSHARED_LOSSES_MAX
         if self.losses > losses_max or self._popularity.now() > self._give_up_at:
+            self._note(collision, refusals=1)
             raise unsaved(Unavailable, f"{collision.cause} during each of {self.losses} attempts", "Try again later.")

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from synod.base import SynodError
 from synod.formats.state import StoredCall
+from synod.framework.shards import ContendedKeys
 from synod.framework.state import CallSender
 from synod.framework.state.location import LocatedStore
 from synod.framework.state.views import Views
@@ -32,6 +33,7 @@ class Writer:
         sender: takes the calls that they send.
         delivers: returns whether `sender` also delivers them.
         views: returns the engine of their queries.
+        contended: counts their collisions.
 
     Attributes:
         attempts: how many `Work` objects are not closed.
@@ -44,13 +46,14 @@ class Writer:
         sender: CallSender,
         delivers: Callable[[], bool],
         views: Callable[[], Views],
+        contended: ContendedKeys,
     ) -> None:
         self.views, self.attempts = views, 0
         self.located, self.sender, self._delivers = located, sender, delivers
         self._cell, self._path = located.locator.cell, f"{located.locator.layout.root}/turns"
         self.committer, other_keys = located.committer, located.lifetimes
         located.lifetimes = lambda key: schema.ttl_s if (schema := catalog.schema_of(key)) else other_keys(key)
-        self.popularity = Popularity(Turns(self._cell, self._path))
+        self.popularity = Popularity(Turns(self._cell, self._path), contended)
         self._following: asyncio.Task[None] | None = None
 
     async def note_sent(self, calls: Sequence[StoredCall]) -> None:

@@ -28,11 +28,14 @@ from synod.server._metrics import FAMILIES, Histogram
 from synod.server._status import host_status, peer_status, status_document, why_not_ready
 from synod.server.page import (
     AuthorizedView,
+    Callers,
     DashboardState,
     LogEvents,
     calls_list,
     latest_findings,
     page_routes,
+    route_samples,
+    service_list,
     state_list,
 )
 from synod.system.version import __version__
@@ -126,6 +129,8 @@ class _Collector(Collector):
             "synod_backup_last_timestamp_seconds": status["last_backup"] or 0,
         }
         for name, (kind, text) in FAMILIES.items():
+            if name.startswith("synod_route_"):  # see `_route_metrics`
+                continue
             if kind == "histogram":
                 histogram: Histogram = getattr(measures, name.removeprefix("synod_"))
                 yield HistogramMetricFamily(name, text, buckets=histogram.cumulative(), sum_value=histogram.sum)
@@ -139,6 +144,20 @@ class _Collector(Collector):
             for values, sample in samples.items():
                 family.add_metric(values, sample)
             yield family
+
+
+async def _route_metrics(view: AuthorizedView, shared: DashboardState, scrapers: Callers) -> bytes:
+    """Return the metrics of the services' routes. The first scrape that finds a service asks its instances to report."""
+    # A replica that is cut off would show old counts, and then a leap that looks like a burst of requests.
+    services = await service_list(view, shared) if view.status["readable"] else []
+    reporting = [one for one in services if any(instance["can_report"] for instance in one["instances"])]
+    scrapers.looked(service for service in reporting if not service["is_scraped"])
+    lines = []
+    for name, samples in (await route_samples(view, reporting)).items():
+        kind, text = FAMILIES[name]
+        full_name = f"{name}_total" if kind == "counter" else name
+        lines += [f"# HELP {full_name} {text}\n# TYPE {full_name} {kind}\n", *samples]
+    return "".join(lines).encode(errors="replace")
 
 
 def _usage_ratios(state: list[dict[str, Any]]) -> dict[tuple[str, ...], float]:
@@ -241,10 +260,11 @@ def admin_server(
         view = metrics_view_of(host, request.scope, time.time_ns() // 1_000_000).with_status(host_status(host))
         findings = await latest_findings(view, shared)
         calls, state = await calls_list(view, shared), await state_list(view, shared)
+        routes = await _route_metrics(view, shared, scrapers)
         registry = CollectorRegistry()
         registry.register(_Collector(host, calls=calls.document["calls"], state=state, findings=findings))
         registry.register(process)
-        return Response(generate_latest(registry), media_type=CONTENT_TYPE_LATEST)
+        return Response(generate_latest(registry) + routes, media_type=CONTENT_TYPE_LATEST)
 
     async def status(_: Request) -> Response:
         return JSONResponse(status_document(host_status(host)))
@@ -252,6 +272,7 @@ def admin_server(
     events = ends.enter_context(LogEvents().following(logging.getLogger("synod.server")))
     survey = ends.enter_context(contextlib.closing(PeerSurvey(host)))
     shared = DashboardState(events, functools.partial(ask_callers, host), survey.latest)
+    scrapers = Callers(functools.partial(ask_callers, host, is_scraped=True))
     ends.enter_context(shared.history.sampling(functools.partial(read_counters, host)))
 
     def authorize(request: Request) -> AuthorizedView | str:

@@ -38,10 +38,11 @@ def _count(tree: Tree, path: bytes) -> int:
     return 0 if node is None else len(node.children or ())
 
 
-async def ask_callers(host: Host, services: list[str]) -> None:
+async def ask_callers(host: Host, services: list[str], *, is_scraped: bool = False) -> None:
     """Ask callers to report for a minute; with very many callers, a random share of them.
 
     Callers watch the znode that this writes. Those of this replica are known, and other replicas have about as many.
+    With `is_scraped`, instances keep reporting after that minute, so that later scrapes need not write.
     """
     tree, by_chroot = host.replica.tree, dict[bytes, list[str]]()
     for service in services:
@@ -52,10 +53,12 @@ async def ask_callers(host: Host, services: list[str]) -> None:
     every_s = min(max(instances / INSTANCE_REPORTS_PER_S, EVERY_S_MIN), EVERY_S_MAX)
     for chroot, names in by_chroot.items():
         with contextlib.suppress(SynodError):  # the page asks again
-            await send_as_operator(host, *_questions(host, chroot, names, every_s))
+            await send_as_operator(host, *_questions(host, chroot, names, every_s, is_scraped=is_scraped))
 
 
-def _questions(host: Host, chroot: bytes, services: list[str], every_s: float) -> Iterator[Request]:
+def _questions(
+    host: Host, chroot: bytes, services: list[str], every_s: float, *, is_scraped: bool
+) -> Iterator[Request]:
     tree = host.replica.tree
     if (root := tree.nodes.get(chroot or b"/")) is None:
         return
@@ -68,7 +71,10 @@ def _questions(host: Host, chroot: bytes, services: list[str], every_s: float) -
             continue  # its name is no text, and only looks like this
         watching = len(tree.watches.table.get(path, ())) * replicas
         watching -= _count(tree, chroot + f"{SHARDS_PATH}/{service}/instances".encode())
-        data = ReportRequest(share=min(1.0, REPORTS / max(1, watching)), every_s=round(every_s, 1)).encode()
+        was_scraped = path in tree.nodes and ReportRequest.decode(tree.nodes[path].data or b"").is_scraped
+        data = ReportRequest(
+            min(1.0, REPORTS / max(1, watching)), round(every_s, 1), is_scraped or was_scraped
+        ).encode()
         if path in tree.nodes:
             yield SetData(path.decode(), data)
             continue

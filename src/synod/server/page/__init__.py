@@ -8,20 +8,22 @@ serves the files and the data. `_result_cache` shares results among viewers and 
 from __future__ import annotations
 
 from ._authorized_view import AuthorizedView
-from ._callers import CALLERS
+from ._callers import CALLERS, Callers
 from ._drains import DRAINS, drain_requests, entries_of, guard_of
 from ._events import LogEvents
 from ._history import Counters, Durations
 from ._jobs import job_document, job_named
 from ._locks import holder_named
-from ._routes import PAGE_PATHS, DashboardState, calls_list, latest_findings, page_routes, state_list
+from ._routes import PAGE_PATHS, DashboardState, calls_list, latest_findings, page_routes, service_list, state_list
 from ._state import location_of
+from ._traffic import route_samples
 
 __all__ = [
     "CALLERS",
     "DRAINS",
     "PAGE_PATHS",
     "AuthorizedView",
+    "Callers",
     "Counters",
     "DashboardState",
     "Durations",
@@ -36,5 +38,7 @@ __all__ = [
     "latest_findings",
     "location_of",
     "page_routes",
+    "route_samples",
+    "service_list",
     "state_list",
 ]

@@ -79,12 +79,14 @@ class Reported(NamedTuple):
         share: of all callers that were asked; 0 if none was.
         in_flight: the requests of these callers under way, by the names of the instances.
         avoided: how many of them avoid an instance.
+        is_scraped: whether the instances were asked to report for Prometheus.
     """
 
     callers: int
     share: float
     in_flight: dict[str, int]
     avoided: dict[str, int]
+    is_scraped: bool
 
     def add_to(self, instance: Document, name: str) -> None:
         """Add what is known under one name of an instance."""
@@ -101,7 +103,8 @@ def instance_report(view: AuthorizedView, service: bytes, instance: str) -> Inst
 def reported(view: AuthorizedView, service: bytes) -> Reported:
     """Add the reports of a service up."""
     path = CALLERS + b"/" + service
-    found = Reported(0, ReportRequest.decode(view.value(path) or b"").share, {}, {})
+    request = ReportRequest.decode(view.value(path) or b"")
+    found = Reported(0, request.share, {}, {}, request.is_scraped)
     callers = 0
     for znode in view.names(path):
         if znode.startswith(_INSTANCE) or (report := view.record(path + b"/" + znode, CallerReport.decode)) is None:

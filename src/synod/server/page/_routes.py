@@ -254,6 +254,11 @@ async def state_list(view: AuthorizedView, shared: DashboardState) -> list[Docum
     return rows
 
 
+async def service_list(view: AuthorizedView, shared: DashboardState) -> list[Document]:
+    """Return the services of all chroots, for the metrics."""
+    return _all_rows("services", (await _list("services", view, shared)).document)
+
+
 async def latest_findings(view: AuthorizedView, shared: DashboardState) -> list[Finding]:
     """Return the Overview's findings for the metrics. If the checks are slow, return those of their previous run."""
 

@@ -38,6 +38,7 @@ from ._authorized_view import AuthorizedView, Document, text
 from ._callers import Reported, instance_report, reported
 from ._drains import address_of, drain_requests, instances_in
 from ._time_slice import TimeSlice
+from ._traffic import traffic_of
 
 SERVICES: Final = SERVICES_PATH.encode()
 SHARDS: Final = SHARDS_PATH.encode()
@@ -64,6 +65,7 @@ def _service(view: AuthorizedView, name: bytes) -> Document:
         "share": reports.share,
         "requests": [],
         "busy_keys": 0,
+        "is_scraped": reports.is_scraped,
     }
     for entry_name, entry in view.records(registry, RegistryEntry.decode):
         instance = _instance(view, registry, entry_name, entry, number_of(entry.weight, 100))
@@ -135,6 +137,7 @@ def _add_shards(
     entries = instances_in(view, path + b"/instances")
     known = {address_of(instance["address"]): instance for instance in service["instances"]}
     suspected = Counter(name for _, names in view.records(path + b"/suspects", decode_suspects) for name in names)
+    own_reports, overloads = [], dict[str, int]()
     for entry in entries:
         name, instance = entry.name, known.get(entry.address)
         if instance is None:
@@ -150,6 +153,11 @@ def _add_shards(
         reports.add_to(instance, name)
         if (report := instance_report(view, name_of_service, name)) is not None:
             _add_report(service, instance, report)
+            own_reports.append(report)
+        for key, since_ms in entry.overloads:
+            overloads[key] = min(since_ms, overloads.get(key, since_ms))
+    service |= traffic_of(own_reports)
+    service["overloads"] = [{"key": key, "since_ms": since_ms} for key, since_ms in overloads.items()]
     service["shards"] = counted.total()
     service["free"] = counted.total() - sum(counted[entry.name] for entry in entries)
 

@@ -25,6 +25,11 @@ _TITLES: Final = (
 )
 """A column that is empty in all rows is left out."""
 
+_ROUTE_TITLES: Final = (
+    *("service", "route", "requests/s", "errors/s", "restarts/s", "p50 ms", "p99 ms"),
+    *("requests", "errors", "restarts"),
+)
+
 
 @click.command(cls=Command)
 @argument("name", "NAME", "show only this service", required=False)
@@ -45,8 +50,8 @@ def services(
 ) -> None:
     """Show service instances, or drain one.
 
-    Shows each instance's version and health, its share of the keys (shards) and of the requests, and then the oldest
-    requests in flight, with their keys and waiters.
+    Shows each instance's version and health, its share of the keys (shards) and of the requests, the rate, errors,
+    latency and restarts of each route, the most contended keys, and the oldest requests in flight.
 
     Example: synod services inventory
     """
@@ -97,7 +102,7 @@ def _drain(cell: str, service: str, drain: str, resume: str, why: str, timeout: 
 
 
 def services_text(found: dict[str, Any], name: str) -> str:
-    """Return a table of instances, and a table of the oldest requests in flight."""
+    """Return the tables of instances, routes, contended keys, and the oldest requests in flight."""
     shown, now_ms = [one for one in found["services"] if name in ("", one["name"])], found.get("now_ms", 0)
     if not shown:
         return f"no instance of {name} is running" if name else "no service is running"
@@ -114,6 +119,15 @@ def services_text(found: dict[str, Any], name: str) -> str:
             "unreachable: if this lasts, open the instance's port in the firewall; `synod run --internal-ports` selects "
             "the ports"
         )
+    if routes := [_route_row(service, route) for service in shown for route in service.get("routes", ())]:
+        lines += ["", *escaped_table([_ROUTE_TITLES, *routes])]
+    contended = [
+        (service["name"], one["key"], *(f"{one[count]:.0f}" for count in ("waits", "restarts", "refusals")))
+        for service in shown
+        for one in service.get("contended", ())
+    ]
+    if contended:
+        lines += ["", *escaped_table([("service", "contended key", "waited", "restarted", "refused"), *contended])]
     requests = [
         (
             service["name"],
@@ -153,6 +167,16 @@ def _row(service: dict[str, Any], one: dict[str, Any], now_ms: int) -> dict[str,
         "in flight": "" if one.get("in_flight") is None else str(one["in_flight"]),
         "state": _state(one) + avoided,
     }
+
+
+def _route_row(service: dict[str, Any], route: dict[str, Any]) -> tuple[str, ...]:
+    return (
+        service["name"],
+        f"{route['method']} {route['route']}",
+        *(f"{route[name]:g}" for name in ("rate", "error_rate", "restart_rate")),
+        *("-" if route[name] is None else f"{route[name]:.0f}" for name in ("p50_ms", "p99_ms")),
+        *(f"{route[name]:.0f}" for name in ("requests", "errors", "restarts")),
+    )
 
 
 def _age(milliseconds: float) -> str:

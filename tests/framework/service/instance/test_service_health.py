@@ -15,7 +15,7 @@ from client.client_systems import wait_until
 from framework.state.state_databases import server, sql, url
 from synod.formats.services import Instance
 from synod.framework.service.owned_keys.instance import _health
-from synod.framework.shards import Stalls
+from synod.framework.shards import ContendedKeys, Stalls
 
 
 class Checked:
@@ -32,7 +32,7 @@ class Checked:
             directory=SimpleNamespace(service="shop", instances=self.instances),
             publish_health=self.published.update,
         )
-        self.health = _health.Health(self.cell, ownership, None)
+        self.health = _health.Health(self.cell, ownership, None, ContendedKeys("shop"))
         self.database = SimpleNamespace(successes=0, rejections=0, last_rejection="disk full")
         self.health._store = SimpleNamespace(rows=SimpleNamespace(database=self.database), read=self.read)
 

@@ -79,7 +79,8 @@ def django_methods(view: Any, route: Route) -> Iterator[Route]:  # noqa: ANN401 
         return
     owner = getattr(view, "view_class", None) or getattr(view, "cls", None)  # Django's, or a REST framework's
     if owner is None:
-        yield from (replace(route, method=method, mark=mark_of(view), handler=view) for method in WRITE_METHODS)
+        route = replace(route, mark=mark_of(view), handler=view, takes_any_method=True)
+        yield from (replace(route, method=method) for method in WRITE_METHODS)
         return
     arguments = getattr(view, "view_initkwargs", {})
     route = replace(route, handler=owner, context=(*route.context, *map(repr, arguments.items())))

@@ -110,6 +110,16 @@ def regex_of(path: str, patterns: Mapping[str, str], *, covers_below: bool) -> r
         patterns: the framework's regular expressions, by parameter. Other parameters follow their type.
         covers_below: whether longer paths match, too.
     """
+    try:
+        return re.compile(pattern_of(path, patterns, covers_below=covers_below))
+    except re.error:
+        if not patterns:
+            raise
+        return regex_of(path, {}, covers_below=covers_below)  # a pattern may refer to a group by its number
+
+
+def pattern_of(path: str, patterns: Mapping[str, str], *, covers_below: bool) -> str:
+    """Return the text that `regex_of` compiles."""
     literals = PARAMETER.split(path.rstrip("/"))[::3]
     regex = re.escape(literals[0])
     for at, (found, literal) in enumerate(zip(PARAMETER.finditer(path), literals[1:], strict=True)):
@@ -118,12 +128,7 @@ def regex_of(path: str, patterns: Mapping[str, str], *, covers_below: bool) -> r
             found[1] in names(path)[at + 1 :]
         )  # a route may repeat a name of its mount, and then its value counts
         regex += f"({'?:' if is_hidden else f'?P<{found[1]}>'}{pattern}){re.escape(literal)}"
-    try:
-        return re.compile(regex + ("(?:/|$)" if covers_below else "/?$"))
-    except re.error:
-        if not patterns:
-            raise
-        return regex_of(path, {}, covers_below=covers_below)  # a pattern may refer to a group by its number
+    return regex + ("(?:/|$)" if covers_below else "/?$")
 
 
 def samples(path: str) -> Iterator[dict[str, str]]:

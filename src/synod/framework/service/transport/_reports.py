@@ -1,7 +1,8 @@
 """Reports for the dashboard, which callers and instances write only while someone is looking.
 
 When a user opens the list of services, the replica writes `/callers/SERVICE`. All callers and instances of the service
-watch that znode, and for one minute they keep an ephemeral report below it. Start with `Reports._follow`.
+watch that znode, and for one minute they keep an ephemeral report below it. Once Prometheus has scraped the
+replica, instances keep their reports for as long as they run. Start with `Reports._follow`.
 """
 
 from __future__ import annotations
@@ -42,6 +43,10 @@ class Reports(abc.ABC):
     def _pause_for(self, request: ReportRequest) -> float | None:
         """Return the seconds between two reports, given what the replica has written; None to write no reports."""
 
+    def _lasting_pause_for(self, request: ReportRequest) -> float | None:  # noqa: ARG002 -- for subclasses
+        """Return the seconds between two reports after `ASKED_S`; None to stop then."""
+        return None
+
     @abc.abstractmethod
     async def _report(self) -> None:
         """Write the report, and set `_own` to its path."""
@@ -74,9 +79,11 @@ class Reports(abc.ABC):
     async def _follow(self) -> None:
         loop, changes, is_first = asyncio.get_running_loop(), self._cell.watch(self._path), True
         pause = ASKED_S
+        lasting: float | None = None
         while True:
             try:
-                async with asyncio.timeout(pause if self._own or loop.time() < self._until else None):
+                wait_s = pause if loop.time() < self._until else lasting or (pause if self._own else None)
+                async with asyncio.timeout(wait_s):
                     change = await anext(changes, None)
                 if change is None:
                     return  # the client is closed
@@ -85,7 +92,7 @@ class Reports(abc.ABC):
                 if change.data and abs(age_ms) < 1_000 * ASKED_S:
                     wanted = self._pause_for(ReportRequest.decode(change.data))
                     pause, self._until = (pause, 0.0) if wanted is None else (wanted, loop.time() + ASKED_S)
-                is_first = False
+                lasting, is_first = self._lasting_pause_for(ReportRequest.decode(change.data or b"")), False
             except TimeoutError:
                 pass
             except NoAuth:
@@ -97,7 +104,7 @@ class Reports(abc.ABC):
                     return  # the client is closed
                 continue
             with contextlib.suppress(SynodError):  # the next report comes soon
-                if loop.time() < self._until:
+                if lasting or loop.time() < self._until:
                     await self._report()
                 elif self._own:
                     await self._withdraw()

@@ -7,10 +7,10 @@ from ._background import Background, close_backgrounds, test_fixtures
 from ._edge import EdgeLink
 from ._instance import LocalInstance
 from ._instance_options import internal_ports_of, session_timeout_of
-from ._instance_reports import Traffic
 from ._lifecycle import InstanceLifecycle, respond_to_health_check
 from ._models import Model, declared_models
 from ._stored_keys import recorded_spellings
+from ._traffic import Meter, Traffic
 from ._websocket_start import WebSocketStart
 
 __all__ = [
@@ -18,6 +18,7 @@ __all__ = [
     "EdgeLink",
     "InstanceLifecycle",
     "LocalInstance",
+    "Meter",
     "Model",
     "ServiceAccess",
     "Traffic",

@@ -6,6 +6,7 @@
     no instance can read the database             publishes it, and keeps its keys: no other owner would do better
     the database rejects its saves                publishes it, and keeps its keys: only a save can show a recovery
     its event loop pauses again and again         publishes it, and keeps its keys: the cause may be a popular key
+    a key keeps refusing or restarting writes     publishes the key, until ten minutes after that has ended
 
 A healthy instance writes nothing. An instance probes its database only while no statement has succeeded, so a busy
 connection pool is not mistaken for an outage. Start with `Health.check`.
@@ -21,7 +22,7 @@ from typing import Final
 
 from synod.base import SynodError
 from synod.client import Cell
-from synod.framework.shards import Ownership, Stalls
+from synod.framework.shards import ContendedKeys, Ownership, Stalls
 from synod.framework.state import Store
 from synod.framework.state.cell import CellStore
 from synod.framework.state.location import LocatedStore
@@ -56,9 +57,10 @@ _PROBED_KEY: Final = "/.synod/ready"
 class Health:
     """Checks one instance until `stop`. `store` is None if the service has no state."""
 
-    def __init__(self, cell: Cell, ownership: Ownership, store: Store | None) -> None:
+    def __init__(self, cell: Cell, ownership: Ownership, store: Store | None, contended: ContendedKeys) -> None:
         self.has_given_up_keys = False
         self._ownership = ownership
+        self._contended = contended
         self._stalls = Stalls.of(cell)
         located = store.store if isinstance(store, LocatedStore) else None
         self._store = None if isinstance(located, CellStore) else located
@@ -90,6 +92,7 @@ class Health:
         self._ownership.publish_health(
             store_failure=(self._read_failure or self._rejection)[:REASON_CHARS_MAX],
             stutters=self._stutters,
+            overloads=self._contended.overloads(),
             gives_up_keys=self.has_given_up_keys,
         )
 

@@ -31,7 +31,7 @@ from synod.framework.service.owned_keys.stored_calls import CallLimits, Outbox, 
 from synod.framework.service.owned_keys.transactions import Borrower, Hold
 from synod.framework.service.peers import LINK_VERSION, Links, PeerClient, caller_hash
 from synod.framework.service.routes import KeyTable
-from synod.framework.shards import Instance, KeyRules, Ownership, Stalls
+from synod.framework.shards import ContendedKeys, Instance, KeyRules, Ownership, Stalls
 from synod.framework.state import Store
 from synod.framework.state.admin import StateAdmin
 from synod.framework.state.changes import Watchers
@@ -45,13 +45,14 @@ from ._edge import EdgeLink, check_service, check_state
 from ._editor import Editor
 from ._health import Health
 from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
-from ._instance_reports import InstanceReports, Traffic, address_text
+from ._instance_reports import InstanceReports, address_text
 from ._instance_tables import InstanceTables
 from ._instance_views import InstanceViews, check_view_keys
 from ._internal_port import InternalPort
 from ._model_check import ModelCheck
 from ._models import declared_models
 from ._stored_keys import check_and_record_keys, check_client_keys
+from ._traffic import Traffic
 
 _log = logging.getLogger("synod.service._member")
 
@@ -94,7 +95,7 @@ class LocalInstance:
         deliver: runs a stored call through an instance.
         borrow: serves a loan that an instance asks for.
         version: of the application, for operators.
-        traffic: counts the requests without a key.
+        traffic: counts the requests.
         views: what `Service.view` and `Service.table` have declared.
         catalog: its tables, if it has any.
 
@@ -144,6 +145,7 @@ class LocalInstance:
         """Whether each write is a `Transaction`. Only with `is_atomic` do keyed functions join it."""
         self._version = version
         self._traffic = traffic or Traffic()
+        self.contended = ContendedKeys(service)
         self._pid = os.getpid()
         self._view_specs = views
         self._catalog = catalog
@@ -255,9 +257,11 @@ class LocalInstance:
             )
             if self._model_check is not None:
                 await self._model_check.publish()
-            self._reports = InstanceReports(cell, ownership, self._traffic)
+            self._reports = InstanceReports(cell, ownership, self._traffic, self.contended)
             self._reports.start()
-            self._health = Health(cell, ownership, None if self.stateful is None else self.stateful.store)
+            self._health = Health(
+                cell, ownership, None if self.stateful is None else self.stateful.store, self.contended
+            )
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(READY_S):
                     await ownership.ready()
@@ -413,7 +417,9 @@ class LocalInstance:
         return located, self._outbox(located)
 
     def _open_tables(self, catalog: Catalog, located: LocatedStore, outbox: Outbox) -> InstanceTables:
-        self.tables = InstanceTables(catalog, self.store.read, lambda: self.views().engine, located, outbox)
+        self.tables = InstanceTables(
+            catalog, self.store.read, lambda: self.views().engine, located, outbox, self.contended
+        )
         return self.tables
 
     async def _open_state(self, cell: Cell) -> LocatedStore | None:

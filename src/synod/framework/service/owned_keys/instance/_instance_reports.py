@@ -1,7 +1,8 @@
-"""An instance's reports for the dashboard: its request rate, and its oldest requests in flight.
+"""An instance's reports for operators: the counts of its routes, its contended keys, and its oldest requests in flight.
 
 Requests pay for this only with a few counters. The queues are read when a report is due, which is only while someone
-is looking at the service. Keys may be confidential, so a report has the readers of the service's list of instances.
+is looking at the service, or Prometheus scrapes the cell. A report is written only if it has changed. Keys may be
+confidential, so a report has the readers of the service's list of instances.
 """
 
 from __future__ import annotations
@@ -11,25 +12,35 @@ import contextlib
 import heapq
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from synod.base import INSTANCE_REPORT_PREFIX, NoNode
 from synod.client import Cell
 from synod.formats.services import (
+    KEY_CHARS_MAX,
     REQUESTS_MAX,
     BusyKey,
     InstanceReport,
     ReportRequest,
+    RouteCounts,
 )
 from synod.framework.service.transport import Reports
-from synod.framework.shards import Ownership, Stalls
+from synod.framework.shards import ContendedKeys, Ownership, Stalls
 from synod.wire import PERM_READ
 
-KEY_CHARS_MAX: Final = 200
+from ._traffic import Traffic
+
+Counts = dict[str, list[float]]
+
+_ALL: Final = "all"
+"""Names the counter of the requests that run in this instance, beside those of the routes."""
 
 PAUSE_S_MIN: Final = 1.0
 """Minimum pause between two reports, whatever the replica asks for."""
+
+SCRAPED_PAUSE_S: Final = 5.0
+"""Minimum pause while only Prometheus reads the reports: a third of the usual scrape interval."""
 
 SAMPLE_S: Final = 10.0
 """Pause between two samples of the request counter."""
@@ -38,63 +49,57 @@ SAMPLES: Final = 3
 """Samples that are kept. The rate thus covers 20 to 30 s, which evens out a few requests per second."""
 
 
-class RequestRate:
-    """The recent rate of a counter. It is sampled without viewers too, so that the first report covers a whole window."""
+class Rates:
+    """The recent rates of counters. They are sampled without viewers too, so that the first report covers a whole window."""
 
-    def __init__(self, count: Callable[[], int]) -> None:
-        self._count = count
+    def __init__(self, counts: Callable[[], Counts]) -> None:
+        self._counts = counts
         self._loop = asyncio.get_running_loop()
-        self._samples: deque[tuple[float, int]] = deque(maxlen=SAMPLES)
+        self._samples: deque[tuple[float, Counts]] = deque(maxlen=SAMPLES)
         self._sample()
 
     def _sample(self) -> None:
-        self._samples.append((self._loop.time(), self._count()))
+        self._samples.append((self._loop.time(), self._counts()))
         self._timer = self._loop.call_later(SAMPLE_S, self._sample)
 
-    def per_second(self) -> float:
-        """Return the mean rate since the oldest sample."""
-        (then, before), now = self._samples[0], self._loop.time()
-        return round((self._count() - before) / (now - then), 1) if now > then else 0.0
+    def per_second(self, name: str, counts: Sequence[float]) -> list[float]:
+        """Return the mean rates of some counters since the oldest sample; none if the counters have not changed."""
+        (then, sample), now = self._samples[0], self._loop.time()
+        before = sample.get(name) or [0] * len(counts)
+        if now <= then or counts == before:
+            return []
+        return [(new - old) and round((new - old) / (now - then), 6) for old, new in zip(before, counts, strict=True)]
 
     def close(self) -> None:
         """Stop sampling."""
         self._timer.cancel()
 
 
-class Traffic:
-    """What `Service` notes about requests, without calling a function.
-
-    Attributes:
-        begun: the number of requests without a key that have begun.
-        ended: how many of them have ended.
-        server: the local address of the latest external request, as its ASGI scope has it.
-    """
-
-    __slots__ = ("begun", "ended", "server")
-
-    def __init__(self) -> None:
-        self.begun = 0
-        self.ended = 0
-        self.server: tuple[str, int | None] | None = None
-
-
 class InstanceReports(Reports):
     """The reports of one instance."""
 
-    def __init__(self, cell: Cell, ownership: Ownership, traffic: Traffic) -> None:
+    def __init__(self, cell: Cell, ownership: Ownership, traffic: Traffic, contended: ContendedKeys) -> None:
         super().__init__(cell, ownership.directory.service)
         self._ownership = ownership
         self._traffic = traffic
-        self._rate = RequestRate(lambda: traffic.begun + sum(queue.joined for queue in ownership.queues))
+        self._contended = contended
+        self._rates = Rates(self._counts)
         self._written = (0, b"")  # the session that wrote the present report, and its value
 
     async def close(self) -> None:
         """Stop measuring and reporting."""
-        self._rate.close()
+        self._rates.close()
         await super().close()
 
     def _pause_for(self, request: ReportRequest) -> float | None:
         return max(request.every_s, PAUSE_S_MIN) if request.every_s > 0 else None
+
+    def _lasting_pause_for(self, request: ReportRequest) -> float | None:
+        return max(request.every_s, SCRAPED_PAUSE_S) if request.is_scraped else None
+
+    def _counts(self) -> Counts:
+        runs = self._traffic.begun + sum(queue.joined for queue in self._ownership.queues)
+        return {_ALL: [runs]} | {name: [*counts] for name, counts in self._traffic.routes.copy().items()}
 
     async def _report(self) -> None:
         data = self._describe().encode()
@@ -118,9 +123,9 @@ class InstanceReports(Reports):
     def _describe(self) -> InstanceReport:
         keys = [busy for queue in self._ownership.queues for busy in queue.busy_keys()]
         oldest = heapq.nsmallest(REQUESTS_MAX, keys, key=lambda busy: busy.oldest.since)
-        now = time.time()
+        now, counts = time.time(), self._counts()
         return InstanceReport(
-            rate=self._rate.per_second(),
+            rate=round(sum(self._rates.per_second(_ALL, counts.pop(_ALL)), 0.0), 1),
             running=self._traffic.begun - self._traffic.ended + sum(busy.running for busy in keys),
             waiting=sum(busy.waiting for busy in keys),
             keys=len(keys),
@@ -137,6 +142,8 @@ class InstanceReports(Reports):
             ],
             has_stalled=bool(Stalls.of(self._cell).explain()),
             public_address=address_text(self._traffic.server),
+            routes=[RouteCounts(name, total, self._rates.per_second(name, total)) for name, total in counts.items()],
+            contended=self._contended.worst(),
         )
 
 

@@ -10,6 +10,7 @@ from contextvars import Context
 from synod.base import SynodError, UserError
 from synod.client import Cell
 from synod.framework.service.owned_keys.stored_calls import Outbox
+from synod.framework.shards import ContendedKeys
 from synod.framework.state.cell import CellStore
 from synod.framework.state.location import LocatedStore, recorded_shapes
 from synod.framework.state.views import SqliteViews, Views
@@ -25,6 +26,7 @@ class InstanceTables:
         read: returns the current state of a key.
         located: the store through which transactions commit.
         outbox: takes the calls that transactions send.
+        contended: counts the collisions of transactions.
     """
 
     def __init__(
@@ -34,9 +36,10 @@ class InstanceTables:
         views: Callable[[], Views],
         located: LocatedStore,
         outbox: Outbox,
+        contended: ContendedKeys,
     ) -> None:
         self.engine = Engine(catalog, read, views, self._joined_writer)
-        self._located, self._outbox = located, outbox
+        self._located, self._outbox, self._contended = located, outbox, contended
         self._writer: Writer | None = None
         self._is_prepared, self._joining = False, 0
         self._site: tuple[EdgeLink, Callable[[Cell], tuple[LocatedStore, Outbox]]] | None = None
@@ -68,7 +71,9 @@ class InstanceTables:
     def _writer_now(self) -> Writer:
         if self._writer is None:
             catalog, outbox = self.engine.catalog, self._outbox
-            self._writer = Writer(catalog, self._located, outbox, lambda: outbox.is_running, self._views)
+            self._writer = Writer(
+                catalog, self._located, outbox, lambda: outbox.is_running, self._views, self._contended
+            )
         return self._writer
 
     def _views(self) -> Views:

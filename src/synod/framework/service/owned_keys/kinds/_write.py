@@ -90,6 +90,8 @@ class Write:
 
     # -- a request
     app: App | None = None
+    route_counts: list[float] | None = None
+    """Where its restarts are counted."""
 
     # -- a call or a stored call
     function = ""

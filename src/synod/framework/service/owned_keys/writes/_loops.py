@@ -13,6 +13,7 @@ from asyncio import AbstractEventLoop, CancelledError, get_running_loop
 from collections.abc import Awaitable
 from functools import partial
 
+from synod.formats.services import RESTARTS
 from synod.framework.service.asgi import Effects, Problem, Receive, Send
 from synod.framework.service.owned_keys.hosting import escape_request_logs
 from synod.framework.service.owned_keys.instance import LocalInstance
@@ -116,6 +117,8 @@ async def transaction_write(
             write.upload.rewind()
             transaction = await _next_attempt(transaction, turn)
             steps.wait_again()
+            if write.route_counts is not None:
+                write.route_counts[RESTARTS] += 1
     except Problem as problem:
         raise steps.after_attempts(problem) from problem.__cause__
     finally:

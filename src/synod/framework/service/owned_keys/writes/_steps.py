@@ -17,8 +17,10 @@ separately.
 from __future__ import annotations
 
 import sys
+import time
 from asyncio import AbstractEventLoop
 from functools import partial
+from typing import Final
 
 from synod.framework.service.asgi import LEFT, UPLOAD_S, Problem, Send
 from synod.framework.service.owned_keys.hosting import (
@@ -37,6 +39,7 @@ from synod.framework.service.owned_keys.retries import (
     ids_of,
     is_repeatable,
 )
+from synod.framework.service.owned_keys.transactions import PATIENCE_S
 from synod.framework.shards import (
     AUTOMATIC_KEY_PREFIX,
     CURRENT_RUN,
@@ -46,6 +49,7 @@ from synod.framework.shards import (
     KeyBusy,
     KeyTurn,
     Run,
+    is_creation_key,
     shard_of,
 )
 
@@ -53,6 +57,9 @@ from ._forwarder import Forwarder
 from ._response_guard import ResponseGuard
 from ._unfenced import warn_if_unfenced
 from ._wait import KeyWait
+
+_GAVE_UP_S: Final = 1.0
+"""A caller that disconnects after so long in a queue has timed out, which is as bad as a 423."""
 
 
 class Steps:
@@ -122,14 +129,31 @@ class Steps:
         turn = KeyTurn(self._loop, ownership, shard, write.key, keyed.busy, what, keyed.run_s, write.ids, write.upload)
         if turn.run is None:
             turn.request, wait = write, self._key_wait
+            is_contended = keyed.busy != "share" and shard.queue.holder_of(write.key) is not None
             try:
                 await turn.wait(wait.left_s, follows_run=forwarder is None or forwarder.follows_run, latest=wait.latest)
             except Elsewhere as moved:
                 self.owner, self._moved = moved.instance, moved.with_traceback(None)
                 return None
             except (KeyBusy, CallerLeft) as failure:
+                if is_contended and (isinstance(failure, CallerLeft) or failure.holder):
+                    self._note_contention(failure, waited_s=time.time() - turn.since)
                 raise await self._without_key(failure) from None
+            if is_contended:
+                self._note_contention(None)
         return turn
+
+    def _note_contention(self, failure: KeyBusy | CallerLeft | None, waited_s: float = 0.0) -> None:
+        write, note = self._write, self._instance.contended.note
+        if is_creation_key(write.key):  # only the retries of one request share it
+            return
+        is_refused = waited_s >= _GAVE_UP_S if isinstance(failure, CallerLeft) else failure and not failure.refused
+        if failure and write.kind == "loan" and write.keyed.wait_s <= PATIENCE_S:
+            note(write.key, restarts=1)  # its transaction runs again, and then waits for longer
+        elif is_refused and write.kind != "stored call":  # that call is delivered later
+            note(write.key, refusals=1)
+        else:
+            note(write.key, waits=1)
 
     @property
     def _key_wait(self) -> KeyWait:

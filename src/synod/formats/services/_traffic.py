@@ -1,0 +1,101 @@
+"""What an instance reports about its requests: the counts of each route, and its contended and overloaded keys.
+
+The counts of a route are a list, so that reports stay small and can be added up:
+
+    [ok, client_error, busy, error, restarts, seconds, *requests for each latency bucket]
+
+Releases must agree on these positions and on the buckets. A later release may append further numbers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from synod.formats import list_of, number_of, objects_of, text_of
+
+OUTCOMES: Final = ("ok", "client_error", "busy", "error")
+"""A status below 400, another 4xx, 423, and 5xx."""
+
+BOUNDS_S: Final = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+"""The upper bounds of the latency buckets. The last bucket has no bound."""
+
+OK, CLIENT_ERROR, BUSY, ERROR, RESTARTS, SECONDS, BUCKETS = range(7)
+COUNTS: Final = BUCKETS + len(BOUNDS_S) + 1
+
+ROUTES_MAX: Final = 200
+"""The routes that an instance counts separately, including `OTHER`. Each takes about 200 bytes of a report."""
+
+OTHER: Final = "* other"
+"""The name for requests that match no route, and for the routes beyond `ROUTES_MAX`."""
+
+CONTENDED_MAX: Final = 10
+OVERLOADS_MAX: Final = 5
+KEY_CHARS_MAX: Final = 200
+
+
+class RouteCounts(NamedTuple):
+    """The requests of one route.
+
+    Attributes:
+        name: the method and the template, such as `POST /items/{sku}`.
+        total: the counts since the instance started.
+        recent: the same counts per second, over the last 20 to 30 s. Empty if they are all 0.
+    """
+
+    name: str
+    total: Sequence[float]
+    recent: Sequence[float] = ()
+
+    @classmethod
+    def all_in(cls, fields: Mapping[str, Any]) -> tuple[RouteCounts, ...]:
+        """Read the valid routes of a report. Each name occurs once."""
+        routes = {text_of(route, "name"): route for route in objects_of(fields, "routes")[:ROUTES_MAX]}
+        found = (cls(name, _counts(route, "total"), _counts(route, "recent")) for name, route in routes.items())
+        return tuple(route for route in found if route.total)
+
+
+def _counts(route: Mapping[str, Any], key: str) -> tuple[float, ...]:
+    counts = list_of(route, key)[:COUNTS]
+    return tuple(0 if count == 0 else max(0, number_of(count, 0)) for count in counts) if len(counts) == COUNTS else ()
+
+
+class ContendedKey(NamedTuple):
+    """How many writes have waited for a key, restarted because of it, or were refused, in the last 5 to 10 minutes."""
+
+    key: str
+    waits: float
+    restarts: float
+    refusals: float
+
+    @classmethod
+    def all_in(cls, fields: Mapping[str, Any]) -> tuple[ContendedKey, ...]:
+        """Read the contended keys of a report."""
+        return tuple(
+            cls(text_of(row, "key"), *(max(0, number_of(row.get(name), 0)) for name in cls._fields[1:]))
+            for row in objects_of(fields, "contended")[:CONTENDED_MAX]
+        )
+
+
+def most_contended(rows: Iterable[ContendedKey], count: int = CONTENDED_MAX) -> list[ContendedKey]:
+    """Add up the rows of each key, and return the worst keys first."""
+    sums: dict[str, ContendedKey] = {}
+    for row in rows:
+        before = sums.get(row.key)
+        sums[row.key] = (
+            row if before is None else ContendedKey(row.key, *map(sum, zip(before[1:], row[1:], strict=True)))
+        )
+    return sorted(sums.values(), key=lambda row: (-row.refusals, -row.restarts - row.waits))[:count]
+
+
+class Overload(NamedTuple):
+    """A key that keeps refusing or restarting writes, since a wall time. For a query, `key` is the template of its table."""
+
+    key: str
+    since_ms: int
+
+    @classmethod
+    def all_in(cls, fields: Mapping[str, Any]) -> tuple[Overload, ...]:
+        """Read the overloaded keys in the entry of an instance."""
+        rows = objects_of(fields, "overloads")[:OVERLOADS_MAX]
+        return tuple(cls(text_of(row, "key"), int(number_of(row.get("since_ms"), 0))) for row in rows)

@@ -1,0 +1,112 @@
+"""Adds up what the instances of a service report about their requests, and turns the reports into Prometheus samples.
+
+The samples keep the instances apart. A sum would fall whenever an instance exits, which Prometheus takes for a reset.
+They are formatted here, because prometheus_client would block the replica while it formats those of a large service.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import accumulate
+from typing import Final
+
+from synod.formats.services import (
+    BOUNDS_S,
+    BUCKETS,
+    BUSY,
+    CLIENT_ERROR,
+    COUNTS,
+    ERROR,
+    OUTCOMES,
+    RESTARTS,
+    SECONDS,
+    InstanceReport,
+    RouteCounts,
+    most_contended,
+)
+
+from ._authorized_view import AuthorizedView, Document, text
+from ._callers import instance_report
+from ._time_slice import TimeSlice
+
+_ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
+_BOUNDS: Final = (*map(str, BOUNDS_S), "+Inf")
+
+
+def traffic_of(reports: Sequence[InstanceReport]) -> Document:
+    """Return a service's `traffic`, which is None without reports, its `routes`, the busiest first, and its `contended` keys."""
+    routes = [route for report in reports for route in report.routes]
+    by_name: dict[str, list[RouteCounts]] = {}
+    for route in routes:
+        by_name.setdefault(route.name, []).append(route)
+    rows = [
+        {"method": name.partition(" ")[0], "route": name.partition(" ")[2], **_summary(parts)}
+        for name, parts in sorted(by_name.items())
+    ]
+    return {
+        "traffic": _summary(routes) if reports else None,
+        "routes": sorted(rows, key=lambda row: (-row["rate"], -row["requests"])),
+        "contended": [row._asdict() for row in most_contended(row for report in reports for row in report.contended)],
+    }
+
+
+def _summary(routes: Sequence[RouteCounts]) -> Document:
+    total, recent = _sum(route.total for route in routes), _sum(route.recent for route in routes)
+    rate = sum(recent[BUCKETS:])
+    return {
+        "rate": round(rate, 2),
+        "error_rate": round(recent[BUSY] + recent[ERROR], 2),
+        "restart_rate": round(recent[RESTARTS], 2),
+        "mean_ms": round(1_000 * recent[SECONDS] / rate, 2) if rate else None,
+        "p50_ms": _quantile_ms(recent[BUCKETS:], 0.5 * rate),
+        "p99_ms": _quantile_ms(recent[BUCKETS:], 0.99 * rate),
+        "requests": sum(total[BUCKETS:]),
+        "errors": total[BUSY] + total[ERROR],
+        "busy": total[BUSY],
+        "client_errors": total[CLIENT_ERROR],
+        "restarts": total[RESTARTS],
+    }
+
+
+def _sum(lists: Iterable[Sequence[float]]) -> list[float]:
+    return [*map(sum, zip([0] * COUNTS, *filter(None, lists), strict=True))]
+
+
+def _quantile_ms(buckets: Sequence[float], rank: float) -> float | None:
+    """Interpolate inside a bucket, as Prometheus does. The last bucket gives the highest bound."""
+    if not rank:
+        return None
+    for low, high, count in zip((0.0, *BOUNDS_S), BOUNDS_S, buckets, strict=False):
+        if rank <= count:
+            return round(1_000 * (low + (high - low) * rank / count), 2)
+        rank -= count
+    return 1_000 * BOUNDS_S[-1]
+
+
+async def route_samples(view: AuthorizedView, services: Iterable[Document]) -> dict[str, list[str]]:
+    """Return the lines of each metric of the routes, from the current reports of these services."""
+    requests, restarts, seconds, time_slice = list[str](), list[str](), list[str](), TimeSlice()
+    for service in services:
+        name, chroot = service["name"], service.get("chroot", "")
+        inside = view.limited_to(text(view.chroot) + chroot).inside()
+        for instance in service["instances"]:
+            report = instance_report(inside, name.encode(), instance["name"])
+            for route in report.routes if report else ():
+                (method, _, template), counts = route.name.partition(" "), route.total
+                values = {
+                    "service": name,
+                    "chroot": chroot,
+                    "process": instance["name"],
+                    "method": method,
+                    "route": template,
+                }
+                labels = ",".join(f'{label}="{value.translate(_ESCAPES)}"' for label, value in values.items())
+                for outcome, count in zip(OUTCOMES, counts, strict=False):
+                    requests.append(f'synod_route_requests_total{{{labels},outcome="{outcome}"}} {count}\n')
+                restarts.append(f"synod_route_restarts_total{{{labels}}} {counts[RESTARTS]}\n")
+                for bound, count in zip(_BOUNDS, accumulate(counts[BUCKETS:]), strict=True):
+                    seconds.append(f'synod_route_seconds_bucket{{{labels},le="{bound}"}} {count}\n')
+                seconds.append(f"synod_route_seconds_count{{{labels}}} {sum(counts[BUCKETS:])}\n")
+                seconds.append(f"synod_route_seconds_sum{{{labels}}} {counts[SECONDS]}\n")
+            await time_slice.checkpoint()
+    return {"synod_route_requests": requests, "synod_route_restarts": restarts, "synod_route_seconds": seconds}
