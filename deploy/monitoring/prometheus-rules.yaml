@@ -191,6 +191,44 @@ groups:
           summary: Service {{ $labels.service }} has {{ $value }} overdue stored calls.
           description: Run `synod doctor`, or open the Calls tab of the dashboard.
 
+  - name: synod-requests
+    rules:
+      # Every replica exports the counts of every process. So take the max over the replicas before a sum.
+      - record: synod:route_requests:rate5m
+        expr: >
+          sum by (job, cell, chroot, service, method, route, outcome) (
+            max by (job, cell, chroot, service, process, method, route, outcome) (rate(synod_route_requests_total[5m]))
+          )
+      - alert: SynodRouteErrors
+        expr: >
+          (sum by (job, cell, chroot, service, method, route) (synod:route_requests:rate5m{outcome=~"error|busy"}) > 3 / 300)
+          / sum by (job, cell, chroot, service, method, route) (synod:route_requests:rate5m) > 0.05
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Over 5% of the requests to {{ $labels.method }} {{ $labels.route }} of {{ $labels.service }} get 5xx or 423.
+          description: Run `synod services` and `synod doctor`, and read the service's log.
+      - alert: SynodRouteSlow
+        expr: >
+          histogram_quantile(0.9, sum by (job, cell, chroot, service, method, route, le) (
+            max by (job, cell, chroot, service, process, method, route, le) (rate(synod_route_seconds_bucket[5m]))
+          )) > 2.5
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: Over 10% of the requests to {{ $labels.method }} {{ $labels.route }} of {{ $labels.service }} take more than 2.5 s.
+          description: Run `synod services`, which shows whether they wait for a key.
+      - alert: SynodRouteRestarts
+        expr: >
+          sum by (job, cell, chroot, service, method, route) (
+            max by (job, cell, chroot, service, process, method, route) (rate(synod_route_restarts_total[5m]))
+          ) > sum by (job, cell, chroot, service, method, route) (synod:route_requests:rate5m)
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: The handler of {{ $labels.method }} {{ $labels.route }} of {{ $labels.service }} runs more than twice for each request.
+          description: Run `synod services`, which names the contended keys.
+
   - name: synod-findings
     rules:
       # The findings of `synod doctor`, except for those that have their own alert. A replica that is not ready has old

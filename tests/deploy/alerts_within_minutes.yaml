@@ -4,7 +4,7 @@
 
 rule_files: [../../deploy/monitoring/prometheus-rules.yaml]
 evaluation_interval: 1m
-group_eval_order: [synod-cell, synod-replicas, synod-performance, synod-findings, synod-security]
+group_eval_order: [synod-cell, synod-replicas, synod-performance, synod-requests, synod-findings, synod-security]
 
 tests:
   - name: a healthy cell is silent, also during a rolling restart
@@ -362,3 +362,49 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="SynodNotScraped"}', value: 1}
+
+  - name: replicas do not multiply the requests, and neither does a process that is replaced
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_route_requests_total{job="synod", cell="prod", instance="a", service="shop", process="old", route="/a", outcome="ok"}', values: 90000+600x10 stale}
+      - {series: 'synod_route_requests_total{job="synod", cell="prod", instance="a", service="shop", process="new", route="/a", outcome="ok"}', values: _x10 0+600x30}
+      - {series: 'synod_route_requests_total{job="synod", cell="prod", instance="a", service="shop", process="other", route="/a", outcome="ok"}', values: 0+600x40}
+      - {series: 'synod_route_requests_total{job="synod", cell="prod", instance="b", service="shop", process="old", route="/a", outcome="ok"}', values: 90000+600x10 stale}
+      - {series: 'synod_route_requests_total{job="synod", cell="prod", instance="b", service="shop", process="new", route="/a", outcome="ok"}', values: _x10 0+600x30}
+      - {series: 'synod_route_requests_total{job="synod", cell="prod", instance="b", service="shop", process="other", route="/a", outcome="ok"}', values: 0+600x40}
+      - {series: 'synod_route_requests_total{job="synod", cell="prod", instance="c", service="shop", process="old", route="/a", outcome="ok"}', values: 90000+600x10 stale}
+      - {series: 'synod_route_requests_total{job="synod", cell="prod", instance="c", service="shop", process="new", route="/a", outcome="ok"}', values: _x10 0+600x30}
+      - {series: 'synod_route_requests_total{job="synod", cell="prod", instance="c", service="shop", process="other", route="/a", outcome="ok"}', values: 0+600x40}
+      - {series: 'synod_route_requests_total{job="synod", cell="prod", instance="a", service="shop", process="other", route="/a", outcome="client_error"}', values: 0+600x40}
+      - {series: 'synod_route_restarts_total{job="synod", cell="prod", instance="a", service="shop", process="other", route="/a"}', values: 0+600x40}
+    promql_expr_test:
+      - expr: 'sum(synod:route_requests:rate5m{outcome="ok"}) <= bool 22'  # rate() extrapolates
+        eval_time: 12m
+        exp_samples: [{labels: '{}', value: 1}]
+      - expr: 'round(sum(synod:route_requests:rate5m{outcome="ok"}))'
+        eval_time: 25m
+        exp_samples: [{labels: '{}', value: 20}]
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: []
+
+  - name: a route refuses requests, is slow, and restarts
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_route_requests_total{job="synod", cell="prod", instance="a", service="shop", process="p", route="/a", outcome="ok"}', values: 0+60x40}
+      - {series: 'synod_route_requests_total{job="synod", cell="prod", instance="a", service="shop", process="p", route="/a", outcome="busy"}', values: 0+10x40}
+      - {series: 'synod_route_restarts_total{job="synod", cell="prod", instance="a", service="shop", process="p", route="/a"}', values: 0+100x40}
+      - {series: 'synod_route_seconds_bucket{job="synod", cell="prod", instance="a", service="shop", process="p", route="/a", le="2.5"}', values: 0+10x40}
+      - {series: 'synod_route_seconds_bucket{job="synod", cell="prod", instance="a", service="shop", process="p", route="/a", le="5.0"}', values: 0+70x40}
+      - {series: 'synod_route_seconds_bucket{job="synod", cell="prod", instance="a", service="shop", process="p", route="/a", le="+Inf"}', values: 0+70x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="SynodRouteErrors", cell="prod"}', value: 1}
+          - {labels: '{alertname="SynodRouteSlow", cell="prod"}', value: 1}
+          - {labels: '{alertname="SynodRouteRestarts", cell="prod"}', value: 1}

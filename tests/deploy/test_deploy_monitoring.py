@@ -78,6 +78,11 @@ def test_a_replica_exports_every_metric_that_is_used(tmp_path):
         families = list(text_string_to_metric_families(http(replica.http_port, "/metrics")[1]))
     samples = {sample.name: sample.value for family in families for sample in family.samples}
     without_samples = {family.name for family in families if family.type == "gauge"}  # they need peers or TLS
+    without_samples |= {  # they need a service
+        *(f"synod_route_{name}_total" for name in ("requests", "restarts")),
+        *(f"synod_route_seconds_{part}" for part in ("bucket", "count")),
+    }
+    assert {"synod_route_requests", "synod_route_restarts", "synod_route_seconds"} <= {one.name for one in families}
     used = set(re.findall(r"\b(?:synod|process)_\w+", " ".join([*QUERIES, *(rule["expr"] for rule in RULES)])))
     assert "synod_backup_last_timestamp_seconds" in used
     assert used <= {*samples, *without_samples}
