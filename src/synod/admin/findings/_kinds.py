@@ -312,6 +312,12 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
             "An instance has paused at least five times in 30 s, for 4 s in total. It keeps its keys.",
             "Drain it with `synod services NAME --drain INSTANCE`, and check its machine.",
         ),
+        "service-key-overloaded": Kind(
+            ("warning",),
+            "Within a minute, five writes in one instance were refused because of one key, or lost seconds to restarts. "
+            "The finding lasts for 10 more minutes, or until that instance exits.",
+            "Move slow work out of the key's handlers, or spread its data over several keys.",
+        ),
         "service-draining": Kind(("warning",), "All of its instances are draining.", "Start or resume an instance."),
         "service-stalled": Kind(
             ("warning",),

@@ -6,6 +6,8 @@ import shlex
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from synod.base import printable
+
 from ._coverage import located
 from ._finding import Document, Finding, quoted
 
@@ -73,6 +75,23 @@ def _of_health(name: str, instances: Sequence[Document]) -> Iterator[Finding]:
         )
 
 
+def _overloaded(name: str, overloads: Sequence[Document]) -> Finding:
+    """The subject is the service, because subjects become labels of a metric, and keys may be confidential."""
+    keys = [printable(overload["key"]) for overload in overloads]
+    return Finding(
+        "warning",
+        "service-key-overloaded",
+        name,
+        ["The key {0} of {1} is overloaded", keys[0], name] if len(keys) == 1 else ["Keys of {0} are overloaded", name],
+        [["Writes kept being refused or restarted within the last 10 minutes, because of {0}.", _listed(keys)]],
+        [
+            ["Move slow work out of the handlers that use such a key, or spread its data over several keys."],
+            ["`{0}` shows the counts.", shlex.join(("synod", "services", name))],
+        ],
+        {**_TAB, "at_ms": min(overload["since_ms"] for overload in overloads)},
+    )
+
+
 def _processes(instances: Sequence[Document]) -> str:
     return _listed([one["process"] or one["name"] for one in instances])
 
@@ -80,6 +99,8 @@ def _processes(instances: Sequence[Document]) -> str:
 def _of_service(service: Document, now_ms: int) -> Iterator[Finding]:
     name, instances = service["name"], service["instances"]
     yield from _of_health(name, instances)
+    if overloads := service.get("overloads"):
+        yield _overloaded(name, overloads)
     if service["is_down"]:
         remove = shlex.join(("synod", "rm", "-r", service["path"]))
         yield Finding(
