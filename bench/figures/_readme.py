@@ -13,13 +13,13 @@ from ._results import Part
 
 CHART: Final = "docs/images/performance.svg"
 PARAGRAPH: Final = """\
-![Throughput, failover time and memory of synod and its peers]({chart})
-
 With everything on {cores} cores, three instances and three compiled replicas serve {transfers} transfers like the one above per second. The same
-route on one PostgreSQL server serves {sql}. With TLS, the replicas alone commit {writes} durable writes per second from 64 clients, where
+route on one PostgreSQL server serves {sql}. With TLS, the replicas alone commit {writes} durable writes of single values per second from 64 clients, where
 ZooKeeper commits {zookeeper}. Writes resume {killed} s after the leader is killed, or {frozen} s after it freezes. With default
 timeouts, a dead holder's lock is free after {lock} s, and a dead machine's keys are served again after {keys} s.
-See [performance](docs/reference/performance.md)."""
+See [performance](docs/reference/performance.md).
+
+![Throughput, failover time and memory of synod and its peers]({chart})"""
 
 
 def headline(parts: Mapping[str, Part]) -> dict[str, str]:

@@ -93,11 +93,6 @@ def test_the_home_page_has_the_programs_of_the_readme() -> None:
     assert blocks("sh", HOME) == example(README, "deploy").splitlines(keepends=True)[-1:]
 
 
-def test_the_quickstart_has_the_programs_and_the_deployment_of_the_readme() -> None:
-    assert blocks("python") == [example(QUICKSTART, "quickstart-nodes"), example(QUICKSTART, "quickstart-bank")]
-    assert {example(README, "secret"), example(README, "deploy")} <= set(blocks("sh", QUICKSTART))
-
-
 @pytest.mark.usefixtures("synod_cell")
 def test_the_bank_responds_as_the_quickstart_shows() -> None:
     names = {}

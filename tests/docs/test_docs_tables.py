@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import ast
 import asyncio
+import contextlib
+import shlex
+import sqlite3
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -16,7 +19,7 @@ from fastapi.testclient import TestClient
 
 from _cells import clean_environment
 from _docs import example, page
-from _waiting import PATIENCE_S
+from _waiting import PATIENCE_S, wait_until
 
 TABLES = page("guide/tables")
 FUNCTIONS = page("guide/transactions-and-tasks")
@@ -24,13 +27,44 @@ FRAMEWORKS = page("guide/flask-and-django")
 LIBRARY = "\n".join(
     [example(TABLES, name) for name in ("library", "library-taken", "library-sessions")]
     + [example(FUNCTIONS, name) for name in ("library-transaction", "library-task", "library-timer")]
+    + [example(page("guide/changes"), name) for name in ("sse", "websocket")]
+    + [example(FRAMEWORKS, "cors")]
 )
+FLASK_TEST = """# test_library.py
+from library import api, members
+
+def test_a_change_is_saved(synod_cell):
+    client = api.test_client()
+    assert client.post("/members/ann", data={"email": "ann@example.com"}).status_code == 201
+    assert client.post("/members/ann", data={"email": "other@example.com"}).status_code == 409
+    client.post("/members/ann/borrow")
+    assert members.get("ann").borrowed == 1
+"""
+DJANGO_SETTINGS = """# library/settings.py
+SECRET_KEY = "for the test"
+ALLOWED_HOSTS = ["testserver"]
+ROOT_URLCONF = "library.urls"
+EMAIL_BACKEND = "django.core.mail.backends.locmem.EmailBackend"
+"""
+DJANGO_TEST = """# test_library.py
+import asyncio
+from django.core import mail
+from django.test import Client
+from library.service import add_copies, app, books
+
+def test_the_last_copy_is_lent_once(synod_cell):
+    client, mail.outbox = Client(), []
+    add_copies("emma", 1)
+    assert client.post("/books/emma/borrow").json() == {"copies": 0}
+    assert client.post("/books/emma/borrow").status_code == 409
+    assert books.get("emma").copies == 0
+    asyncio.run(app.run_calls())
+    assert [message.subject for message in mail.outbox] == ["Please order emma"]
+"""
 PROJECTS = {
-    "fastapi": [LIBRARY, example(FUNCTIONS, "library-tests")],
-    "flask": [example(FRAMEWORKS, name) for name in ("flask-notes", "flask-tests")],
-    "django": [
-        example(FRAMEWORKS, name) for name in ("django-service", "django-urls", "django-shop-settings", "django-tests")
-    ],
+    "fastapi": [LIBRARY, example(page("guide/testing"), "library-tests")],
+    "flask": [example(FRAMEWORKS, "flask-library"), FLASK_TEST],
+    "django": [example(FRAMEWORKS, "django-service"), example(FRAMEWORKS, "django-urls"), DJANGO_SETTINGS, DJANGO_TEST],
 }
 NOTES = """
 @dataclass
@@ -40,9 +74,9 @@ class Note:
 
 notes = app.table("/notes/{id}", Note).blocking
 """
-MIDDLEWARE = """# shop/middleware.py
+MIDDLEWARE = """# library/middleware.py
 from django.utils.translation import gettext_lazy
-from shop.service import Note, app, notes, report_sold_out
+from library.service import Note, app, notes, order_more
 
 @app.transaction
 def greet():
@@ -52,28 +86,27 @@ def count_requests(get_response):
     def counting(request):
         greet()
         if request.method == "POST":
-            report_sold_out.send(gettext_lazy("nothing"))
+            order_more.send(gettext_lazy("nothing"))
         return get_response(request)
     return counting
 """
-MIDDLEWARE_TEST = """# test_shop.py
+MIDDLEWARE_TEST = """# test_library.py
 import asyncio
 from django.core import mail
-from shop.service import app, notes, restock
+from library.service import add_copies, app, notes
 from django.test import Client
 
 def test_middleware_uses_tables_and_translations(synod_cell, caplog):
     mail.outbox = []
     FIRST
-    restock("tea", 2)
-    assert Client().post("/items/tea/buy").json() == {"stock": 1}
+    add_copies("emma", 2)
+    assert Client().post("/books/emma/borrow").json() == {"copies": 1}
     asyncio.run(app.run_calls())
-    assert (notes.get(1).text, [message.subject for message in mail.outbox]) == ("hello", ["nothing is sold out"])
+    assert (notes.get(1).text, [message.subject for message in mail.outbox]) == ("hello", ["Please order nothing"])
     assert "comes back" not in caplog.text
 """
 SETTINGS = """
-MIDDLEWARE = ["shop.middleware.count_requests"]
-EMAIL_BACKEND = "django.core.mail.backends.locmem.EmailBackend"
+MIDDLEWARE = ["library.middleware.count_requests"]
 """
 WITH_MIDDLEWARE = [PROJECTS["django"][0] + NOTES, PROJECTS["django"][1], PROJECTS["django"][2] + SETTINGS, MIDDLEWARE]
 PROJECTS["middleware-after-a-script"] = [*WITH_MIDDLEWARE, MIDDLEWARE_TEST.replace("FIRST", "notes.count()")]
@@ -107,11 +140,64 @@ def save(files, directory):
         path.write_text(code)
 
 
-def test_the_requests_get_the_responses_that_are_shown(client):
-    lines = example(TABLES, "library-requests").splitlines()
+@pytest.mark.parametrize(
+    "session",
+    [example(TABLES, "library-requests"), example(page("guide/calling-services"), "library-retry")],
+    ids=["tables", "retry"],
+)
+def test_the_requests_get_the_responses_that_are_shown(client, session):
+    lines = session.splitlines()
     for command, response in zip(lines[::2], lines[1::2], strict=True):
-        path = command.partition(":8000")[2].rstrip("'")
-        assert client.request("POST" if "POST" in command else "GET", path).text == response
+        *options, url = shlex.split(command)
+        headers = dict(option.split(": ") for option in options if ": " in option)
+        assert client.request("POST" if "POST" in options else "GET", f"http://{url}", headers=headers).text == response
+
+
+def test_a_stored_response_is_only_for_the_same_user(client):
+    def post(user):
+        return client.post("/members?name=ann&email=a", headers={"Idempotency-Key": "one", "Authorization": user})
+
+    assert post("ann").status_code == 201
+    assert post("ann").headers["Idempotent-Replayed"] == "true"
+    assert post("eve").status_code == 422
+
+
+def test_a_socket_follows_a_record(client):
+    with client.websocket_connect("/members/ann/socket") as socket:
+        assert socket.receive_json() == {}
+        join(client, "ann")
+        assert socket.receive_json()["email"] == "ann@example.com"
+        client.post("/books/emma/borrow?name=ann")
+        assert socket.receive_json()["borrowed"] == 1
+
+
+def test_the_feed_resumes_from_its_copy(synod_cell, library):
+    exec(example(page("guide/changes"), "resume"), vars(library))
+
+    @library.app.transaction
+    async def replace_members(name):
+        await library.members.delete("ann")
+        await library.members.add(library.Member(name=name, email=f"{name}@example.com"))
+
+    async def copy(db, name):
+        async with library.app:
+            await replace_members(name)
+            copying = asyncio.create_task(library.copy_members(db))
+            await asyncio.sleep(0)  # it creates the table
+            rows = [(f"/members/{name}", f"{name}@example.com")]
+            await wait_until(lambda: db.execute("SELECT key, email FROM members").fetchall() == rows, "the copy")
+        await copying
+
+    with contextlib.closing(sqlite3.connect(":memory:")) as db:
+        for name in ("ann", "bob"):
+            asyncio.run(copy(db, name))
+
+
+def test_another_origin_sees_the_responses_of_synod_itself(synod_cell, library):
+    with TestClient(library.site, headers={"Origin": "https://library.example"}) as client:
+        join(client, "ann")
+        response = client.post("/members?name=bob&email=b", headers={"Idempotency-Key": "x" * 2000})
+    assert (response.status_code, response.headers["Access-Control-Allow-Origin"]) == (400, "https://library.example")
 
 
 def test_only_one_member_gets_a_book(client):

@@ -20,9 +20,10 @@ from _docs import example, page, printed, rows
 from _forks import started
 from synod.framework.service.asgi import _problems
 
-SERVICES = page("guide/services")
+KEYS = page("guide/keys")
 CALLING = page("guide/calling-services")
-SHOP = example(SERVICES, "shop")
+STORE = example(page("guide/state"), "state-store")
+LIBRARY = example(page("guide/tables"), "library")
 
 
 def run(code, directory, environment=None):
@@ -34,47 +35,45 @@ def run(code, directory, environment=None):
 
 
 @pytest.mark.slow
-def test_the_first_example_runs_with_the_command_below_it(tmp_path):
+def test_the_example_of_state_runs_with_the_command_below_it(tmp_path):
     """Two instances, and an answer that continues from one request to the next, at each of them."""
-    (tmp_path / "shop.py").write_text(SHOP)
+    (tmp_path / "store.py").write_text(STORE)
     (port,) = free_ports(1)
-    command = [sys.executable, "-m", "synod", "run", "shop:app", "--instances", "2", "--port", str(port)]
+    command = [sys.executable, "-m", "synod", "run", "store:app", "--instances", "2", "--port", str(port)]
     environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
     with started(command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE) as running:
         try:
             assert running.stdout.readline().startswith(b"2 instances at")
             for stock in (1, 2, 3):
-                asked = urllib.request.Request(f"http://127.0.0.1:{port}/items/sku-17", method="POST")
+                asked = urllib.request.Request(f"http://127.0.0.1:{port}/items/sku-17?count=1", method="POST")
                 with urllib.request.urlopen(asked, timeout=30) as answer:
-                    assert json.load(answer) == {"sku": "sku-17", "stock": stock}
+                    assert json.load(answer) == {"stock": stock}
             with ThreadPoolExecutor(4) as pool:
-                url = f"http://127.0.0.1:{port}/items/sku-17"
+                url = f"http://127.0.0.1:{port}/items/sku-17?count=1"
                 assert set(pool.map(lambda _: httpx2.post(url, timeout=30).status_code, range(12))) == {200}
             for _ in range(8):  # each is a new connection, which either instance may take
                 with urllib.request.urlopen(f"http://127.0.0.1:{port}/items/sku-17", timeout=30) as answer:
-                    assert json.load(answer) == {"sku": "sku-17", "stock": 15}
+                    assert json.load(answer) == {"stock": 15}
         finally:
             running.terminate()
 
 
 @pytest.mark.slow
-def test_the_callers_reach_the_service_that_their_section_starts(tmp_path):
-    """Both examples find the instances only in a cell that they share, so the section must name one."""
+def test_the_caller_reaches_the_service_that_its_section_starts(tmp_path):
+    """The client finds the instances only in a shared cell, so the section must name one."""
     section = CALLING.partition("## Call a service from Python\n")[2].partition("\n## ")[0]
     assert "export SYNOD_CELL=" in section
-    awaiting, blocking = example(section, "transport"), example(section, "blocking")
-    (tmp_path / "shop.py").write_text(SHOP)
+    client = example(section, "transport")
+    (tmp_path / "library.py").write_text(LIBRARY)
     (port,) = free_ports(1)
-    command = [sys.executable, "-m", "synod", "run", "shop:app", "--port", str(port)]
+    command = [sys.executable, "-m", "synod", "run", "library:app", "--port", str(port)]
     with synod.local() as cell:
         environment = {**os.environ, "PYTHONUNBUFFERED": "1", "SYNOD_CELL": cell.hosts}
         with started(command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE) as running:
             try:
                 assert running.stdout.readline().startswith(b"1 instance")
-                done = run(f"exec({awaiting!r}, {{}})\nexec({blocking!r}, {{}})", tmp_path, environment)
-                assert (done.returncode, done.stdout.splitlines()) == (0, printed(awaiting)), done.stderr
-                with urllib.request.urlopen(f"http://127.0.0.1:{port}/items/sku-42", timeout=30) as answer:
-                    assert json.load(answer)["stock"] == 2
+                done = run(client, tmp_path, environment)
+                assert (done.returncode, done.stdout.splitlines()) == (0, printed(client)), done.stderr
             finally:
                 running.terminate()
 
@@ -82,26 +81,15 @@ def test_the_callers_reach_the_service_that_their_section_starts(tmp_path):
 @pytest.mark.usefixtures("synod_cell")
 def test_the_marked_route_answers():
     """The example has its imports and its service."""
-    exec(example(page("guide/calling-services"), "chat"), names := {})
+    exec(example(KEYS, "chat"), names := {})
     with TestClient(names["app"]) as client:
         assert client.post("/chats/7/run?words=1").text == "word 0\n"
         assert client.post("/chats/7/cancel").json() == "cancelled"
 
 
-@pytest.mark.usefixtures("synod_cell")
-def test_the_middleware_fits_into_the_first_example(tmp_path, monkeypatch):
-    """It replaces the last line, and needs no other package."""
-    monkeypatch.chdir(tmp_path)
-    exec(SHOP.rstrip().rpartition("\n")[0] + "\n" + example(SERVICES, "cors"), names := {})
-    with TestClient(names["app"]) as client:
-        answer = client.post("/items/sku-17", headers={"Origin": "https://shop.example"})
-    assert answer.json() == {"sku": "sku-17", "stock": 1}
-    assert answer.headers["Access-Control-Allow-Origin"] == "https://shop.example"
-
-
 def test_the_functions_run_when_pasted(tmp_path):
     """Without a cell, in one process."""
-    done = run(example(CALLING, "billing"), tmp_path)
+    done = run(example(KEYS, "billing"), tmp_path)
     assert (done.returncode, done.stdout) == (0, "{'order': 'o-17', 'paid': 500}\n"), done.stderr
 
 

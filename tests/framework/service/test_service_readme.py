@@ -1,4 +1,4 @@
-"""The examples in the guides to keyed requests, load balancing and service discovery run when they are pasted."""
+"""The examples in the guide to load balancing and service discovery run when they are pasted."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ import pytest
 from bench.peers import free_ports
 
 import synod
-from _docs import ROOT, example, page, printed
+from _docs import ROOT, example, page
 
 needs_fastapi = pytest.mark.skipif(
     importlib.util.find_spec("fastapi") is None,
     reason="`make test-lowest` and `make test-newest` do not install FastAPI",
 )
 
-KEYED, BALANCING = page("guide/keyed-requests"), page("guide/load-balancing")
+BALANCING = page("guide/load-balancing")
 INVENTORY = ROOT / "examples" / "inventory.py"
 
 
@@ -40,23 +40,6 @@ def run(code: str, directory: Path, environment: dict[str, str] | None = None) -
     done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, timeout=60)
     assert (done.returncode, done.stderr) == (0, "")
     return done.stdout.splitlines()
-
-
-def test_a_service_of_functions_runs_when_pasted(tmp_path):
-    """In an empty directory it runs, prints the documented output, and exits."""
-    code = example(KEYED, "functions")
-    assert run(code, tmp_path) == printed(code)
-
-
-@needs_fastapi
-def test_the_http_service_runs_when_pasted(tmp_path, environment):
-    """The middleware locks the key, and passes the fencing token to the route."""
-    ask = """
-from starlette.testclient import TestClient
-with TestClient(app) as client:
-    print(client.put("/items/sku-17").json()["token"] > 0)
-"""
-    assert run(example(KEYED, "middleware") + ask, tmp_path, environment) == ["True"]
 
 
 @needs_fastapi

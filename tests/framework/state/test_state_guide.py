@@ -1,44 +1,66 @@
-"""The examples in the guide to state run when they are pasted, and respond as its terminal sessions show."""
+"""The examples in the guide to state run when they are pasted, and respond as its terminal session shows."""
 
-import asyncio
-import re
-import shlex
 import sys
+from dataclasses import dataclass
 from types import ModuleType
 
 import pytest
 from starlette.testclient import TestClient
 
-from _docs import example, page, rows
-from synod.framework.service.asgi import _problems
+import synod
+from _docs import example, page
 
 GUIDE = page("guide/state")
 
 
 @pytest.fixture
-def shop(synod_cell, monkeypatch):
-    monkeypatch.setitem(sys.modules, "shop", module := ModuleType("shop"))
-    for name in ("state-shop", "state-save", "state-others", "state-types"):
+def store(synod_cell, monkeypatch):
+    monkeypatch.setitem(sys.modules, "store", module := ModuleType("store"))
+    for name in ("state-store", "state-atomic", "state-view"):
         exec(example(GUIDE, name), vars(module))
     return module
 
 
-def test_the_requests_get_the_responses_that_are_shown(shop):
-    shown = re.findall(r"^\$ curl (.*)\n(.*)$", GUIDE + page("guide/idempotency"), flags=re.MULTILINE)
-    with TestClient(shop.app) as client:
-        for command, output in shown:
-            *options, url = shlex.split(command)
-            headers = dict(option.split(": ") for option in options if ": " in option)
-            assert client.request("POST" if "POST" in options else "GET", url, headers=headers).text == output
-        assert client.post("/items/sku-17/unlock?code=1").status_code == 403
-        assert client.get("/items/sku-17").json() == {"stock": 7, "failures": 1}
-        assert client.get("/stock").json() == {"/items/sku-17": 7}
-        client.put("/items/sku-17/price?price=1.10")
-        assert client.get("/items/sku-17").json() == {"stock": 7, "failures": 1, "price": "1.10"}
-        asyncio.run(shop.discontinue("sku-17"))
-        assert client.get("/stock").json() == {}
+def restock(client, **counts):
+    for sku, count in counts.items():
+        assert client.post(f"/items/{sku}?count={count}").is_success
 
 
-def test_each_status_that_state_causes_is_listed():
-    known = set(re.findall(r"^    (\d{3}) .* state\b", _problems.__doc__, flags=re.MULTILINE))
-    assert {row[0] for row in rows(GUIDE, "state-problems")} == known
+def test_the_requests_get_the_responses_that_are_shown(store):
+    lines = example(GUIDE, "state-requests").splitlines()
+    with TestClient(store.app) as client:
+        for command, response in zip(lines[::2], lines[1::2], strict=True):
+            path = command.partition(":8000")[2].rstrip("'")
+            assert client.request("POST" if "POST" in command else "GET", path).text == response
+
+
+def test_an_order_takes_all_of_its_items_or_none(store):
+    with TestClient(store.app) as client:
+        restock(client, tea=5, jam=1)
+        assert [client.post("/orders", json=["tea", "jam"]).status_code for _ in range(2)] == [200, 409]
+        assert [client.get(f"/items/{sku}").json() for sku in ("tea", "jam")] == [{"stock": 4}, {"stock": 0}]
+
+
+def test_the_view_lists_the_lowest_stock_first(store, caplog):
+    with TestClient(store.app) as client:
+        restock(client, jam=7, tea=2, oil=10)
+        listed = client.get("/low-stock").json()
+        assert (list(listed["items"]), listed["next"]) == (["/items/tea", "/items/jam"], None)
+        assert client.get("/low-stock?after=x").status_code == 400
+    assert "no fitting index" not in caplog.text
+
+
+async def test_a_table_over_the_same_keys_needs_no_conversion(store):
+    """The last step of the move: a release with neither `key=` nor keyed functions finds the records."""
+
+    @dataclass
+    class Item:
+        sku: str
+        stock: int = 0
+
+    async with store.app:
+        await store.take("tea", -5)
+    app = synod.Service("store")
+    items = app.table("/items/{sku}", Item)
+    async with app:
+        assert await items.find() == [Item("tea", 5)]

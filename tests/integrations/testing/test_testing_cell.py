@@ -233,15 +233,7 @@ def test_tests_do_not_leak_into_each_other(tmp_path: Path) -> None:
     assert "afterwards: local" in done.stdout
 
 
-GUIDE_EXAMPLES = (
-    "testing-shop",
-    "testing-test-shop",
-    "testing-stock",
-    "testing-test-stock",
-    "testing-concurrent",
-    "testing-schedule",
-    "testing-expire",
-)
+GUIDE_EXAMPLES = ("testing-schedule", "testing-expire")
 """The examples of docs/guide/testing.md. Each starts with a comment that has its file name."""
 
 RECONNECT = """
@@ -257,8 +249,13 @@ def test_the_lock_survives_a_reconnect(synod_cell):
 
 SHARED_SERVICE = """
 import pytest
+import synod
+from fastapi import FastAPI
 from fastapi.testclient import TestClient
-from stock import app
+
+api = FastAPI()
+api.post("/items/{sku}")(lambda sku: None)
+app = synod.Service("stock", api, key="/items/{sku}")
 
 @pytest.fixture(scope="module")
 def client(synod_cell_module):
@@ -310,7 +307,7 @@ def test_the_plugin_leaves_other_tests_alone(options: list[str], tmp_path: Path)
     """It loads nothing until the fixture is used, warns of nothing, and needs no other plugin.
 
     pytest does not compile synod's modules in its own way, which would take seconds in each run. The examples of
-    docs/guide/testing.md pass as well: two of them are the programs that they test, and the probe has two tests.
+    docs/guide/testing.md pass as well. Each file has one test, and the probe has two.
     """
     examples = [example(page("guide/testing"), name).removeprefix("# ").split("\n", 1) for name in GUIDE_EXAMPLES]
     examples += [("test_partition.py", RECONNECT), ("test_stock_module.py", SHARED_SERVICE)]
@@ -322,5 +319,5 @@ def test_the_plugin_leaves_other_tests_alone(options: list[str], tmp_path: Path)
         cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr
-    assert f"{len(examples)} passed" in done.stdout
+    assert f"{len(examples) + 2} passed" in done.stdout
     assert "warning" not in done.stdout

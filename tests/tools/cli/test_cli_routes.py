@@ -3,15 +3,15 @@
 import json
 import re
 import sys
-from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
+from _docs import example, page
 from synod.tools.cli._app import app
 
-GUIDE = (Path(__file__).parents[3] / "docs" / "guide" / "keys.md").read_text()
-EXAMPLE = re.search(r"```python\n(# store\.py.*?)```", GUIDE, flags=re.DOTALL)[1]
+GUIDE = page("guide/keys")
+EXAMPLE = example(GUIDE, "store")
 FORGOTTEN = '\nprint("imported")\napi.post("/users/{name}")(lambda name: None)\n'
 
 

@@ -180,6 +180,11 @@ class Process:
 class Simulation:
     """One simulation run. Your scenario function receives it, and uses it to start processes and register checks.
 
+    Recipes, tasks, `asyncio.sleep` and `asyncio.timeout` run unchanged. Use `world.now` and `world.rng`, because the real
+    clock and an unseeded `random` make a run unrepeatable. Threads of `asyncio.to_thread` and `run_in_executor` take turns
+    with the simulator, and may wait only with `world.sleep`. anyio's threads are not simulated. Processes can connect to
+    each other with `create_server` and `create_connection`. Subprocesses, files and TLS raise `NotImplementedError`.
+
     Example:
         ```python
         def scenario(world: Simulation) -> None:

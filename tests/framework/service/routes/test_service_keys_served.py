@@ -9,12 +9,12 @@ from unittest import mock
 import httpx2
 import litestar
 import pytest
-from fastapi import Depends, FastAPI, Header
+from fastapi import Depends, FastAPI, Header, WebSocket
+from fastapi.responses import StreamingResponse
 from fastapi.testclient import TestClient
 from starlette.middleware.gzip import GZipMiddleware
 
 import synod
-from _docs import example, page
 from client.client_systems import wait_until
 from synod.framework.service.owned_keys.hosting import _lifespan
 from synod.framework.service.owned_keys.writes import _unprotected
@@ -236,10 +236,24 @@ def test_a_task_of_the_lifespan_can_call_a_function_and_the_lifespan_cannot(loca
     assert results == ["/orders/5"]
 
 
-def test_the_websocket_of_the_guide_streams_a_keyed_request(local_hosts, monkeypatch):
-    monkeypatch.setenv("SYNOD_CELL", local_hosts)
-    names = {}
-    exec(example(page("guide/calling-services"), "talk"), names)
-    with TestClient(names["app"]) as client, client.websocket_connect("/chats/a/socket") as socket:
-        socket.send_text("one two")
+def test_a_websocket_streams_a_keyed_request_through_a_transport(local_hosts, unique):
+    """A WebSocket has no key, so the docstring of `synod.writes` recommends this."""
+    api = FastAPI()
+    service = synod.Service(unique, api, cell=local_hosts)
+
+    @api.post("/chats/{chat}/run")
+    @synod.writes(busy="refuse")
+    async def run(chat: str):
+        return StreamingResponse(iter(["one\n", "two\n"]))
+
+    @api.websocket("/chats/{chat}/socket")
+    async def talk(chat: str, socket: WebSocket):
+        await socket.accept()
+        async with httpx2.AsyncClient(transport=synod.Transport(service.cell)) as http:
+            async with http.stream("POST", f"http://{unique}/chats/{chat}/run") as response:
+                async for line in response.aiter_lines():
+                    await socket.send_json({"line": line})
+            await socket.send_json({"status": response.status_code})
+
+    with TestClient(service) as client, client.websocket_connect("/chats/a/socket") as socket:
         assert list(iter(socket.receive_json, {"status": 200})) == [{"line": "one"}, {"line": "two"}]

@@ -364,24 +364,3 @@ async def test_a_watch_with_a_wildcard_points_to_changes(caplog):
 
 async def open_account(name: str):
     pass
-
-
-async def test_the_consumer_of_the_guide_resumes():
-    app = synod.Service("game", state=True)
-
-    @app.writes(key="/players/{name}")
-    async def put(name: str, score: int):
-        synod.state().update(score=score) if score else synod.state().clear()
-
-    exec(example(page("guide/changes"), "resume"), names := {"app": app})
-    with contextlib.closing(sqlite3.connect(":memory:")) as db:
-        for ann, bob, rows in (1, 0, [("/players/ann", 1)]), (0, 2, [("/players/bob", 2)]):
-            async with app:
-                await put("ann", ann)
-                await put("bob", bob)
-                copying = asyncio.create_task(names["copy_scores"](db))
-                await asyncio.sleep(0)  # it creates the table
-                await wait_until(
-                    lambda rows=rows: db.execute("SELECT key, score FROM scores").fetchall() == rows, "the copy"
-                )
-            await copying

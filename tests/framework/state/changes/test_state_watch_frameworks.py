@@ -24,14 +24,12 @@ from starlette.testclient import TestClient
 
 import synod
 from _cells import clean_environment
-from _docs import example, page
 from _forks import started
 from client.client_systems import PATIENCE_S, wait_until
 from framework.django_urls import urls
+from framework.state.changes.live_guide import CODE
 from synod.base import QuotaExceeded
 from synod.framework.state.changes import _watchers
-
-CODE = "\n".join(example(page("guide/timers-and-messages"), name) for name in ("sse", "websocket"))
 
 
 @pytest.fixture
@@ -46,20 +44,22 @@ def with_fastapi(guide, _urls):
 
 def with_starlette(guide, _urls):
     async def live(request):
-        return await guide["live"](request.path_params["sku"])
+        return await guide["live"](request.path_params["name"])
 
     async def live_socket(socket):
-        await guide["live_socket"](socket.path_params["sku"], socket)
+        await guide["live_socket"](socket.path_params["name"], socket)
 
-    return Starlette(routes=[Route("/items/{sku}/live", live), WebSocketRoute("/items/{sku}/socket", live_socket)])
+    return Starlette(
+        routes=[Route("/members/{name}/live", live), WebSocketRoute("/members/{name}/socket", live_socket)]
+    )
 
 
 def with_litestar(guide, _urls):
-    @litestar.get("/items/{sku:str}/live")
+    @litestar.get("/members/{name:str}/live")
     async def live() -> Stream:
-        return Stream(guide["events"]("/items/a"), media_type="text/event-stream")
+        return Stream(guide["events"]("/members/a"), media_type="text/event-stream")
 
-    @litestar.websocket("/items/{sku:str}/socket")
+    @litestar.websocket("/members/{name:str}/socket")
     async def live_socket(socket: litestar.WebSocket) -> None:
         await guide["live_socket"]("a", socket)
 
@@ -67,23 +67,23 @@ def with_litestar(guide, _urls):
 
 
 def with_django(guide, urls):
-    async def live(request, sku):
-        return StreamingHttpResponse(guide["events"](f"/items/{sku}"), content_type="text/event-stream")
+    async def live(request, name):
+        return StreamingHttpResponse(guide["events"](f"/members/{name}"), content_type="text/event-stream")
 
-    urls.urlpatterns = [path("items/<sku>/live", live)]
+    urls.urlpatterns = [path("members/<name>/live", live)]
     return ASGIHandler()
 
 
 @contextlib.asynccontextmanager
 async def sse(port):
-    url = f"http://127.0.0.1:{port}/items/a/live"
+    url = f"http://127.0.0.1:{port}/members/a/live"
     async with httpx2.AsyncClient(timeout=PATIENCE_S) as client, client.stream("GET", url) as response:
         yield (line[5:].replace(" ", "") async for line in response.aiter_lines() if line.startswith("data:"))
 
 
 @contextlib.asynccontextmanager
 async def websocket(port):
-    async with websockets.connect(f"ws://127.0.0.1:{port}/items/a/socket") as socket:
+    async with websockets.connect(f"ws://127.0.0.1:{port}/members/a/socket") as socket:
         yield aiter(socket)
 
 
@@ -94,12 +94,12 @@ async def websocket(port):
 )
 async def test_a_client_gets_changes_and_its_disconnection_releases_the_key(make, view, guide, urls, monkeypatch):
     monkeypatch.setattr(_watchers, "WATCHED_KEYS_MAX", 1)
-    app = guide["app"] = synod.Service("shop", make(guide, urls), key="/items/{sku}", state=True)
-    restock = app.writes(key="/items/{sku}")(guide["restock"])
+    app = guide["app"] = synod.Service("library", make(guide, urls), key="/members/{name}", state=True)
+    borrow = app.writes(key="/members/{name}")(guide["borrow"])
 
     async def is_released():
         with contextlib.suppress(QuotaExceeded):
-            return await anext(app.watch("/items/b")) == {}
+            return await anext(app.watch("/members/b")) == {}
 
     [port] = free_ports(1)
     server = uvicorn.Server(uvicorn.Config(app, port=port, log_config=None, ws="websockets-sansio"))
@@ -108,8 +108,8 @@ async def test_a_client_gets_changes_and_its_disconnection_releases_the_key(make
         await wait_until(lambda: server.started, "the server")
         async with view(port) as states:
             assert await anext(states) == "{}"
-            await restock("a")
-            assert await anext(states) == '{"stock":1}'
+            await borrow("a")
+            assert await anext(states) == '{"borrowed":1}'
             assert not await is_released()
         await wait_until(is_released, "the release of the key")
     finally:
@@ -121,11 +121,11 @@ async def test_a_client_gets_changes_and_its_disconnection_releases_the_key(make
 def test_a_test_client_watches_through_a_websocket(guide, has_lifespan):
     client = TestClient(guide["app"])
     with client if has_lifespan else contextlib.nullcontext():
-        for stock in (1, 2):
-            with client.websocket_connect("/items/a/socket") as socket:
-                assert socket.receive_json().get("stock", 0) == stock - 1
-                client.post("/items/a")
-                assert socket.receive_json() == {"stock": stock}
+        for borrowed in (1, 2):
+            with client.websocket_connect("/members/a/socket") as socket:
+                assert socket.receive_json().get("borrowed", 0) == borrowed - 1
+                client.post("/members/a")
+                assert socket.receive_json() == {"borrowed": borrowed}
                 if not has_lifespan:
                     socket.portal.call(guide["app"].close)
 

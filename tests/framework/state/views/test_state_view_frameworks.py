@@ -30,26 +30,6 @@ from synod.framework.state.views import SqliteViews
 pytestmark = pytest.mark.usefixtures("synod_cell")
 
 
-def test_the_guide(monkeypatch, caplog):
-    guide = page("guide/lists")
-    monkeypatch.setitem(sys.modules, "house", house := ModuleType("house"))
-    exec(example(guide, "house"), vars(house))
-    with TestClient(house.app) as client:
-        for name, day in {"late": 2, "soon": 1}.items():
-            client.put(f"/auctions/{name}", json={"ends_at": f"2030-01-0{day}", "price": 99 + day, "bidders": ["ann"]})
-        listed = client.get("/auctions").json()
-        assert (list(listed["auctions"]), listed["next"]) == (["/auctions/soon", "/auctions/late"], None)
-        assert [len(client.get(f"/auctions?{query}").json()["auctions"]) for query in ("bidder=ann", "bidder=bo")] == [
-            2,
-            0,
-        ]
-        assert client.get("/auctions?after=x").status_code == 400
-        lines = example(guide, "queries").splitlines()
-        mine, priced, count = (asyncio.run(eval(line.removeprefix("await "), vars(house))) for line in lines)
-        assert (len(mine.items), mine.items, count) == (2, priced.items[::-1], 2)
-    assert "no fitting index" not in caplog.text
-
-
 @dataclass
 class Item:
     stock: int = 0
