@@ -13,6 +13,7 @@ from ._finding import LEVELS, Finding
 from ._jobs import job_findings
 from ._machines import machines
 from ._members import CellView
+from ._models import model_findings
 from ._observations import Observations
 from ._services import refusal_findings, service_findings
 from ._sites import edge_sites
@@ -81,6 +82,7 @@ def diagnose(seen: Observations) -> Diagnosis:
         *service_findings(seen.services, seen.now_ms),
         *job_findings(seen.jobs, seen.now_ms),
         *_applications.state(seen),
+        *model_findings(seen.models),
         *call_findings(seen.calls),
         *_upkeep.state_outside_backups(cell, seen),
         *seen.reported,

@@ -385,6 +385,16 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
             "The cell is backed up, but a service keeps its state in PostgreSQL, which those backups do not contain.",
             "Back up the database too.",
         ),
+        "state-model-misfit": Kind(
+            ("warning",),
+            "A stored record does not fit the model of its table or view in the running release.",
+            "Make the model accept the record, or repair the records that `synod state NAME --check` lists.",
+        ),
+        "state-release-refused": Kind(
+            ("warning",),
+            "Within the last hour, a release could not start, because stored records do not fit the new model of a table.",
+            "Correct the model, convert the records, or allow the release with `synod state NAME --accept-release`.",
+        ),
         "state-limit": Kind(
             ("warning", "critical"),
             "A service's state is at 80% of a limit, or its stored responses are at 50%. It is critical from 99%. "

@@ -73,6 +73,7 @@ class Observations:
         jobs: as the dashboard lists them.
         state: the usage and limits of each service's state, as the dashboard lists them.
         calls: each service's stored calls, as the dashboard lists them.
+        models: the tables and views that a stored record does not fit.
         reported: what a replica has diagnosed. The command does not read the tree, and takes the findings about it from here.
         why_no_tree: why the observer has not seen the tree; empty if it has.
         chroot: to which the checks of the tree are limited; empty for the whole tree.
@@ -105,3 +106,4 @@ class Observations:
     denied: Sequence[str] = ()
     uses_secret: bool = False
     refusals: Sequence[Document] = ()
+    models: Sequence[Document] = ()

@@ -37,6 +37,7 @@ from ._history import History
 from ._lock_troubles import deadlocks, long_waits
 from ._locks import LockScan, LockScanner, Queue, VisibleLocks, described, queue_at
 from ._losses import Losses
+from ._models import model_misfits
 from ._refusals import refusals
 from ._replicas import own_probe, replica_rows, site_rows
 from ._result_cache import KEPT_S, ResultCache
@@ -248,6 +249,16 @@ async def calls_list(view: AuthorizedView, shared: DashboardState) -> EncodedDoc
     return await shared.results.get(("calls", *view.key), make)
 
 
+async def _misfits(view: AuthorizedView, shared: DashboardState) -> EncodedDocument:
+    chroots = (await _chroots(view, shared)).by_list["services"]
+
+    async def make(time_slice: TimeSlice) -> EncodedDocument:
+        noting = view.noting_denials()
+        return _write({"models": await model_misfits(noting, time_slice, chroots), "is_partial": bool(noting.denied)})
+
+    return await shared.results.get(("misfits", *view.key), make)
+
+
 async def state_list(view: AuthorizedView, shared: DashboardState) -> list[Document]:
     """Return the usage and the limits of all state, for the metrics."""
     rows: list[Document] = (await _list("state", view, shared)).document["state"]
@@ -353,8 +364,8 @@ async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> 
     tls = status["tls"]
     lists = {name: (await _list(name, view, shared)).document for name in ("services", "jobs", "state")}
     denied = ["locks"] * visible.is_partial + [name for name, one in lists.items() if one["is_partial"]]
-    calls = (await calls_list(view, shared)).document
-    if calls["is_partial"] and "state" not in denied:
+    calls, misfits = (await calls_list(view, shared)).document, (await _misfits(view, shared)).document
+    if (calls["is_partial"] or misfits["is_partial"]) and "state" not in denied:
         denied.append("state")
     chroots, noting = await _chroots(view, shared), view.noting_denials()
     has_all_chroots, refusing = chroots.is_complete, refusals(noting, chroots.by_list["services"])
@@ -373,6 +384,7 @@ async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> 
             jobs=jobs,
             state=lists["state"]["state"],
             calls=calls["calls"],
+            models=misfits["models"],
             chroot=text(view.chroot),
             is_chroot_missing=view.is_chroot_missing,
             has_all_chroots=has_all_chroots,

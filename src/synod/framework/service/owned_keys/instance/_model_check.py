@@ -63,6 +63,7 @@ class ModelCheck:
         self._ownership, self._store, self._models = ownership, store, list(models)
         self._cell, self._service = store.locator.cell, store.locator.name
         self._is_stale = True
+        self._sample_size: int | None = None  # how many records the latest search has tried, if it left some out
         self._task: asyncio.Task[None] | None = None
 
     async def check(self) -> None:
@@ -76,6 +77,11 @@ class ModelCheck:
             new = [_blaming(model, old) for model in models if model.published.digest not in old.accepted]
             blamed = await self._search(new, RECORDS_MAX)
             if not (refused := [model for model in blamed if model.is_table and model.misfit]):
+                if self._sample_size is not None:
+                    _warn(
+                        f"{self._service}: this release was checked against a sample of {self._sample_size:,} records. To "
+                        f"check all of them, run `synod state {self._service} --check`."
+                    )
                 found = {model.digest: model.misfit for model in blamed}
                 models = [_with(model, found.get(model.published.digest, model.published.misfit)) for model in models]
                 checked = await self._search(models, 0)
@@ -185,14 +191,18 @@ class ModelCheck:
                 found[number] = misfit
             elif count or example:  # a repaired example may have had relatives
                 counts[number] = RECORDS_MAX if example else count
+        self._sample_size = 0
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CHECK_S):
-                keys = await self._sample([(models[number].published.shape, size) for number, size in counts.items()])
+                keys, is_all = await self._sample([(models[at].published.shape, size) for at, size in counts.items()])
                 pages = [[some[at : at + _PAGE] for at in range(0, len(some), _PAGE)] for some in keys]
                 for turn in zip_longest(*pages):  # a large table must not use up the time of a small one
                     for number, page in zip(counts, turn, strict=True):
-                        if page and number not in found and (misfit := await self._first(models[number].check, page)):
-                            found[number] = misfit
+                        if page and number not in found:
+                            if misfit := await self._first(models[number].check, page):
+                                found[number] = misfit
+                            self._sample_size += len(page)
+                self._sample_size = None if is_all else self._sample_size
         return [model.published._replace(misfit=found.get(number)) for number, model in enumerate(models)]
 
     async def _first(self, check: Checker, keys: list[str]) -> RecordMisfit | None:
@@ -201,10 +211,11 @@ class ModelCheck:
                 return RecordMisfit(key, shortened(reason, 300), zlib.crc32(state))
         return None
 
-    async def _sample(self, wanted: list[tuple[str, int]]) -> list[list[str]]:
-        """Return up to a number of keys for each shape. Only names are listed, so other keys cost little."""
+    async def _sample(self, wanted: list[tuple[str, int]]) -> tuple[list[list[str]], bool]:
+        """Return up to a number of keys for each shape, and whether there are no more. Other keys cost only their names."""
         samples = [(pattern_of([shape]).fullmatch, size, list[str]()) for shape, size in wanted]
         prefix = os.path.commonprefix([shape.partition("{")[0].removesuffix("/") for shape, _ in wanted])  # noqa: RUF071 -- not paths
+        is_all = not wanted
         if wanted:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(CHECK_S / 2):
@@ -213,8 +224,11 @@ class ModelCheck:
                             keys.extend(filter(matches, page) if len(keys) < size else ())
                         if all(len(keys) >= size for _, size, keys in samples):
                             break
+                    is_all = all(len(keys) < size for _, size, keys in samples)
         # The cell sorts the names within a bucket, which would put the oldest IDs first.
-        return [sorted(keys, key=lambda key: zlib.crc32(ascii(key).encode()))[:size] for _, size, keys in samples]
+        return [
+            sorted(keys, key=lambda key: zlib.crc32(ascii(key).encode()))[:size] for _, size, keys in samples
+        ], is_all
 
 
 def _with(model: Model, misfit: RecordMisfit | None) -> Model:

@@ -1,0 +1,96 @@
+"""`synod state NAME --check` and `--accept-release`: whether the stored records fit the models of tables and views."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from typing import TYPE_CHECKING, Any, Final
+
+from synod.base import UserError, printable, shortened
+from synod.formats.state import ModelSchema, pattern_of
+from synod.framework.state import KEYS
+from synod.framework.state.location import Checker, accept_release, checker_of, read_schemas
+from synod.tools.cli._output import print_error
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from synod.framework.state.admin import StateAdmin
+
+_EXAMPLES_MAX: Final = 1000
+"""Of each model, with `--json`."""
+
+_EXAMPLES_SHOWN: Final = 10
+
+
+def load_models(app: str, name: str) -> Sequence[tuple[ModelSchema, Checker]]:
+    """Import an application, and return its tables and views."""
+    from synod.framework.service.owned_keys import models_of
+    from synod.tools.runner import load
+
+    with contextlib.redirect_stdout(sys.stderr):  # the application may print while it is imported
+        service = load(app)[1]
+    if service.name != name:
+        raise UserError(f"{app} is the service {service.name}, not {name}.")
+    if not (models := models_of(service)):
+        raise UserError(f"{app} has no table and no view, so there is nothing to check.")
+    return models
+
+
+async def check(models: Sequence[tuple[ModelSchema, Checker]] | None, admin: StateAdmin) -> tuple[dict[str, Any], str]:
+    """Try every record with the models of an application, or else with the published schemas."""
+    location = await admin.locate()
+    admin.locator.check_finished(location)
+    rows, uses_code = await admin.rows(location), models is not None
+    if models is None:
+        models = await _published(admin)
+    results: list[dict[str, Any]] = [
+        {"template": model.template, "kind": "table" if model.is_table else "view", "model": model.model}
+        | {"checked": 0, "misfits": 0, "examples": []}
+        for model, _ in models
+    ]
+    patterns = [pattern_of([model.shape]) for model, _ in models]
+    async for page in admin.pages(rows, KEYS, "checking"):
+        for (_, reason_of), pattern, result in zip(models, patterns, results, strict=True):
+            for row in (row for row in page if pattern.fullmatch(row.key)):
+                result["checked"] += 1
+                if reason := reason_of(row.key, row.value):
+                    result["misfits"] += 1
+                    if result["misfits"] <= _EXAMPLES_MAX:
+                        result["examples"].append({"key": row.key, "reason": shortened(reason, 300)})
+    misfits, lines = sum(result["misfits"] for result in results), []
+    for result in results:
+        verdict = f"{result['misfits']:,} of {result['checked']:,} records do not" if result["misfits"] else ""
+        verdict = verdict or f"all {result['checked']:,} records"
+        lines.append(f"{result['kind']} {result['template']}: {verdict} fit {result['model']}")
+        lines += [f"  {example['key']}: {example['reason']}" for example in result["examples"][:_EXAMPLES_SHOWN]]
+    if misfits:
+        lines.append(
+            "Give a new field a default, or keep the old name or type. Or repair the records, with Table.migrate or "
+            f"`synod state {admin.name} KEY --edit`. --json lists up to {_EXAMPLES_MAX:,} keys of each model."
+        )
+    if not uses_code:
+        lines.append("This used the published schemas. To run the models' own validators too, add --app MODULE:APP.")
+    return {"name": admin.name, "misfits": misfits, "models": results}, "\n".join(map(printable, lines))
+
+
+async def _published(admin: StateAdmin) -> list[tuple[ModelSchema, Checker]]:
+    schemas, _ = await read_schemas(admin.locator.cell, admin.name)
+    if not schemas.models:
+        raise UserError(
+            f"{admin.name} has published no schema. A service does that when it starts with a table or a view, on synod "
+            "0.6.0 or later. To check against the application's code, add --app MODULE:APP."
+        )
+    if schemas.refused:
+        print_error("the latest release was refused, so this checks the one before it. Use --app for the refused one")
+    return [(model, checker_of(model, trusts_code=True)) for model in schemas.models]
+
+
+async def accept(admin: StateAdmin) -> tuple[object, str]:
+    """Let the refused release start."""
+    await admin.locate()
+    templates = [model.template for model in await accept_release(admin.locator.cell, admin.name)]
+    return {"accepted": templates}, printable(
+        f"{admin.name}: the refused release can start now. It cannot load some records of {' and '.join(templates)} "
+        "until they are converted"
+    )
