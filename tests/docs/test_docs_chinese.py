@@ -34,6 +34,7 @@ TRANSLATED = [
             "observers",
             "upgrading",
             "backup",
+            "records",
             "recovery",
             "monitoring",
             "dashboard",

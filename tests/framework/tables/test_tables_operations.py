@@ -109,6 +109,7 @@ def test_records_and_tasks_survive_moves_and_an_import_and_leave_nothing_behind(
     assert sorted((row["arguments"] for row in rows[3:]), key=str) == [{"id": 1}, {"id": 2}, {"id": 3}]
 
     (file := tmp_path / "export").write_text('{"key":"/users/04","state":{"email":"3"}}')
+    synod_cell.connect_blocking().delete("/state/shop/schemas")  # with them, the import itself refuses the duplicate
     assert "has a table with ttl_s, but" in run(state, "shop", "--import", str(file)).stderr
     with TestClient(shop(ttl_s=3600)):
         wait_for(lambda: "such as /users/3 and /users/4." in caplog.text, "the warning")

@@ -77,7 +77,7 @@ def endless_pipe(path: Path) -> Iterator[None]:
 @pytest.mark.parametrize("kind", COMMANDS)
 def test_an_endless_file_is_refused(kind, tmp_path, monkeypatch):
     """Every command stops reading at its limit."""
-    monkeypatch.setattr("synod.tools.cli.state._command._IMPORT_BYTES_MAX", MIB)
+    monkeypatch.setattr("synod.tools.cli.state._import._IMPORT_BYTES_MAX", MIB)
     with endless_pipe(tmp_path / "pipe"):
         said = refusal(kind, tmp_path / "pipe")
     assert ("is not a replica recording" if kind == "recording" else "the limit") in said

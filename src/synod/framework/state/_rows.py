@@ -49,12 +49,12 @@ class Rows(Protocol):
         """Return the state of one key, or None if it has none."""
         ...
 
-    def pages(self, kind: Kind) -> AsyncIterator[list[Row]]:
-        """Yield all rows, some at a time. This is not a snapshot."""
+    def pages(self, kind: Kind, prefix: str = "") -> AsyncIterator[list[Row]]:
+        """Yield all rows, or the keys that start with a prefix, some at a time. This is not a snapshot."""
         ...
 
     async def put(self, kind: Kind, rows: Sequence[Row]) -> None:
-        """Create or replace up to `PAGE_ROWS` rows."""
+        """Create or replace up to `PAGE_ROWS` rows. A key with an empty state is deleted."""
         ...
 
     async def clear(self) -> None:

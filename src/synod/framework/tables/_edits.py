@@ -6,7 +6,7 @@ import hashlib
 from typing import Any
 
 from synod.base import UserError
-from synod.framework.conversion import class_fields, load
+from synod.framework.conversion import DETAILS_SUFFIX, class_fields, load
 from synod.framework.state import EMPTY, Commit, Seen, decode, encode
 
 from ._engine import Engine
@@ -32,7 +32,7 @@ def edited_record(schema: Schema, key: str, data: dict[str, Any]) -> bytes:
 def unknown_fields(schema: Schema, data: dict[str, Any]) -> list[str]:
     """Return the members of a state that are not fields of its table's model."""
     known = {name for field in class_fields(schema.model) for name in (field.name, *field.keys)}
-    return [name for name in data if name.removesuffix(".details") not in known]
+    return [name for name in data if name.removesuffix(DETAILS_SUFFIX) not in known]
 
 
 async def commit_edit(engine: Engine, commit: Commit, *, is_check: bool) -> dict[str, str]:

@@ -122,7 +122,8 @@ JSON_KEYS: Final = {
     "state": (
         "`name`, `store`, `database`, `instances`, `unfinished`, `keys` and `responses`. The last two have "
         "`count`, `count_max`, `bytes` and `bytes_max`; for PostgreSQL without `--database` they are null. "
-        "Without NAME: `states`, a list of these. With KEY: the key's state. With --import: `created`, "
+        "Without NAME: `states`, a list of these. With KEY: the key's state. With a change of KEY: the counts "
+        "`created`, `replaced` and `deleted`, and `changes`, each with `key`, `before` and `after`. With --import: `created`, "
         "`replaced`, `unchanged`, `expired`. With --move-to: `store`, and `moved`: the number of keys, or "
         "null if the state was already there. With --delete or --forget-database: `deleted` or `forgotten`: "
         "the name."

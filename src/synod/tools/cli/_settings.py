@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import getpass
 import json
 import os
-import socket
 import sys
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
@@ -17,6 +15,7 @@ from synod.base import UserError, printable
 from synod.formats.settings import paths
 from synod.system.files import MIB, read_file, read_stream
 
+from ._operator_name import operator_name
 from ._options import Command, Group, argument, cell_options, flag, option
 from ._output import print_json
 
@@ -128,7 +127,9 @@ def set_(
         raise UserError("specify a value, as in discount=10, or --reset discount. Nothing was changed.")
 
     async def change(editor: Editor) -> Version:
-        return await editor.change(values, reset=reset, environment=environment, why=why, by=_me(), force=force)
+        return await editor.change(
+            values, reset=reset, environment=environment, why=why, by=operator_name(), force=force
+        )
 
     _show([_with_editor(cell, timeout, path, change, environment=environment)], as_json=as_json, is_one=True)
 
@@ -162,7 +163,7 @@ def back(path: str, version: int, why: str, cell: str, as_json: bool, timeout: f
     """
 
     async def go_back(editor: Editor) -> Version:
-        return await editor.back_to(version, why=why, by=_me())
+        return await editor.back_to(version, why=why, by=operator_name())
 
     _show([_with_editor(cell, timeout, path, go_back)], as_json=as_json, is_one=True)
 
@@ -185,14 +186,6 @@ def _read(file: str) -> dict[str, Any]:
     except OSError as error:
         raise UserError(f"cannot read {name}: {error.strerror}. Nothing was published.") from None
     return parse_file(data, name)
-
-
-def _me() -> str:
-    """Return the user and the host, for the history."""
-    try:
-        return f"{getpass.getuser()}@{socket.gethostname()}"
-    except (KeyError, OSError):  # a container may run as a user without a name
-        return socket.gethostname()
 
 
 def _scope_warning(environment: str, running: set[str]) -> str:

@@ -22,7 +22,7 @@ from synod.framework.state.admin import StateAdmin, _admin, parse_lines
 from synod.framework.state.cell import _cell_rows
 from synod.framework.state.location import _location, open_store, options_of
 from synod.framework.state.postgres import Database
-from synod.tools.cli.state import _command, _export
+from synod.tools.cli.state import _export, _import
 
 with_postgres = pytest.mark.requires("postgres")
 pytestmark = pytest.mark.slow
@@ -62,8 +62,7 @@ def test_an_import_checks_conflicts_and_limits_before_it_changes_anything(run):
     with shop() as client:
         assert client.post("/items/d").status_code == 507
         assert client.post("/items/b").json() == {"stock": 4}
-        for words in (("--import", "-"), ("--delete", "--yes")):
-            assert "in use by 1 of its instances" in run("shop", *words, stdin=LINES, code=2).stderr
+        assert "in use by 1 of its instances" in run("shop", "--delete", "--yes", code=2).stderr
 
 
 def test_an_import_keeps_expiry(run):
@@ -291,7 +290,7 @@ async def test_an_import_lets_its_session_send_heartbeats(synod_cell):
     async with synod.connect() as cell:
         for value in (b'{"a":10}', b'{"a":2}'):
             rows = [Watched(f"/items/{number}", value) for number in range(3 * _admin.PAGE_ROWS)]
-            await _command._import(rows, StateAdmin(cell, "shop"), [], None, overwrite=True)
+            await _import.import_rows(rows, StateAdmin(cell, "shop"), [], None, overwrite=True)
     assert 0 < longest <= 2 * _admin.PAGE_ROWS
 
 

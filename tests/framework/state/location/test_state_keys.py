@@ -65,7 +65,7 @@ def test_a_removed_key_is_a_warning_and_other_changes_are_silent(synod_cell, cap
 def test_the_guide_renames_keys(synod_cell, tmp_path, caplog):
     posted(release(ITEMS), "/items/a")
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    steps = example(page("guide/state"), "rename")
+    steps = example(page("operations/records"), "rename")
     environment = {**os.environ, "PATH": path, "SYNOD_CELL": synod_cell.hosts}
     subprocess.run(["sh", "-ec", steps], cwd=tmp_path, env=environment, check=True, timeout=120)
     assert posted(release(PRODUCTS), "/products/a") == 2

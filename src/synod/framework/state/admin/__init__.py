@@ -3,6 +3,8 @@
 subject                                     module
 ------------------------------------------  -------------
 import, move and deletion of a whole state  `_admin`
+changes of some keys, live or not           `_changes`
+their checks without an instance            `_offline_checks`
 an edit's way to a running instance         `_handoff`
 the format of an export                     `_lines`
 a state's restore from a backup             `_restore`
@@ -13,17 +15,23 @@ from __future__ import annotations
 
 from ._admin import StateAdmin, state_names
 from ._call_admin import all_calls, drop_call, retry_call
+from ._changes import change_keys, import_live, is_live
 from ._handoff import APPLY_S, EditTaker, submit_edit
 from ._lines import line_of, line_of_call, parse_lines, parse_state
+from ._offline_checks import KeyChange
 from ._restore import StateRestore, is_state_root
 
 __all__ = [
     "APPLY_S",
     "EditTaker",
+    "KeyChange",
     "StateAdmin",
     "StateRestore",
     "all_calls",
+    "change_keys",
     "drop_call",
+    "import_live",
+    "is_live",
     "is_state_root",
     "line_of",
     "line_of_call",

@@ -15,17 +15,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, NoReturn
 
 from synod.base import STATE_PATH, NoNode, QuotaExceeded, UserError, counted
 from synod.client import Cell
 from synod.formats.state import CELL, POSTGRESQL, Location, StoredCall
-from synod.framework.state import CALLS, KEYS, KINDS, PAGE_ROWS, RESPONSES, CallTable, Kind, Progress, Row, Rows
+from synod.framework.state import CALLS, EMPTY, KEYS, KINDS, PAGE_ROWS, RESPONSES, CallTable, Kind, Progress, Row, Rows
 from synod.framework.state.cell import CellRows
 from synod.framework.state.location import Locator, recorded_shapes
 from synod.framework.state.postgres import CallReport, Database, PostgresRows
+
+from ._offline_checks import KeyChange, check_offline
 
 _IMPORT: Final = "--import"
 MOVE: Final = "--move-to"
@@ -54,6 +57,14 @@ class Imported(NamedTuple):
     unchanged: int
     expired: int
     calls: ImportedCalls
+
+
+def refuse_overwrite(name: str, count: int, example: str) -> NoReturn:
+    """Raise the error for an import that would replace keys."""
+    raise UserError(
+        f"{name} already has a different state for {counted(count, 'key')} of the input, such as {example!r}. Nothing "
+        "was imported. To replace them, add --overwrite."
+    )
 
 
 async def state_names(cell: Cell) -> list[str]:
@@ -119,10 +130,10 @@ class StateAdmin:
             )
         return location
 
-    async def has_ttl(self) -> bool:
-        """Return whether the service last used the cell with `state_ttl_s`."""
+    async def ttl_s(self) -> float | None:
+        """Return the `state_ttl_s` with which the service last used the cell."""
         recorded, _ = await self._cell.get(self.locator.layout.root)
-        return recorded[:1].isdigit()
+        return float(found[1]) if (found := re.fullmatch(rb"([0-9]+(?:\.[0-9]+)?) s", recorded)) else None
 
     async def shapes(self) -> set[str]:
         """Return the shapes of the keys that the service last started with; none if they are unknown."""
@@ -171,7 +182,13 @@ class StateAdmin:
             await CallReport(self._cell, self.locator.layout, self._in_database).refresh()
 
     async def import_rows(
-        self, given: Sequence[Row], calls: Sequence[StoredCall] = (), *, overwrite: bool, adds_calls: bool | None = None
+        self,
+        given: Sequence[Row],
+        calls: Sequence[StoredCall] = (),
+        *,
+        overwrite: bool,
+        adds_calls: bool | None = None,
+        warn: Callable[[str], None] = lambda _: None,
     ) -> Imported:
         """Add keys and calls, and keep all others.
 
@@ -179,8 +196,8 @@ class StateAdmin:
         `adds_calls` must say whether to add such calls, unless the state is unused.
 
         Raises:
-            UserError: a key exists with another state, and `overwrite` is False; a call may have been applied; or
-                instances are running.
+            UserError: a key exists with another state, and `overwrite` is False; a record does not fit its table; a
+                call may have been applied; or instances are running.
             QuotaExceeded: the keys or calls would not fit.
         """
         now = time.time()
@@ -206,16 +223,14 @@ class StateAdmin:
                         unchanged += 1
                         del wanted[old.key]
             if replaced and not overwrite:
-                raise UserError(
-                    f"{self.name} already has a different state for {counted(len(replaced), 'key')} of the input, "
-                    f"such as {replaced[0].key!r}. Nothing was imported. To replace them, add --overwrite."
-                )
-            new_calls, call_counts = await self._choose_calls(rows, location, calls, adds_calls=adds_calls)
+                refuse_overwrite(self.name, len(replaced), replaced[0].key)
+            await self._check_records(rows, wanted, replaced, warn)
+            new_calls, call_counts = await self.choose_calls(rows, location, calls, adds_calls=adds_calls)
             if new_calls:
                 await rows.calls.prepare()
             if rows is self.in_cell:
-                await self._check_import_fits(KEYS, wanted.values(), replaced)
-                await self._check_import_fits(CALLS, new_calls, [])
+                await self.check_import_fits(KEYS, wanted.values(), replaced)
+                await self.check_import_fits(CALLS, new_calls, [])
             await self.locator.record(location._replace(unfinished=_IMPORT))
             with contextlib.suppress(NoNode):  # the next start searches the new keys for duplicates
                 await self._cell.delete(self.locator.layout.unique)
@@ -237,9 +252,19 @@ class StateAdmin:
             await self._report_calls()
         return Imported(len(by_kind[KEYS]) - len(replaced), len(replaced), unchanged, expired, call_counts)
 
-    async def _choose_calls(
+    async def _check_records(
+        self, rows: Rows, wanted: dict[str, Row], replaced: list[Row], warn: Callable[[str], None]
+    ) -> None:
+        if await self._cell.exists(self.locator.layout.schemas):
+            old = {row.key: row.value async for row in self.progress.each("listing replaced keys", replaced)}
+            each = self.progress.each("listing changes", wanted.values())
+            changes = [KeyChange(row.key, old.get(row.key, EMPTY), row.value) async for row in each]
+            await check_offline(self.locator, rows, changes, self.progress, warn, is_import=True)
+
+    async def choose_calls(
         self, rows: Rows, location: Location, calls: Sequence[StoredCall], *, adds_calls: bool | None
     ) -> tuple[list[Row], ImportedCalls]:
+        """Return the calls that an import must add, or raise `UserError` if they may have been applied."""
         each = self.progress.each
         pending = {StoredCall(name).id async for name in each("listing pending calls", await rows.calls.names())}
         missing = [call async for call in each("comparing calls", calls) if call.id not in pending]
@@ -261,7 +286,8 @@ class StateAdmin:
         rows = self._in_database
         return Location(CELL) if rows is None else Location(POSTGRESQL, rows.database.address, await rows.ensure_id())
 
-    async def _check_import_fits(self, kind: Kind, wanted: Collection[Row], replaced: list[Row]) -> None:
+    async def check_import_fits(self, kind: Kind, wanted: Collection[Row], replaced: list[Row]) -> None:
+        """Raise `QuotaExceeded` unless the cell may hold these rows in place of the replaced ones."""
         await self.in_cell.prepare()
         usage = await self.in_cell.usage(kind)
         added, removed = await self._counted_size(kind, wanted), await self._counted_size(kind, replaced)

@@ -162,16 +162,19 @@ class CellRows:
         row = await self._read(KEYS, self._layout.key_path(key))
         return None if row is None else row.value
 
-    async def pages(self, kind: Kind) -> AsyncIterator[list[Row]]:
-        """Yield all rows."""
-        async for paths in self._paths(kind):
+    async def pages(self, kind: Kind, prefix: str = "") -> AsyncIterator[list[Row]]:
+        """Yield all rows, or the keys that start with a prefix."""
+        async for page in self._paths(kind):
+            paths = [path for path in page if not prefix or Layout.key_of(path.rpartition("/")[2]).startswith(prefix)]
             yield list(filter(None, await asyncio.gather(*(self._read(kind, path) for path in paths))))
 
     async def put(self, kind: Kind, rows: Sequence[Row]) -> None:
-        """Create or replace rows."""
+        """Create, replace or delete rows."""
         batch: list[Create] = []
         size = 0
-        for row in rows:
+        if deleted := [self._layout.key_path(row.key) for row in rows if kind == KEYS and row.value == EMPTY]:
+            await self._commit([], replacing=deleted)
+        for row in (row for row in rows if kind != KEYS or row.value != EMPTY):
             batch.append(znode := self._znode(kind, row))
             size += len(znode.path) + len(znode.data)
             if size >= _TRANSACTION_BYTES:

@@ -25,7 +25,7 @@ from urllib.parse import quote, unquote
 from synod.base import UserError
 from synod.client import Unavailable
 from synod.formats.state import StoredCall, Usage
-from synod.framework.state import CALLS, KEYS, PAGE_ROWS, RESPONSES, Kind, Row
+from synod.framework.state import CALLS, EMPTY, KEYS, PAGE_ROWS, RESPONSES, Kind, Row
 
 from ._postgres_calls import PostgresCalls
 from ._postgres_pool import Database
@@ -232,7 +232,7 @@ class PostgresRows:
             [id_of(row.key) for row in rows],
             [as_text(row.key) for row in rows],
             [row.value for row in rows],
-            [row.expires_at for row in rows],
+            [0.0 if kind == KEYS and row.value == EMPTY else row.expires_at for row in rows],  # as a commit deletes
         )
 
     async def delete_expired(self) -> None:

@@ -6,8 +6,6 @@ All information comes from the jobs' znodes (`_reader`); no application process 
 from __future__ import annotations
 
 import contextlib
-import getpass
-import socket
 from dataclasses import replace
 
 import click
@@ -17,6 +15,7 @@ from synod.client import Cell, Delete, JobRecord
 from synod.client._internal import current_environment
 from synod.formats.jobs import LEADER, MEMBERS, START_S, Action, JobStatus, control
 from synod.tools.cli._connect import with_cell
+from synod.tools.cli._operator_name import operator_name
 from synod.tools.cli._options import Group, argument, cell_of_group, cell_options, flag, option
 from synod.tools.cli._output import print_json
 
@@ -174,14 +173,7 @@ async def operate(cell: Cell, action: Action, name: str, app: str | None, why: s
         with contextlib.suppress(NoNode):  # no process is up
             await cell.set(f"{JOBS_PATH}/{job.app}/{MEMBERS}", b"")
 
-    return await control(action, lambda: read_job(cell, found.app, found.znode), write, by=_operator(), why=why)
-
-
-def _operator() -> str:
-    try:
-        return f"{getpass.getuser()}@{socket.gethostname()}"
-    except (KeyError, OSError):  # a container's user may have no name
-        return socket.gethostname()
+    return await control(action, lambda: read_job(cell, found.app, found.znode), write, by=operator_name(), why=why)
 
 
 async def adopt(cell: Cell, app: str, name: str | None, environment: str, *, force: bool = False) -> list[str]:

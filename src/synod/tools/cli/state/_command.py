@@ -1,29 +1,26 @@
-"""`synod state`: inspect, query, limit, export, import, move and delete the state of a service."""
+"""`synod state`: its options, which of them go together, and the module that serves each action."""
 
 from __future__ import annotations
 
 import contextlib
-import json
 import os
 import re
 import sys
 from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from synod.base import NoNode, SynodError, UserError, counted, printable
+from synod.base import UserError
 from synod.formats.state import StoredCall
-from synod.system.files import MIB, FileTooLarge, read_file, read_stream
 from synod.tools.cli._options import Command, Seconds, argument, cell_options, flag, option
 from synod.tools.cli._output import print_error, print_json
-from synod.tools.cli._text import format_table
 
 if TYPE_CHECKING:
     from synod.client import Cell
-    from synod.framework.service.routes import Spelling
-    from synod.framework.state import Progress, Row, Rows
+    from synod.framework.state import Progress
     from synod.framework.state.admin import StateAdmin
     from synod.framework.state.postgres import Database
 
@@ -34,9 +31,6 @@ Result = tuple[object, str]
 
 _STATEMENT_S: Final = 60.0
 """Maximum time for one statement in PostgreSQL. Counting millions of keys takes longer than a request may."""
-
-_IMPORT_BYTES_MAX: Final = 256 * MIB
-"""An import is validated in memory before its first write. This is twice the default limit of a service's state in the cell."""
 
 _SIZE_UNITS: Final = "KMGT"
 _LIMIT_MAX: Final = 1 << 50
@@ -63,6 +57,7 @@ class _Size(click.ParamType):  # type: ignore[type-arg]  # generic only in recen
 @click.command(
     cls=Command,
     sections={
+        "Change a key": "--set --edit --expect --restore --at --only-missing",
         "Export and import": "--export --snapshot --import --app --overwrite --missing-calls --ttl",
         "Queries": "--sql --from",
         "Stored calls": "--calls --retry --drop",
@@ -72,13 +67,27 @@ class _Size(click.ParamType):  # type: ignore[type-arg]  # generic only in recen
 )
 @argument("name", "NAME", "the service, or system:NAMESPACE; without it, all names are listed", required=False)
 @argument("key", "KEY", "print the state of this key, such as /items/5", required=False)
+@option("--set", "new", metavar="JSON", about="replace the state of KEY; @FILE reads a file, and - standard input")
+@flag("--edit", about="change the state of KEY in $VISUAL or $EDITOR")
+@option(
+    "--expect",
+    metavar="VALUE",
+    about="change nothing unless KEY has this JSON, or {} if absent; with --restore: the digest of a shown difference",
+)
+@flag("--restore", about="give KEY, or the keys below a prefix such as /items/, the state that they have in --from")
+@option(
+    "--at", metavar="TIME", about="with a directory in --from: the last backup until '2027-01-31 14:00' or '2h ago'"
+)
+@flag("--only-missing", about="with --restore: only recreate deleted keys")
 @flag("--calls", about="list the pending, overdue and failing stored calls")
 @option("--retry", metavar="ID", about="make a stored call due now")
 @option("--drop", metavar="ID", about="delete a stored call, so that it is never applied")
 @flag("--export", about="print all keys and stored calls as JSON Lines")
 @flag("--snapshot", about="with --export: fail unless all keys and calls can be read at one moment")
 @option("--sql", metavar="QUERY", about="query one moment of the state; the keys /items/{sku} are the table `items`")
-@option("--from", "backup", metavar="BACKUP", about="with --sql or --export: read a backup instead of the cell")
+@option(
+    "--from", "backup", metavar="BACKUP", about="with --sql, --export or --restore: a backup, or a directory of them"
+)
 @option("--import", "file", metavar="FILE", about="add the keys and calls of an export; - is standard input")
 @option("--app", metavar="MODULE:APP", about="with --import: spell the keys as this application does")
 @flag("--overwrite", about="with --import: replace keys that have a different state")
@@ -106,9 +115,9 @@ class _Size(click.ParamType):  # type: ignore[type-arg]  # generic only in recen
     metavar="STORE",
     about="move the state to `postgresql` or to the `cell`; needs --database",
 )
-@flag("--delete", about="delete all keys, stored responses, calls and limits")
+@flag("--delete", about="delete KEY; without KEY, all keys, stored responses, calls and limits")
 @flag("--forget-database", about="make the cell forget that the state is in a database, after that database was lost")
-@flag("--yes", about="confirm --delete or --forget-database")
+@flag("--yes", about="confirm a change of keys, --delete or --forget-database")
 @option(
     "--database",
     metavar="URL",
@@ -118,6 +127,12 @@ class _Size(click.ParamType):  # type: ignore[type-arg]  # generic only in recen
 def state(
     name: str | None,
     key: str | None,
+    new: str | None,
+    edit: bool,
+    expect: str | None,
+    restore: bool,
+    at: str | None,
+    only_missing: bool,
     calls: bool,
     retry: str | None,
     drop: str | None,
@@ -140,11 +155,14 @@ def state(
     timeout: float,
     **limits: int | None,
 ) -> None:
-    """Inspect, query, export, import or move a service's state.
+    """Inspect, query, correct, restore or move a service's state.
 
-    With only NAME, shows the number and size of the keys, responses and calls, and their limits. Importing, moving and
-    deleting require that no instance of the service is running. If one of them is interrupted, run it again. A long
-    export, import or move reports its progress on standard error.
+    With only NAME, shows the number and size of the keys, responses and calls, and their limits. Moving or deleting a
+    whole state requires that no instance of the service is running. If an import, a move or a deletion is interrupted,
+    run it again. A long export, import or move reports its progress on standard error.
+
+    --set, --edit, --restore and --delete with KEY print the difference, and change nothing if the key has changed since
+      they read it. On a terminal, they ask first. Otherwise, only --restore needs --yes or --expect.
 
     --calls lists the earliest 20 calls of each status. A call is failing if an attempt has failed, and overdue if it
       was due more than 60 seconds ago.
@@ -155,32 +173,46 @@ def state(
 
     Example: synod state shop --export > shop.jsonl
     """
-    from . import _calls
+    from . import _calls, _import, _move, _overview
 
     call_id = drop if retry is None else retry
+    key_actions = {
+        "--set": new is not None,
+        "--edit": edit,
+        "--restore": restore,
+        "--delete": delete and key is not None,
+    }
+    changes_key = any(key_actions.values())
     actions: dict[str, tuple[bool, Callable[[StateAdmin], Awaitable[Result]]]] = {
-        "KEY": (key is not None, partial(_get, key or "")),
+        "KEY": (key is not None and not changes_key, partial(_overview.show_key, key or "")),
         "--calls": (calls and call_id is None, _calls.show_calls),
         "--retry": (retry is not None, partial(_calls.retry, call_id=retry or "")),
         "--drop": (drop is not None, partial(_calls.drop, call_id=drop or "")),
         "--import": (
             file is not None,
-            lambda admin: _import(rows, admin, spellings, missing_calls, overwrite=overwrite),
+            lambda admin: _import.import_rows(rows, admin, spellings, missing_calls, overwrite=overwrite),
         ),
-        "the limits": (any(limits.values()), partial(_limit, limits, has_database=database is not None)),
-        "--move-to": (move_to is not None, partial(_move, move_to or "")),
-        "--delete": (delete, partial(_delete, yes=yes)),
-        "--forget-database": (forget_database, partial(_forget, yes=yes)),
+        "the limits": (any(limits.values()), partial(_overview.set_limits, limits, has_database=database is not None)),
+        "--move-to": (move_to is not None, partial(_move.move, move_to or "")),
+        "--delete": (delete and key is None, partial(_move.delete_state, yes=yes)),
+        "--forget-database": (forget_database, partial(_move.forget_database, yes=yes)),
     }
     chosen = [action for action, (is_chosen, _) in actions.items() if is_chosen]
+    chosen += [action for action, is_chosen in key_actions.items() if is_chosen]
     chosen += ["--export"] * export + ["--sql"] * (sql is not None)
     reads_all = export or sql is not None
     for is_wrong, mistake in (
         (len(chosen) > 1, f"{' and '.join(chosen)} cannot be combined"),
         (name is None and (chosen or database is not None), "specify the service's NAME"),
         (file is None and (overwrite or ttl is not None), "--overwrite and --ttl need --import"),
-        ((snapshot or backup is not None) and not reads_all, "--snapshot and --from need --export or --sql"),
-        (backup is not None and database is not None, "--from and --database cannot be combined"),
+        (changes_key and not key, "specify a KEY that is not empty, such as /items/5"),
+        (expect is not None and (edit or not changes_key), "--expect needs KEY with --set, --delete or --restore"),
+        (restore and backup is None, "--restore needs --from BACKUP"),
+        (only_missing and not restore, "--only-missing needs --restore"),
+        (at is not None and backup is None, "--at needs --from DIRECTORY"),
+        (snapshot and not reads_all, "--snapshot needs --export or --sql"),
+        (backup is not None and not (reads_all or restore), "--from needs --export, --sql or --restore"),
+        (reads_all and backup is not None and database is not None, "--from and --database cannot be combined"),
         (file is None and app is not None, "--app needs --import"),
         (file is None and missing_calls, "--missing-calls needs --import"),
         (
@@ -196,11 +228,15 @@ def state(
     from synod.framework.state import Progress
     from synod.tools.cli._connect import with_cell
 
+    from . import _moments, _records, _restore
+
+    moment = None if at is None else _moments.moment_of(at, datetime.now(UTC))
     progress = Progress(print_error)
     with_admin = partial(_with_admin, cell, timeout, name or "", database, progress)
     if reads_all:
         from . import _export, _snapshot, _sql
 
+        backup = backup and _restore.chosen_backup(backup, moment)
         fill = (
             partial(_snapshot.read_running, with_admin=with_admin, hosts=cell, timeout=timeout)
             if backup is None
@@ -211,10 +247,21 @@ def state(
         else:
             _sql.query(fill, sql, as_json=as_json)
         return
-    rows = [] if file is None else _read(file, name or "", ttl, progress)
-    spellings = None if app is None else _load_spellings(app, name or "")
-    action = actions[chosen[0]][1] if chosen else partial(_show, has_database=database is not None)
-    document, text = with_cell(cell, timeout, _list) if name is None else with_admin(action)
+    rows = [] if file is None else _import.read_rows(file, name or "", ttl, progress)
+    spellings = None if app is None else _import.load_spellings(app, name or "")
+    operator = _records.Operator(name or "", with_admin, as_json)
+    if name is None:
+        document, text = with_cell(cell, timeout, _overview.list_states)
+    elif key and restore:
+        source = _restore.Source(backup or "", moment, cell, timeout)
+        document, text = _restore.restore(operator, key, source, expect, only_missing=only_missing, yes=yes)
+    elif key and edit:
+        document, text = _records.edit_key(operator, key)
+    elif key and changes_key:
+        document, text = _records.set_key(operator, key, new, expect, yes=yes)
+    else:
+        show = partial(_overview.show, has_database=database is not None)
+        document, text = with_admin(actions[chosen[0]][1] if chosen else show)
     if as_json:
         print_json(document)
     else:
@@ -263,252 +310,3 @@ def _database(given: str) -> Database:
             "Use PGPASSWORD or ~/.pgpass, or put the URL into a variable and pass --database env:VARIABLE."
         )
     return Database(given, _STATEMENT_S)
-
-
-def _read(file: str, name: str, ttl_s: float | None, progress: Progress) -> list[Row | StoredCall]:
-    from synod.framework.state.admin import parse_lines
-    from synod.framework.state.location import TTL_S_MAX
-
-    if ttl_s is not None and ttl_s > TTL_S_MAX:
-        raise UserError("--ttl must be at most 10 years. Nothing was imported.")
-    source = "standard input" if file == "-" else file
-    try:
-        data = read_stream(sys.stdin.buffer, _IMPORT_BYTES_MAX) if file == "-" else read_file(file, _IMPORT_BYTES_MAX)
-    except OSError as error:
-        cure = " Split it with `split -C 200M`, and import each part." if isinstance(error, FileTooLarge) else ""
-        raise UserError(f"cannot read {source}: {error.strerror}. Nothing was imported.{cure}") from None
-    rows = parse_lines(data, source, ttl_s, has_paths=not name.startswith("system:"), progress=progress)
-    if not rows:
-        raise UserError(f"{source} contains no keys. Nothing was imported. Check that the export succeeded.")
-    return rows
-
-
-def _load_spellings(app: str, name: str) -> list[Spelling]:
-    from synod.framework.service.owned_keys import spellings_of
-    from synod.tools.runner import load
-
-    with contextlib.redirect_stdout(sys.stderr):  # the application may print while it is imported
-        service = load(app)[1]
-    if service.name != name:
-        raise UserError(f"{app} is the service {service.name}, not {name}. Nothing was imported.")
-    return spellings_of(service)
-
-
-async def _list(cell: Cell) -> Result:
-    from synod.framework.state.admin import StateAdmin, state_names
-
-    found = [await _summary(StateAdmin(cell, name), has_database=False) for name in await state_names(cell)]
-    rows = [
-        (
-            printable(one["name"]),
-            printable(f"{one['store']} {one['database'] or ''}".strip()),
-            "" if one["keys"] is None else f"{one['keys']['count']:,}",
-            "" if one["keys"] is None else _size(one["keys"]["bytes"]),
-            str(one["instances"]),
-            f"unfinished {one['unfinished']}" if one["unfinished"] else "",
-        )
-        for one in found
-    ]
-    table = format_table([("name", "store", "keys", "size", "instances", ""), *rows])
-    return {"states": found}, "\n".join(table) if rows else "no service has state"
-
-
-async def _summary(admin: StateAdmin, *, has_database: bool) -> dict[str, Any]:
-    from synod.framework.state import KINDS
-
-    location = await admin.locate()
-    summary: dict[str, Any] = {
-        "name": admin.name,
-        "store": location.store,
-        "database": location.database or None,
-        "instances": await admin.locator.instances(),
-        "unfinished": location.unfinished or None,
-        **dict.fromkeys(KINDS),
-    }
-    if location.store == "cell" or has_database:
-        rows = await admin.rows(location)
-        for kind in KINDS:
-            summary[kind] = dict(zip(("count", "count_max", "bytes", "bytes_max"), await rows.usage(kind), strict=True))
-    return summary
-
-
-async def _show(admin: StateAdmin, *, has_database: bool) -> Result:
-    from synod.framework.state import KEYS
-
-    summary = await _summary(admin, has_database=has_database)
-    lines = [printable(f"{admin.name}: in {await admin.locate()}, used by {counted(summary['instances'], 'instance')}")]
-    if summary["keys"] is None:
-        lines.append("To count its keys, add --database URL.")
-    else:
-        kinds = {"keys": summary["keys"], "stored responses": summary["responses"]}
-        if any(summary["calls"].values()):
-            kinds["stored calls"] = summary["calls"]
-        rows = [
-            (
-                title,
-                f"{used['count']:,}",
-                "none" if used["count_max"] is None else f"{used['count_max']:,}",
-                _size(used["bytes"]),
-                "none" if used["bytes_max"] is None else _size(used["bytes_max"]),
-            )
-            for title, used in kinds.items()
-        ]
-        lines += format_table([("", "count", "limit", "size", "limit"), *rows])
-    if summary["unfinished"]:
-        lines.append(f"No instance can start until `{(await admin.locate()).command(admin.name)}` has finished.")
-    elif summary["store"] != "cell" and (left := await admin.in_cell.count(KEYS)):
-        print_error(
-            f"the cell still holds {counted(left, 'key')} from before the move. Unless the move is still deleting them, "
-            f"repeat `synod state {admin.name} --move-to postgresql --database URL`, which needs no downtime"
-        )
-    return summary, "\n".join(lines)
-
-
-def _size(size: int) -> str:
-    power = min((max(size, 1).bit_length() - 1) // 10, len(_SIZE_UNITS))
-    return f"{size / 1024**power:.1f}".removesuffix(".0") + (f" {_SIZE_UNITS[power - 1]}iB" if power else " B")
-
-
-async def _get(key: str, admin: StateAdmin) -> Result:
-    from ._keys import find_state
-
-    value = await find_state(admin, key)
-    if value is None:
-        raise NoNode(
-            f"{admin.name} has no state for the key {key!r}. To see all keys, use --export. A slash in a function's "
-            "argument is written as %2F."
-        )
-    state, text = json.loads(value), value.decode()
-    return state, text if text.isprintable() else json.dumps(state)
-
-
-async def _import(
-    lines: list[Row | StoredCall],
-    admin: StateAdmin,
-    spellings: list[Spelling] | None,
-    missing_calls: str | None,
-    *,
-    overwrite: bool,
-) -> Result:
-    from synod.framework.state.location import pattern_of
-
-    from ._keys import respell
-
-    calls = [line for line in lines if isinstance(line, StoredCall)]
-    rows = await respell(admin, [line for line in lines if not isinstance(line, StoredCall)], spellings)
-    is_new = await admin.find() is None
-    shapes = await admin.shapes()
-    adds_calls = None if missing_calls is None else missing_calls == "add"
-    counts = (await admin.import_rows(rows, calls, overwrite=overwrite, adds_calls=adds_calls))._asdict()
-    of_calls = counts.pop("calls")._asdict()
-    if (others := of_calls.pop("others")) and counts["replaced"]:
-        print_error(
-            f"{admin.name} keeps {counted(others, 'pending call')} that the input lacks, and that may not match the "
-            "replaced keys. Check --calls before you start the service"
-        )
-    if is_new:
-        print_error(f"{admin.name} had no state before. If you expected some, check the name and the chroot")
-    elif option := await _missed_lifetime(admin, rows):
-        print_error(
-            f"{admin.name} has {option}, but imported keys without expires_at do not expire until they change. To "
-            "give them an expiry, repeat the import with --ttl and --overwrite"
-        )
-    matches = pattern_of(shapes).fullmatch
-    if shapes and (
-        strays := [row.key async for row in admin.progress.each("matching routes", rows) if not matches(row.key)]
-    ):
-        print_error(
-            f"no route or function of {admin.name} matches {len(strays):,} of the imported keys, such as "
-            f"{strays[0]!r:.100}. At its latest start, its keys were {printable(', '.join(sorted(shapes)))}. Unless "
-            "the next release has such keys, no request will find their state"
-        )
-    text = f"{admin.name}: {_listed(counts)}"
-    return ({**counts, "calls": of_calls}, f"{text}; calls: {_listed(of_calls)}") if calls else (counts, text)
-
-
-def _listed(counts: dict[str, int]) -> str:
-    return ", ".join(f"{count:,} {what}" for what, count in counts.items())
-
-
-async def _limit(limits: dict[str, int | None], admin: StateAdmin, *, has_database: bool) -> Result:
-    from synod.framework.state import KINDS
-
-    if (await admin.locate()).store != "cell":
-        print_error("PostgreSQL has no such limits. They apply after a move to the cell")
-    elif has_database:
-        await admin.rows(await admin.locate())  # refuses before anything is changed
-    await admin.in_cell.prepare()
-    of_keys = limits["limit_keys"], limits["limit_bytes"]
-    of_responses = limits["limit_responses"], limits["limit_response_bytes"]
-    of_calls = limits["limit_calls"], limits["limit_call_bytes"]
-    for kind, (entries_max, size_max) in zip(KINDS, (of_keys, of_responses, of_calls), strict=True):
-        if entries_max or size_max:
-            await admin.in_cell.set_limits(kind, entries_max=entries_max, size_max=size_max)
-            percent, used = (await admin.in_cell.usage(kind)).fullest(kind)
-            if percent >= 100:
-                print_error(f"{admin.name} has {used}, so writes that add to them now fail")
-    return await _show(admin, has_database=has_database)
-
-
-async def _move(store: str, admin: StateAdmin) -> Result:
-    keys = await admin.move(store)
-    location = await admin.locate()
-    rows = admin.in_cell if store == "cell" else await admin.rows(location)
-    done = "the state is already in" if keys is None else f"moved {await _contents(rows)} to"
-    argument = "state=True" if store == "cell" else "the database's URL as state="
-    if store != "cell":
-        await _delete_original(admin)
-    return {"store": store, "moved": keys}, f"{admin.name}: {done} {location}. Start the service with {argument}"
-
-
-async def _delete_original(admin: StateAdmin) -> None:
-    ready = f"{admin.name} is in PostgreSQL, and you can start it now"
-    try:
-        await admin.delete_original(partial(print_error, f"{ready}. Deleting the original from the cell"))
-    except SynodError:
-        print_error(
-            f"{ready}, but the original is not completely deleted from the cell. To finish, repeat this command"
-        )
-        raise
-
-
-async def _contents(rows: Rows) -> str:
-    from synod.framework.state import CALLS, KEYS
-
-    keys, calls = (await rows.usage(KEYS)).entries, (await rows.usage(CALLS)).entries
-    return counted(keys, "key") + (f" and {counted(calls, 'pending call')}" if calls else "")
-
-
-async def _delete(admin: StateAdmin, *, yes: bool) -> Result:
-    if not yes:
-        location = await admin.locate()
-        contents = await _contents(await admin.rows(location))
-        raise UserError(
-            f"this would delete {contents} of {admin.name} from {location}, which cannot be undone. "
-            "Nothing was changed. To confirm, add --yes."
-        )
-    await admin.delete()
-    return {"deleted": admin.name}, f"deleted the state of {admin.name}"
-
-
-async def _forget(admin: StateAdmin, *, yes: bool) -> Result:
-    if not yes:
-        raise UserError(
-            f"{admin.name} would then start on any store, even an empty one. Nothing was changed. To confirm, add --yes."
-        )
-    await admin.forget_database()
-    return {"forgotten": admin.name}, f"the cell has forgotten where the state of {admin.name} is"
-
-
-async def _missed_lifetime(admin: StateAdmin, rows: list[Row]) -> str | None:
-    """Return the option by which the service gives a lifetime to a key that was imported without one."""
-    from synod.framework.state.location import pattern_of
-
-    tables, has_other_keys = await admin.locator.lifetimes(), False
-    is_record = pattern_of(tables).fullmatch
-    expires = pattern_of([shape for shape, ttl_s in tables.items() if ttl_s]).fullmatch
-    async for row in admin.progress.each("checking lifetimes", rows):
-        if row.expires_at is None and expires(row.key):
-            return "a table with ttl_s"
-        has_other_keys |= row.expires_at is None and not is_record(row.key)
-    return "state_ttl_s" if has_other_keys and await admin.has_ttl() else None

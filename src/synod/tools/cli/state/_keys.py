@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from urllib.parse import unquote
 
-from synod.base import UserError, counted
+from synod.base import NoNode, UserError, counted
 from synod.framework.service.owned_keys import recorded_spellings
 from synod.framework.service.routes import Spelling, spell_key
 from synod.framework.state import Row
@@ -12,15 +12,25 @@ from synod.framework.state.admin import StateAdmin
 from synod.tools.cli._output import print_error
 
 
-async def find_state(admin: StateAdmin, key: str) -> bytes | None:
-    """Return the state that is stored under a key, or else the state that a request with this path sees."""
+async def find_state(admin: StateAdmin, key: str) -> tuple[str, bytes | None]:
+    """Return a key with its stored state, or else the key and the state that a request with this path sees."""
     rows = await admin.rows(await admin.locate())
     if (value := await rows.get(key)) is not None or admin.name.startswith("system:"):
-        return value
-    spelled = spell_key(await recorded_spellings(admin), unquote(key).rstrip("/"))
-    if (value := await rows.get(spelled)) is not None:
+        return key, value
+    spellings = await recorded_spellings(admin)
+    if (value := await rows.get(spelled := spell_key(spellings, unquote(key).rstrip("/")))) is not None:
         print_error(f"a request for {key!r} has the key {spelled!r}")
-    return value
+    elif "%2F" in key:  # a slash in an ID
+        spelled = spell_key(spellings, key.rstrip("/"))
+    return spelled, value
+
+
+def no_state(admin: StateAdmin, key: str) -> NoNode:
+    """Return the error for an absent key."""
+    return NoNode(
+        f"{admin.name} has no state for the key {key!r}. To see all keys, use --export. A slash in a function's "
+        "argument is written as %2F."
+    )
 
 
 async def respell(admin: StateAdmin, rows: list[Row], spellings: list[Spelling] | None) -> list[Row]:

@@ -141,9 +141,14 @@ def read_running(snapshot: Snapshot, with_admin: WithAdmin, hosts: str, timeout:
         _read(snapshot, reader, "the cell's snapshot", *in_cell)
 
 
-def read_backup(snapshot: Snapshot, file: str, name: str, hosts: str, progress: Progress) -> None:
-    """Fill a snapshot with the state in a backup. Only the chroot of `hosts` is used."""
+def read_backup(snapshot: Snapshot, file: str, name: str, hosts: str, progress: Progress, *, cell_id: str = "") -> None:
+    """Fill a snapshot with the state in a backup, which must be of `cell_id`. Only the chroot of `hosts` is used."""
     with open_backup(file) as (reader, _):
+        if cell_id not in ("", found := reader.header.cell_id.hex()):
+            raise UserError(
+                f"{name_of(file)} is a backup of the cell {found}, and this is the cell {cell_id}. Nothing was changed. "
+                "To copy keys from it anyway, use --export with --from, and --import the lines that you need."
+            )
         _read(snapshot, reader, name_of(file), Layout(name, chroot=split_chroot(hosts)[1]), progress)
 
 
@@ -197,7 +202,8 @@ def _read(snapshot: Snapshot, reader: BackupReader, called: str, layout: Layout,
     if location.store != CELL:
         raise UserError(
             f"{called} lacks the keys of {layout.name}, which were in {printable(str(location))}. Read the running "
-            "state with --database URL."
+            "state with --database URL. To get old keys back, restore a backup of that database into another one, "
+            "--export from there, and --import the lines that you need."
         )
     if not _is_complete(location):
         raise UserError(

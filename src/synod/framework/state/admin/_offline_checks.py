@@ -1,0 +1,101 @@
+"""Checks changes against the schemas that a service has published, while no instance runs that could use its models."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from synod.base import UserError
+from synod.formats.state import ModelSchema
+from synod.framework.state import EMPTY, KEYS, UNCHANGED, Progress, Rows, decode
+from synod.framework.state.location import Locator, checker_of, pattern_of, read_schemas
+
+_Claim = tuple[tuple[str, ...], tuple[str, ...]]
+
+
+class KeyChange(NamedTuple):
+    """A key with its state before and after. An absent key has the state `EMPTY`.
+
+    Attributes:
+        expires_at: in seconds since 1970; None gives the key the lifetime that any write would give it.
+    """
+
+    key: str
+    old: bytes
+    new: bytes
+    expires_at: float | None = None
+
+
+async def check_offline(
+    locator: Locator,
+    rows: Rows,
+    changes: Sequence[KeyChange],
+    progress: Progress,
+    warn: Callable[[str], None],
+    *,
+    is_import: bool = False,
+) -> None:
+    """Raise `UserError` if a new state does not fit its table or view, or repeats a unique value.
+
+    An import may hold forms that validators convert. It only warns for a view, because 0.5.0 accepted such states.
+    """
+    schemas, _ = await read_schemas(locator.cell, locator.name)
+    for model in schemas.models:
+        matches = pattern_of([model.shape]).fullmatch
+        own = [change async for change in progress.each("matching tables", changes) if matches(change.key)]
+        try:
+            check = checker_of(model, trusts_code=is_import) if own else None
+            async for key, _old, new, _ in progress.each("checking records", own):
+                if check and new != EMPTY and (reason := check(key, new) or _other_id(model, key, new)):
+                    cure = " For the model of a new release, --delete the state first." * (is_import and model.is_table)
+                    raise UserError(f"the state of {key} does not fit {model.model}: {reason}. {UNCHANGED}{cure}")
+        except UserError as error:
+            if model.is_table or not is_import:
+                raise
+            warn(f"lists of {model} may omit imported keys: {str(error).replace(f' {UNCHANGED}', '')}")
+        if model.unique:
+            await _check_unique(model, rows, own, progress)
+
+
+def _other_id(model: ModelSchema, key: str, state: bytes) -> str | None:
+    """IDs of other types have several spellings, which only the application can compare."""
+    data, fields = decode(state), model.fields()
+    for name, text in model.id_texts(key).items():
+        is_plain = fields.get(name, {}).get("type") in ("string", "integer") and "format" not in fields[name]
+        if is_plain and str(data.get(name, text)) != text:
+            return f"{name}: must be the ID in that key"
+    return None
+
+
+async def _check_unique(model: ModelSchema, rows: Rows, changes: Sequence[KeyChange], progress: Progress) -> None:
+    takers: dict[_Claim, str] = {}
+
+    def refuse_if_taken(key: str, state: bytes) -> None:
+        for claim in _claims(model, key, state):
+            if takers.get(claim, key) != key:
+                fields, keys = " and ".join(claim[0]), f"{key} and {takers[claim]}"
+                raise UserError(f"the {fields} must be unique. {keys} would have the same value. {UNCHANGED}")
+
+    async for key, old, new, _ in progress.each("collecting unique values", changes):
+        takers.update(dict.fromkeys(_claims(model, key, new) - _claims(model, key, old), key))
+    if not takers:
+        return
+    async for key, _old, new, _ in progress.each("comparing unique values", changes):
+        refuse_if_taken(key, new)
+    changed, matches = {change.key for change in changes}, pattern_of([model.shape]).fullmatch
+    advance = progress.step("comparing stored unique values")
+    async for page in rows.pages(KEYS, model.shape.partition("{")[0].rstrip("/")):
+        for row in page:
+            if row.key not in changed and matches(row.key):
+                refuse_if_taken(row.key, row.value)
+        advance(len(page))
+
+
+def _claims(model: ModelSchema, key: str, state: bytes) -> set[_Claim]:
+    """Return the unique values of a record. None is never taken."""
+    with contextlib.suppress(ValueError):  # a damaged record has none
+        data = {} if state == EMPTY else model.with_defaults(decode(state)) | model.id_texts(key)
+        groups = [(fields, [*map(data.get, fields)]) for fields in model.unique]
+        return {(fields, tuple(map(str, values))) for fields, values in groups if None not in values}
+    return set()

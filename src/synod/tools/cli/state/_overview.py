@@ -1,0 +1,114 @@
+"""`synod state` without a change of keys: the list of states, the usage and limits of one, and one key."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from synod.base import counted, printable
+from synod.client import Cell
+from synod.framework.state import KEYS, KINDS
+from synod.framework.state.admin import StateAdmin, state_names
+from synod.tools.cli._output import print_error
+from synod.tools.cli._text import format_table
+
+from ._keys import find_state, no_state
+
+
+async def list_states(cell: Cell) -> tuple[object, str]:
+    """List all states."""
+    found = [await _summary(StateAdmin(cell, name), has_database=False) for name in await state_names(cell)]
+    rows = [
+        (
+            printable(one["name"]),
+            printable(f"{one['store']} {one['database'] or ''}".strip()),
+            "" if one["keys"] is None else f"{one['keys']['count']:,}",
+            "" if one["keys"] is None else _size(one["keys"]["bytes"]),
+            str(one["instances"]),
+            f"unfinished {one['unfinished']}" if one["unfinished"] else "",
+        )
+        for one in found
+    ]
+    table = format_table([("name", "store", "keys", "size", "instances", ""), *rows])
+    return {"states": found}, "\n".join(table) if rows else "no service has state"
+
+
+async def _summary(admin: StateAdmin, *, has_database: bool) -> dict[str, Any]:
+    location = await admin.locate()
+    summary: dict[str, Any] = {
+        "name": admin.name,
+        "store": location.store,
+        "database": location.database or None,
+        "instances": await admin.locator.instances(),
+        "unfinished": location.unfinished or None,
+        **dict.fromkeys(KINDS),
+    }
+    if location.store == "cell" or has_database:
+        rows = await admin.rows(location)
+        for kind in KINDS:
+            summary[kind] = dict(zip(("count", "count_max", "bytes", "bytes_max"), await rows.usage(kind), strict=True))
+    return summary
+
+
+async def show(admin: StateAdmin, *, has_database: bool) -> tuple[object, str]:
+    """Show where a state is, with its usage and limits."""
+    summary = await _summary(admin, has_database=has_database)
+    lines = [printable(f"{admin.name}: in {await admin.locate()}, used by {counted(summary['instances'], 'instance')}")]
+    if summary["keys"] is None:
+        lines.append("To count its keys, add --database URL.")
+    else:
+        kinds = {"keys": summary["keys"], "stored responses": summary["responses"]}
+        if any(summary["calls"].values()):
+            kinds["stored calls"] = summary["calls"]
+        rows = [
+            (
+                title,
+                f"{used['count']:,}",
+                "none" if used["count_max"] is None else f"{used['count_max']:,}",
+                _size(used["bytes"]),
+                "none" if used["bytes_max"] is None else _size(used["bytes_max"]),
+            )
+            for title, used in kinds.items()
+        ]
+        lines += format_table([("", "count", "limit", "size", "limit"), *rows])
+    if summary["unfinished"]:
+        lines.append(f"No instance can start until `{(await admin.locate()).command(admin.name)}` has finished.")
+    elif summary["store"] != "cell" and (left := await admin.in_cell.count(KEYS)):
+        print_error(
+            f"the cell still holds {counted(left, 'key')} from before the move. Unless the move is still deleting them, "
+            f"repeat `synod state {admin.name} --move-to postgresql --database URL`, which needs no downtime"
+        )
+    return summary, "\n".join(lines)
+
+
+def _size(size: int) -> str:
+    power = min((max(size, 1).bit_length() - 1) // 10, 4)
+    return f"{size / 1024**power:.1f}".removesuffix(".0") + (f" {'KMGT'[power - 1]}iB" if power else " B")
+
+
+async def show_key(key: str, admin: StateAdmin) -> tuple[object, str]:
+    """Return the state of a key."""
+    key, value = await find_state(admin, key)
+    if value is None:
+        raise no_state(admin, key)
+    state, text = json.loads(value), value.decode()
+    return state, text if text.isprintable() else json.dumps(state)
+
+
+async def set_limits(limits: dict[str, int | None], admin: StateAdmin, *, has_database: bool) -> tuple[object, str]:
+    """Change the limits that are given, and show the result."""
+    if (await admin.locate()).store != "cell":
+        print_error("PostgreSQL has no such limits. They apply after a move to the cell")
+    elif has_database:
+        await admin.rows(await admin.locate())  # refuses before anything is changed
+    await admin.in_cell.prepare()
+    of_keys = limits["limit_keys"], limits["limit_bytes"]
+    of_responses = limits["limit_responses"], limits["limit_response_bytes"]
+    of_calls = limits["limit_calls"], limits["limit_call_bytes"]
+    for kind, (entries_max, size_max) in zip(KINDS, (of_keys, of_responses, of_calls), strict=True):
+        if entries_max or size_max:
+            await admin.in_cell.set_limits(kind, entries_max=entries_max, size_max=size_max)
+            percent, used = (await admin.in_cell.usage(kind)).fullest(kind)
+            if percent >= 100:
+                print_error(f"{admin.name} has {used}, so writes that add to them now fail")
+    return await show(admin, has_database=has_database)
