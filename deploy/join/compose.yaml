@@ -2,7 +2,24 @@
 # or a volume, but not of the machine. The image `shop` contains your application and synod. First run this here:
 #
 #   (umask 077; synod secret > synod-secret) && sudo chown 10001 synod-secret
+#   docker compose up --detach --wait
 #
+# The containers serve on ports 8001 to 8003. `docker compose exec shop1 synod status` shows a leader and two followers.
+# To deploy or roll back an image, or to change the entrypoint, replace one container at a time. A plain `up` restarts all:
+#
+#   for name in shop1 shop2 shop3; do
+#     docker compose exec $name synod stoppable --reserve --wait 300 && docker compose up --detach --wait $name || break
+#   done
+#
+# For three machines, open the ports in docs/operations/deploy.md, and copy one secret to /etc/shop/synod-secret on each
+# machine, with the owner 10001 and the mode 600. Then run this on each machine, instead of Compose:
+#
+#   sudo docker run -d --name shop --restart unless-stopped --network host --init --stop-timeout 120 \
+#     -v /etc/shop/synod-secret:/run/secrets/synod-secret:ro -e SYNOD_SECRET_FILE=/run/secrets/synod-secret \
+#     -v shop:/var/lib/synod -e SYNOD_DATA_DIR=/var/lib/synod/data -e SYNOD_JOIN=web1,web2,web3 \
+#     shop run shop:app --host 0.0.0.0 --backups /var/lib/synod/backups
+#
+# Replace such a container only after `sudo docker exec shop synod stoppable --reserve --wait 300` has succeeded.
 # See docs/operations/containers.md.
 x-shop: &shop
   image: shop

@@ -129,6 +129,10 @@ def restore(
     Choose exactly one target: --bundle for a new cell on several machines, --data-dir for a new local cell, CONFIG for
     one replica of a new cell, or --cell for a running cell.
 
+    A running cell keeps its ephemeral znodes and its fencing tokens, and each sequence counter is raised to at least its
+    value in the backup. A recreated znode starts at version 0, so restore into a new cell if a program stores versions.
+    The backup may be compressed with gzip, bzip2 or xz, and a corrupted one is rejected before anything is changed.
+
     To begin a new cell that uses --join, pass the backup to `synod run --restore` or `synod up --restore` instead.
 
     Example: synod restore monday.synod --data-dir ./restored && synod up --data-dir ./restored
