@@ -13,7 +13,6 @@ import os
 import threading
 import time
 from collections.abc import Iterator
-from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -85,7 +84,7 @@ class Backups:
         environment |= {"SYNOD_CELL": self._machine.hosts, "SYNOD_CONFIG": os.devnull}
         environment |= {"SYNOD_CA": self._keyring.authorities, "SYNOD_CERT": login.cert, "SYNOD_KEY": login.key}
         command = [*SYNOD, "backup", str(self._directory), f"--round-of={http}"]
-        child = ChildProcess(command, None, environment=environment, pipe_stdout=True, prepare=partial(os.nice, 5))
+        child = ChildProcess(command, None, environment=environment, pipe_stdout=True, prepare=_lower_priority)
         deadline = time.monotonic() + ROUND_S_MAX
         try:
             while child.is_running:
@@ -101,3 +100,8 @@ class Backups:
         finally:
             child.terminate()
             child.wait_or_kill(1.0)
+
+
+def _lower_priority() -> None:
+    """Verifying a backup takes a core, which the replica and the instances need more."""
+    os.nice(5)
