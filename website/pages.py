@@ -16,6 +16,7 @@ ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
 INTERNALS = DOCS / "internals"
 EXAMPLES = ROOT / "examples"
+DIFFERENCES = ROOT / "tests" / "interop" / "README.md"
 MARK = "<!-- `make reference` generates the rest of this page from the code. -->\n"
 
 _CODE_OR_LINK = re.compile(r"```.*?```|`[^`\n]*`|\]\(([^)#:\s]+)(#[^)\s]*)?\)", re.DOTALL)
@@ -67,7 +68,8 @@ def site_files() -> dict[Path, Path]:
     """Return the pages, images and data files of the site: the path on the site for each file of the repository."""
     manual = {path for path in DOCS.rglob("[!.]*") if path.is_file() and not path.is_relative_to(INTERNALS)}
     files = {path: path.relative_to(DOCS) for path in manual | set(generated())}
-    return files | {path: path.relative_to(ROOT) for path in (EXAMPLES / "README.md", *EXAMPLES.glob("*/README.md"))}
+    readmes = (EXAMPLES / "README.md", *EXAMPLES.glob("*/README.md"), DIFFERENCES)
+    return files | {path: path.relative_to(ROOT) for path in readmes}
 
 
 def stage(directory: Path) -> None:

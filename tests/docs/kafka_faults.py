@@ -5,6 +5,7 @@ The process prints each step, so that a test can wait for it, and sends itself t
 
 from __future__ import annotations
 
+import contextlib
 import os
 import runpy
 import signal
@@ -12,6 +13,8 @@ import sys
 from typing import Any
 
 from confluent_kafka import aio
+
+import synod
 
 script, *fault = sys.argv[1:]
 pending = {fault[1]: signal.Signals[fault[0]]} if fault else {}
@@ -21,6 +24,13 @@ def reached(step: str) -> None:
     print(step, flush=True)
     if step in pending:
         signal.raise_signal(pending.pop(step))
+
+
+async def new_session() -> None:
+    """A long pause ends the session, and the next transaction fails. The script would exit without trying its late batch."""
+    while True:
+        with contextlib.suppress(synod.Unavailable):
+            return await sys.modules["meters"].add([])
 
 
 class Consumer(aio.AIOConsumer):
@@ -37,6 +47,8 @@ class Consumer(aio.AIOConsumer):
             if self.commits_automatically:  # the worst moment for the library's timer
                 await super().commit(asynchronous=False)
             reached("fetched")
+            if fault == ["SIGSTOP", "fetched"]:
+                await new_session()
         return records
 
     async def commit(self) -> Any:

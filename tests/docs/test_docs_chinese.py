@@ -169,8 +169,6 @@ def test_every_page_uses_the_same_terms() -> None:
     found = []
     for page in (README_ZH, *PAGES.values()):
         prose = re.sub(r"`[^`]+`|\]\([^)]*\)|<!--.*?-->|\uff08[a-z ]+\uff09", "", FENCE.sub("", page.read_text()))
-        if page.name == "glossary.md":
-            prose = re.sub(r"\| [a-z ]+(?=\|)", "", prose)  # the terms of ZooKeeper and etcd
         for rejected, term in REJECTED_TERMS.items():
             found += [f"{page.relative_to(ROOT)}: write {term} for {word}" for word in re.findall(rejected, prose)]
     assert not found, "\n".join(found)

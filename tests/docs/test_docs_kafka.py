@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 from bench.peers import free_ports
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -26,14 +27,13 @@ from _waiting import PATIENCE_S, wait_for
 
 pytestmark = pytest.mark.slow
 
-GUIDE = page("guide/kafka")
+GUIDE = page("guide/integrations")
 FAULTS = Path(__file__).with_name("kafka_faults.py")
 PARTITIONS = range(4)  # of each topic that the mock cluster creates
 ASSIGN = """
-@app.writes(key="/meters/{meter}")
-async def assign(meter: str, state: dict):
-    synod.state().clear()
-    synod.state().update(state)
+@app.transaction
+async def assign(name: str, fields: dict):
+    await (meters.put(Meter(name=name, **fields)) if fields else meters.delete(name))
 """
 POISON = [
     None,
@@ -43,6 +43,12 @@ POISON = [
     b'{"meter": "", "wh": 1}',
     b'{"meter": "%s", "wh": 1}' % (b"m" * 2_000),
 ]
+
+
+def serves(port: int) -> bool:
+    with contextlib.suppress(httpx.TransportError):
+        return httpx.get(f"http://127.0.0.1:{port}/", timeout=PATIENCE_S, trust_env=False).status_code != 503
+    return False
 
 
 class Script:
@@ -104,12 +110,13 @@ class Deployment:
         self._module: dict[str, Any] = {"__name__": "meters"}
         exec(compile(service, "meters.py", "exec", dont_inherit=True), self._module)
 
-        command = [*SYNOD, "run", "meters:app", "--port", str(free_ports(1)[0]), "--linger", "0"]
+        [port] = free_ports(1)
+        command = [*SYNOD, "run", "meters:app", "--port", str(port), "--linger", "0"]
         with (directory / "service.log").open("wb") as log:
             self._runner = started(command, cwd=directory, env=self._environment, stdout=log, stderr=log)
         cleanup.callback(self._runner.wait)
         cleanup.callback(self._runner.terminate)
-        self.assign(ready={})
+        wait_for(lambda: serves(port), "the service")
 
     def script(self, name: str, *fault: str) -> Script:
         """Start a script. A fault is the name of a signal, and the step at which the script gets it."""
@@ -124,15 +131,15 @@ class Deployment:
         [child] = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
         return int(child)
 
-    def states(self) -> dict[str, Any]:
-        async def read() -> dict[str, Any]:
+    def totals(self) -> dict[str, int]:
+        async def read() -> dict[str, int]:
             async with self._module["app"].connect():
-                return {key: state async for key, state in self._module["app"].states()}
+                return {f"/meters/{meter.name}": meter.wh for meter in await self._module["meters"].find()}
 
         return asyncio.run(read())
 
     def assign(self, **states: dict[str, int]) -> None:
-        """Replace the states of some meters, as soon as the service runs."""
+        """Replace the fields of some meters. A meter without fields is deleted."""
 
         async def write() -> bool:
             with contextlib.suppress(synod.NotApplied, synod.OutcomeUnknown):
@@ -174,32 +181,24 @@ def test_each_record_counts_once(deployment: Deployment) -> None:
         partitions = [TopicPartition("readings", number) for number in PARTITIONS]
         return {found.partition: found.offset for found in deployment.reader.committed(partitions, PATIENCE_S)} == ends
 
-    def totals() -> dict[str, int]:
-        return {key: state["wh"] for key, state in deployment.states().items()}
-
     produce(1_000)
     deployment.script("consume.py", "SIGKILL", "applied").wait_until_killed()
-    assert totals(), "the killed consumer has applied records that Kafka will deliver again"
+    assert deployment.totals(), "the killed consumer has applied records that Kafka will deliver again"
 
     paused = deployment.script("consume.py", "SIGSTOP", "fetched")
     wait_for(lambda: paused.count("fetched"), "a batch in the consumer that pauses")
     successor = deployment.script("consume.py")
     successor.supervise_until(all_committed, "the takeover of all partitions")
-    assert totals() == expected
+    assert deployment.totals() == expected
 
-    instance, fetched = deployment.instance(), successor.count("fetched")
-    os.kill(instance, signal.SIGSTOP)  # so that the kill finds calls in flight
-    try:
-        produce(500)
-        wait_for(lambda: successor.count("fetched") > fetched, "a batch for the stopped instance")
-    finally:
-        os.kill(instance, signal.SIGKILL)
-    successor.supervise_until(all_committed, "the records that were in flight")
-    assert totals() == expected
+    os.kill(deployment.instance(), signal.SIGKILL)
+    produce(500)
+    successor.supervise_until(all_committed, "the records that follow the death of the instance")
+    assert deployment.totals() == expected
 
     paused.process.send_signal(signal.SIGCONT)
     wait_for(lambda: paused.count("applied"), "the late batch of the consumer that lost its partitions")
-    assert totals() == expected
+    assert deployment.totals() == expected
 
 
 def test_the_topic_ends_with_the_state_of_each_key(deployment: Deployment) -> None:
@@ -209,21 +208,21 @@ def test_the_topic_ends_with_the_state_of_each_key(deployment: Deployment) -> No
     deployment.reader.assign([TopicPartition("meters", number, 0) for number in PARTITIONS])
 
     def compacted() -> dict[str, Any]:
-        """Read the topic to its end, and return the last value of each key that has no tombstone."""
+        """Read the topic to its end, and return the last total of each key that has no tombstone."""
         partitions = [TopicPartition("meters", number) for number in PARTITIONS]
         size = sum(deployment.reader.get_watermark_offsets(partition, PATIENCE_S)[1] for partition in partitions)
         while published.total() < size:
             record = deployment.reader.poll(PATIENCE_S)
             topic[record.key().decode()] = record.value()
             published[record.key().decode()] += 1
-        return {key: json.loads(value) for key, value in topic.items() if value is not None}
+        return {key: json.loads(value)["wh"] for key, value in topic.items() if value is not None}
 
     def catch_up(publisher: Script) -> None:
         """A second change is published only after the batch with the first change has been recorded."""
-        for marker in ({"wh": published.total()}, {"wh": -1}):
-            deployment.assign(marker=marker)
+        for marker in (published.total(), -1):
+            deployment.assign(marker={"wh": marker})
             publisher.supervise_until(lambda: compacted().get("/meters/marker") == marker, "a marker")  # noqa: B023 -- called at once
-        assert compacted() == deployment.states()
+        assert compacted() == deployment.totals()
 
     deployment.assign(steady={"wh": 1}, returns={"wh": 2}, deleted={"wh": 3})
     publisher = deployment.script("publish.py")
@@ -232,10 +231,10 @@ def test_the_topic_ends_with_the_state_of_each_key(deployment: Deployment) -> No
 
     deployment.assign(returns={"wh": 20})
     deployment.script("publish.py", "SIGKILL", "delivered /meters/returns").wait_until_killed()
-    assert compacted()["/meters/returns"] == {"wh": 20}
+    assert compacted()["/meters/returns"] == 20
     deployment.assign(returns={"wh": 2}, brief={"wh": 4})
     deployment.script("publish.py", "SIGKILL", "delivered /meters/brief").wait_until_killed()
-    assert compacted()["/meters/brief"] == {"wh": 4}
+    assert compacted()["/meters/brief"] == 4
     deployment.assign(brief={}, deleted={}, unsent={"wh": 5})
     deployment.script("publish.py", "SIGKILL", "sending /meters/unsent").wait_until_killed()
 

@@ -71,7 +71,7 @@ def main(engines: list[str]) -> int:
 
 def settings_of(engine: str, cell: SynodCell, directory: Path) -> str:
     """Return the settings that the guide gives for an engine, with this cell and this directory."""
-    guide = (ROOT / "docs" / "guide" / "spark-and-flink.md").read_text()
+    guide = (ROOT / "docs" / "guide" / "integrations.md").read_text()
     found = re.search(rf"<!-- example: {engine} -->\n *```\w+\n *(.*?) *```", guide, re.DOTALL)
     assert found is not None, "the guide has the settings"
     return found[1].replace("db1:2181,db2:2181,db3:2181", cell.hosts).replace("/shared/flink", str(directory))

@@ -46,13 +46,20 @@ def test_the_django_settings_install_the_application() -> None:
     assert names["INSTALLED_APPS"] == ["synod.django"]
 
 
-def test_a_service_with_jobs_and_settings_serves(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The example of docs/guide/jobs.md, on the one in-process cell that all its parts share."""
-    monkeypatch.setenv("SYNOD_CELL", "local")
+def test_the_job_of_a_service_changes_its_table(synod_cell: CellFixture) -> None:
+    """The example of docs/guide/jobs.md. The test calls the job instead of waiting for an hour."""
     names: dict[str, Any] = {"__name__": "shop"}
     exec(example(page("guide/jobs"), "jobs-with-service"), names)
+    orders = names["orders"].blocking
+
+    @names["app"].transaction
+    def add_orders() -> None:
+        for number in (1, 2):
+            orders.add(names["Order"](id=number, canceled=number == 1))
+
     with TestClient(names["app"]) as client:
-        assert client.post("/orders/7/pay").json() == {"paid": 7}
+        add_orders()
         assert client.portal is not None
-        assert "shop.delete_old_orders" in client.portal.call(names["app"].cell.children, "/jobs/shop")
-        assert names["settings"].now.keep_days == 30
+        client.portal.call(names["clean_up"])
+        assert [order.id for order in orders.find()] == [2]
+        assert "shop.clean_up" in synod_cell.connect_blocking().children("/jobs/shop")

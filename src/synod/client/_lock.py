@@ -81,7 +81,11 @@ class Lock:
     do not exclude each other, so use one kind of lock for each path.
 
     A missing directory is created, and is deleted some time after the last holder or waiter has left. Create the
-    directory yourself if other clients expect it to stay, as long-lived kazoo lock objects do.
+    directory yourself if other clients expect it to stay, as long-lived kazoo lock objects do. The directory also
+    stays if its creator is canceled or killed before it has had a child.
+
+    A lost lock raises `CancelledError` instead of `LockLost` if an enclosing anyio scope is canceled at the same moment.
+    Before Python 3.13, so does a lost claim or key if its block has handled a failed `TaskGroup`.
 
     A loss cancels the task that entered the block. `wait_for` or `gather` around `stack.enter_async_context(lock)`
     enters it in a different task, so your code is not canceled, and only the end of the block raises `LockLost`. To

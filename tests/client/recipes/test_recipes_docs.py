@@ -12,25 +12,20 @@ from _docs import blocks, example, page
 
 
 def test_every_recipe_has_its_section():
-    """Locks, elections and queues have a page with a warning; the others a section. Guards go with database writes."""
-    pages = {
-        "Lock": ("locks", "cell.lock("),
-        "Election": ("locks", "cell.elect("),
-        "Queue": ("recipes", "synod.Queue("),
-    }
+    """A recipe's section states its limitation. Locks and elections open the page. Guards go with database writes."""
+    locks = {"Lock": "cell.lock(", "Election": "cell.elect("}
     guards = {"SqliteGuard", "TokenGuard", "StaleToken"}
     public = {
         name
         for name, package in synod._PACKAGES.items()
         if package == "client.recipes" and not name.startswith("Blocking")
     }
-    for name, call in pages.values():
-        assert call in "".join(blocks("python", page(f"guide/{name}")))
-        assert "\n> **Warning:** " in page(f"guide/{name}")
+    for call in locks.values():
+        assert call in "".join(blocks("python", page("guide/locks")))
     for name in guards:
         assert f"{name}`" in page("guide/database-writes")
-    sections = page("guide/recipes").split("\n## ")
-    for name in public - guards - set(pages):
+    sections = page("guide/locks").split("\n## ")
+    for name in public - guards - set(locks):
         section = next(section for section in sections if f"synod.{name}(" in "".join(blocks("python", section)))
         assert "\n**Limitation:** " in section, name
 
@@ -64,7 +59,7 @@ async def test_a_rate_limit_can_follow_a_setting():
 
 async def test_the_rate_limit_example_retries_after_a_429():
     names: dict[str, Any] = {}
-    exec(example(page("guide/rate-limiting"), "pause"), names)
+    exec(example(page("guide/locks"), "pause"), names)
     responses = [httpx2.Response(429, headers={"Retry-After": "0.1"}), httpx2.Response(200, json={"text": "42"})]
     transport = httpx2.MockTransport(lambda _: responses.pop(0))
     async with synod.local() as cell, httpx2.AsyncClient(transport=transport, base_url="http://model") as client:

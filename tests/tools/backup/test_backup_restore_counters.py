@@ -194,5 +194,5 @@ def test_the_advice_fits_the_server(is_zookeeper, tmp_path, monkeypatch, capsys)
         said = capsys.readouterr().err
         with pytest.raises(RefusedByCell, match="first keep a copy") as refusal:
             restore_into_cell(file, started.hosts, force=False, **options)
-    assert ("migrating.md" in said, "--bundle" in said) == (is_zookeeper, not is_zookeeper)
+    assert ("zookeeper.md" in said, "--bundle" in said) == (is_zookeeper, not is_zookeeper)
     assert ("`synod backup`" in str(refusal.value)) != is_zookeeper

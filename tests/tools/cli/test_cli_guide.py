@@ -1,4 +1,4 @@
-"""docs/guide/shell-commands.md: its examples run as written."""
+"""The shell commands of docs/guide/jobs.md run as written."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from _docs import page
 from _waiting import PATIENCE_S
 from synod.tools.cli._crontab import read_crontab
 
-GUIDE = page("guide/shell-commands")
+GUIDE = page("guide/jobs").split("\n## Shell commands\n")[1]
 BLOCKS = re.findall(r"^```(sh|crontab)\n(.*?)^```", GUIDE, flags=re.DOTALL | re.MULTILINE)
 
 

@@ -246,7 +246,7 @@ def test_a_torn_record_before_a_restart_is_harmless(files: Files) -> None:
 def test_the_backup_starts_the_cells_of_the_manual(files: Files, tmp_path: Path) -> None:
     """It fits the plaintext config, and a directory of `synod init`, although it comes from no cell."""
     synod("import", files.data, files.backup, "--log-dir", files.log, "--map-acl", *SASL)
-    config = example(page("operations/migrating"), "plaintext").replace("...", "ab" * 16)
+    config = example(page("guide/zookeeper"), "plaintext").replace("...", "ab" * 16)
     (tmp_path / "replica.toml").write_text(config.replace("/var/lib/synod", "replica"))
     synod("restore", files.backup, tmp_path / "replica.toml")
     [snapshot] = (tmp_path / "replica").glob("*.snap")

@@ -1,4 +1,4 @@
-"""Move from a running ZooKeeper to a cell and back, as docs/operations/migrating.md describes."""
+"""Move from a running ZooKeeper to a cell and back, as docs/guide/zookeeper.md describes."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ PATIENCE_S = 120.0
 
 
 def run_example(name: str, directory: Path, zxid: int) -> None:
-    commands = example(page("operations/migrating"), name)
+    commands = example(page("guide/zookeeper"), name)
     subprocess.run(["sh", "-ec", f"ZXID={zxid}\n{commands}"], cwd=directory, check=True)
 
 

@@ -216,7 +216,7 @@ async def restore_online(
     if cell.session.last_zxid < selected.zxid:
         cure = (
             'stop ZooKeeper before any client connects, and follow "Move back to ZooKeeper" in '
-            "docs/operations/migrating.md from step 2. Step 3 raises the zxid."
+            "docs/guide/zookeeper.md from step 2. Step 3 raises the zxid."
             if await _is_zookeeper(cell)
             else "restore into a new cell instead, with `synod restore FILE CONFIG`, or with `--bundle DIR` for a "
             "cell from `synod init`."
@@ -372,7 +372,7 @@ class OnlineRestore:
         present, living = await self._read()
         if present and not self._force:
             cure = (
-                "Use an empty ZooKeeper, as in docs/operations/migrating.md, or first keep a copy of its data directory."
+                "Use an empty ZooKeeper, as in docs/guide/zookeeper.md, or first keep a copy of its data directory."
                 if await _is_zookeeper(self._cell)
                 else "Use an empty cell, or first keep a copy with `synod backup`."
             )
