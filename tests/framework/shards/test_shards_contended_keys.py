@@ -36,6 +36,16 @@ def test_progress_and_rare_refusals_are_no_overload(clock, caplog):
     assert keys.worst() == [("/rare", 0, 0, 9), ("/popular", 19_900, 19_900, 0)]
 
 
+def test_delays_are_an_overload_only_if_they_last_and_few_writes_get_through(clock):
+    keys = ContendedKeys("shop")
+    for _ in range(100):
+        keys.note("/paused once", is_delayed=True)
+    for clock.seconds in range(1, 20):
+        keys.note("/popular", waits=30, is_delayed=True)
+        keys.note("/slow", restarts=1, is_delayed=True)
+    assert [overload.key for overload in keys.overloads()] == ["/slow"]
+
+
 def test_many_keys_neither_fill_the_log_nor_hide_the_worst(clock, caplog):
     keys = ContendedKeys("shop")
     keys.note("/worst" + "x" * 1_000, refusals=100)

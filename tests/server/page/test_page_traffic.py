@@ -30,7 +30,7 @@ from synod.admin.findings._services import service_findings
 from synod.formats.services import COUNTS
 from synod.framework.service.owned_keys.instance import _health, _instance_reports, _traffic
 from synod.framework.service.transport import _reports
-from synod.framework.shards import Ownership
+from synod.framework.shards import Ownership, _contended_keys
 from synod.framework.tables import _contention
 from synod.server.http import _callers
 from synod.server.page import _callers as page_callers
@@ -258,6 +258,7 @@ class Item(BaseModel):
 async def test_a_popular_record_is_overloaded_only_if_its_transactions_suffer(tmp_path, monkeypatch, caplog, kind):
     monkeypatch.setattr(_contention, "_SUFFERING_S", 0.0 if kind == "slow" else 600.0)
     monkeypatch.setattr(_contention, "_SLOW_S", 0.0 if kind == "slow" else 600.0)
+    monkeypatch.setattr(_contended_keys, "DELAYS_APART", 0)
     monkeypatch.setattr(_contention, "LOSSES_MAX", 0 if kind == "giving up" else 100)
     api, runs, all_have_read = FastAPI(), [], asyncio.Event()
 

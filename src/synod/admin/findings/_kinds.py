@@ -314,7 +314,7 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
         ),
         "service-key-overloaded": Kind(
             ("warning",),
-            "Within a minute, five writes in one instance were refused because of one key, or lost seconds to restarts. "
+            "Within a minute, five writes in one instance were refused because of one key, or kept losing seconds to restarts. "
             "The finding lasts for 10 more minutes, or until that instance exits.",
             "Move slow work out of the key's handlers, or spread its data over several keys.",
         ),

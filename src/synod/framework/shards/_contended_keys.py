@@ -3,6 +3,9 @@
 A popular key whose writes wait briefly or restart now and then is only *contended*. A key is *overloaded* once five writes
 have *suffered* from it within a minute: they were refused, or have lost seconds to restarts. That is logged once, and
 remembered until it has not happened again for ten minutes, so that an operator who arrives after the rush still finds it.
+
+One pause of the database delays all transactions of a healthy key, too. So delays that come together count as one, and
+delays do not count while many other writes get their turn.
 """
 
 from __future__ import annotations
@@ -27,6 +30,10 @@ SUFFERERS: Final = 5
 SUFFERING_WINDOW: Final = 60 * SECOND
 OVERLOAD_KEPT: Final = 600 * SECOND
 
+DELAYS_APART: Final = 2 * SECOND
+PROGRESS_WAITS: Final = 50
+"""A key makes progress if so many writes have had their turn between the first and the last of five sufferers."""
+
 WARNINGS_MAX: Final = 20
 """The overloaded keys that are remembered. This also limits the log while all keys are slow."""
 
@@ -36,7 +43,7 @@ class _Counts:
     waits: int = 0
     restarts: int = 0
     refusals: int = 0
-    suffered_at: tuple[Micros, ...] = ()
+    sufferers: tuple[tuple[Micros, int], ...] = ()  # when, and `waits` at that time
 
 
 class ContendedKeys:
@@ -49,20 +56,22 @@ class ContendedKeys:
         self._period_end = 0
         self._overloads: dict[str, tuple[Overload, Micros]] = {}
 
-    def note(self, key: str, *, waits: int = 0, restarts: int = 0, refusals: int = 0, suffers: bool = False) -> None:
-        """Count what has happened to a write. A refused write always suffers."""
+    def note(self, key: str, *, waits: int = 0, restarts: int = 0, refusals: int = 0, is_delayed: bool = False) -> None:
+        """Count what has happened to a write. `is_delayed` says that it has lost seconds to restarts."""
         key, now = key[:KEY_CHARS_MAX], self._advance()
         if (counts := self._current.get(key)) is None:
             if len(self._current) >= KEYS_MAX:
                 kept = most_contended(_rows(self._current), KEYS_MAX // 2)
                 self._current = {row.key: self._current[row.key] for row in kept}
-            counts = self._current[key] = _Counts(suffered_at=self._previous.get(key, _Counts()).suffered_at)
+            counts = self._current[key] = _Counts()
         counts.waits += waits
         counts.restarts += restarts
         counts.refusals += refusals
-        if refusals or suffers:
-            times = counts.suffered_at = (*counts.suffered_at[1 - SUFFERERS :], now)
-            if len(times) == SUFFERERS and now - times[0] <= SUFFERING_WINDOW:
+        if refusals or (is_delayed and (not counts.sufferers or now - counts.sufferers[-1][0] >= DELAYS_APART)):
+            counts.sufferers = (*counts.sufferers[1 - SUFFERERS :], (now, counts.waits))
+            then, waits_then = counts.sufferers[0]
+            is_stuck = refusals or counts.waits - waits_then < PROGRESS_WAITS
+            if len(counts.sufferers) == SUFFERERS and now - then <= SUFFERING_WINDOW and is_stuck:
                 self._note_overload(key, now)
 
     def _advance(self) -> Micros:

@@ -120,7 +120,7 @@ class Contention:
         self._began = self._popularity.now()
         if self._lost_to and not self._has_suffered and self._began - self._first_began >= _SUFFERING_S:
             self._has_suffered = True
-            self._popularity.contended.note(self._lost_to, suffers=True)
+            self._popularity.contended.note(self._lost_to, is_delayed=True)
 
     async def before_read(self, key: str) -> None:
         """Wait for a turn if a key is popular, unless the attempt has one."""
