@@ -79,6 +79,7 @@ groups:
 
   - name: synod-replicas
     rules:
+      # A replica whose data has diverged exits, so this covers that too.
       - alert: SynodReplicaDown
         expr: synod:up == 0 or synod_ready == 0
         for: 2m

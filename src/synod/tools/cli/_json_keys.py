@@ -116,7 +116,11 @@ JSON_KEYS: Final = {
         "or `stalled`), `rate` per second, `request_share` and `waiting` (all three null without reports), "
         "and `drained`: null, or `by`, `why` and `at_ms`. Each service also has `is_down`, `busy_keys`, and "
         "its oldest `requests`: `key`, `method`, `since_ms`, `age_ms` (when the instance reported it), "
-        "`running`, `waiting`, `process`; `chroots` that have more services; `now_ms`, `readable` and "
+        "`running`, `waiting`, `process`. Its `routes` have `method`, `route`, the recent `rate`, `error_rate`, "
+        "`restart_rate`, `mean_ms`, `p50_ms` and `p99_ms`, and the totals `requests`, `errors`, `busy`, `client_errors` "
+        "and `restarts`. `traffic` has those numbers for all routes, or is null without reports. Its `contended` keys "
+        "have `key`, `waits`, `restarts` and `refusals`, and its `overloads` have `key` and `since_ms`. `is_scraped` "
+        "says whether it reports for Prometheus. Further fields are `chroots` that have more services; `now_ms`, `readable` and "
         "`is_partial`, as for `locks`."
     ),
     "state": (
