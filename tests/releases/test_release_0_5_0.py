@@ -18,6 +18,7 @@ import pytest
 from _cells import free_ports
 from _edge_sites import Place, headquarters
 from _waiting import wait_for
+from framework.state.state_commands import run
 from framework.state.state_databases import server, sql, url
 from releases.processes import NEW, PATIENCE_S, SYNOD, Site, state_command, thorough
 
@@ -113,6 +114,17 @@ def test_both_versions_forward_lend_call_and_send_to_each_other(site, synod_cell
         with ThreadPoolExecutor(4) as pool:
             assert list(pool.map(pay, *zip(*payments, strict=True))) == [201] * 20
         assert list(map(sorted, amounts(old, left, right))) == [[-1] * 10 + [1] * 10] * 2
+
+
+@pytest.mark.parametrize("store", ["cell"])
+def test_a_live_change_waits_for_the_end_of_the_upgrade(site):
+    with site.instance(NEW, SERVICE) as new:
+        new.post("/accounts/ann/deposit?amount=1").raise_for_status()
+        with site.instance(OLD, SERVICE):
+            assert "Upgrade all instances to 0.6.0" in run("state", "bank", "/accounts/ann", "--delete", code=2).stderr
+        assert amounts(new, "ann") == [[1]]
+        run("state", "bank", "/accounts/ann", "--delete")
+        assert amounts(new, "ann") == [[]]
 
 
 @pytest.mark.parametrize("store", ["cell", pytest.param("postgres", marks=[POSTGRES, pytest.mark.thorough])])

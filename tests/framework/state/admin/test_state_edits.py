@@ -19,10 +19,11 @@ from _waiting import wait_until
 from framework.state.state_databases import server, sql, url
 from framework.state.state_stores import few_shards, needing, options, zookeeper
 from framework.tables.library_world import Library, Member, in_both, in_cell, library, rival
-from synod.base import BadVersion
+from synod.base import BadVersion, NoAuth
 from synod.formats.state import EditOutcome, EditRequest, KeyEdit, digest_of
 from synod.framework.state.admin import EditTaker, _handoff, submit_edit
 from synod.framework.state.location import Locator
+from synod.wire import ACL, PERM_ADMIN, PERM_ALL, PERM_READ
 
 on_each_store = pytest.mark.parametrize("options", ["cell", needing("zookeeper"), needing("postgres")], indirect=True)
 
@@ -234,6 +235,25 @@ async def test_only_an_instance_with_the_tables_takes_an_edit(library, cell):
         for _ in range(8):
             with pytest.raises(synod.UserError, match="does not fit Member"):
                 await submit_edit(cell, "library", [edit("/members/a", {}, {"credit": -1})], by="ann")
+
+
+@in_cell
+async def test_an_edit_needs_the_rights_of_its_state_and_has_its_readers(library, cell, monkeypatch):
+    seen, outcome_at = [], _handoff._outcome_at
+
+    async def spying(cell, path):
+        seen.extend((await cell.get_acl(path))[0])
+        return await outcome_at(cell, path)
+
+    monkeypatch.setattr(_handoff, "_outcome_at", spying)
+    await cell.set_acl("/state/library", acl := [ACL(PERM_ALL, "ip", "127.0.0.1")])
+    await submit_edit(cell, "library", [edit("/members/a", {}, {"credit": 1})], by="ann")
+    assert seen == acl
+    await cell.set_acl("/state/library", [ACL(PERM_READ | PERM_ADMIN, "world", "anyone")])
+    with pytest.raises(NoAuth):
+        await submit_edit(cell, "library", [edit("/members/b", {}, {"credit": 1})], by="ann")
+    await cell.set_acl("/state/library", acl)
+    assert await library.credits() == {"a": 1}
 
 
 @in_cell

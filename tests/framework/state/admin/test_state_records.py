@@ -257,6 +257,14 @@ def test_a_change_gets_the_lifetime_of_its_table_unless_it_has_its_own(options, 
         assert left_s("/users/2") == pytest.approx(3600, abs=120)
 
 
+@in_both
+def test_without_an_instance_a_key_gets_the_lifetime_of_its_service(options):
+    with shop(**options, state_ttl_s=3600):
+        pass
+    (state := Shop(**options))("/items/a", "--set", '{"stock": 1}')
+    assert "expires_at" in state.rows()["/items/a"]
+
+
 def back_up(directory):
     return json.loads(state_commands.run("backup", str(directory), "--keep", "9", "--json").stdout)["file"]
 

@@ -131,7 +131,7 @@ class StateAdmin:
         return location
 
     async def ttl_s(self) -> float | None:
-        """Return the `state_ttl_s` with which the service last used the cell."""
+        """Return the `state_ttl_s` of the service's latest start."""
         recorded, _ = await self._cell.get(self.locator.layout.root)
         return float(found[1]) if (found := re.fullmatch(rb"([0-9]+(?:\.[0-9]+)?) s", recorded)) else None
 

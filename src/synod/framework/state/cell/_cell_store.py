@@ -87,7 +87,7 @@ class CellStore:
         """
         await self.prepare()
         await self._check_expiry()
-        await self._record_ttl()
+        await self.record_ttl()
         self._maintenance = self.cell.run_in_background(self._maintain())
 
     async def close(self) -> None:
@@ -154,7 +154,7 @@ class CellStore:
                 cure,
             )
 
-    async def _record_ttl(self) -> None:
+    async def record_ttl(self) -> None:
         """Warn if `state_ttl_s` has changed, because a znode keeps the time to live that it was created with."""
         current = b"forever" if self.ttl_ms is None else b"%.13g s" % (self.ttl_ms / 1000)
         earlier, _ = await self.cell.get(self.layout.root)

@@ -27,7 +27,17 @@ from contextvars import Context
 from functools import cached_property
 from typing import Final
 
-from synod.base import BadVersion, NodeExists, NoNode, NotEmpty, OutcomeUnknown, SessionExpired, SynodError, UserError
+from synod.base import (
+    BadVersion,
+    NoAuth,
+    NodeExists,
+    NoNode,
+    NotEmpty,
+    OutcomeUnknown,
+    SessionExpired,
+    SynodError,
+    UserError,
+)
 from synod.client import Cell, State, Unavailable
 from synod.client._internal import barrier
 from synod.formats.state import CELL, HAS_CALLS, POSTGRESQL, Layout, Location, RequestId
@@ -313,6 +323,9 @@ class LocatedStore:
         try:
             await self._join()
             await self.store.open()
+            if isinstance(self.store, PostgresStore):  # for the keys that `synod state` writes without an instance
+                with contextlib.suppress(NoAuth):
+                    await CellStore(self._cell, self._locator.name, self.store.ttl_s).record_ttl()
             if not self._has_tables and await self._locator.unmark_tables():
                 await self._note_location()
         except BaseException:

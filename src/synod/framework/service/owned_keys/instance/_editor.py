@@ -81,7 +81,7 @@ class Editor:
 
     def _checked_state(self, edit: KeyEdit) -> bytes:
         """Return what to store, or raise `UserError`."""
-        key, model = edit.key, object
+        key, model = edit.key, ""
         if edit.state is None:
             return EMPTY
         state = parse_state(edit.state, f"the state of {key}")
@@ -89,16 +89,17 @@ class Editor:
             raise UserError(f"no request would find {key}, because the service spells that key {spelled}.")
         try:
             if (schema := self._schema_of(key)) is not None:
-                model = schema.model
+                model = schema.name
                 state = edited_record(schema, key, decode(state))
             for view in self._views:
                 if not isinstance(view, TableSpec) and view.pattern.fullmatch(key):
-                    load(decode(state), model := view.model)
+                    model = view.model.__name__
+                    load(decode(state), view.model)
         except UserError:
             raise
         except Exception as error:  # noqa: BLE001 -- a validator may raise anything
             cause = error if isinstance(error, Mismatch) else repr(error)
-            raise UserError(f"the state of {key} does not fit {model.__name__}: {cause}.") from None
+            raise UserError(f"the state of {key} does not fit {model}: {cause}.") from None
         return state
 
     async def _attempt(
