@@ -224,6 +224,14 @@ def test_an_import_is_checked_as_a_whole_before_its_first_commit(options, is_liv
         assert state.users() == swapped
 
 
+def test_a_live_import_can_be_repeated_although_its_records_were_completed(synod_cell):
+    line = '{"key": "/users/1", "state": {"email": "1@example.com"}}'
+    with (state := Shop()).started():
+        state("--import", "-", stdin=line)
+        assert state.users() == [user(1)]
+        assert "1 unchanged" in state("--import", "-", stdin=line).stdout
+
+
 def test_an_import_that_meets_a_newer_write_says_how_far_it_came(run, monkeypatch):
     monkeypatch.setattr(_changes, "PAGE_ROWS", 1)
     submit = _changes.submit_edit

@@ -12,15 +12,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
 from synod.base import BadVersion, NoNode, NotApplied, OutcomeUnknown, UserError, counted
-from synod.formats.state import KeyEdit, StoredCall, digest_of
-from synod.framework.state import EMPTY, KEYS, PAGE_ROWS, UNCHANGED, Row, Rows
-from synod.framework.state.location import pattern_of
+from synod.formats.state import KeyEdit, Schemas, StoredCall, digest_of
+from synod.framework.state import EMPTY, KEYS, PAGE_ROWS, UNCHANGED, Row, Rows, decode
+from synod.framework.state.location import pattern_of, read_schemas
 
 from ._admin import Imported, StateAdmin, refuse_overwrite
 from ._handoff import submit_edit
@@ -89,16 +90,26 @@ async def import_live(
             "pending. Nothing was imported. Stop the instances, or pass `--missing-calls skip`."
         )
     pairs = zip(wanted, await _states_of(admin, rows, [row.key for row in wanted]), strict=True)
+    schemas, _ = await read_schemas(admin.locator.cell, admin.name)
     changes = [
         KeyChange(row.key, old, row.value, row.expires_at)
         async for row, old in admin.progress.each("comparing keys", [*pairs])
-        if old == EMPTY or digest_of(old) != digest_of(row.value) or (overwrite and row.expires_at)
+        if old == EMPTY or not _is_same(schemas, row, old) or (overwrite and row.expires_at)
     ]
     if (replaced := [change.key for change in changes if change.old != EMPTY]) and not overwrite:
         refuse_overwrite(admin.name, len(replaced), replaced[0])
     await _change_live(admin, changes, by, warn)
     created, unchanged = len(changes) - len(replaced), len(wanted) - len(changes)
     return Imported(created, len(replaced), unchanged, len(given) - len(wanted), call_counts)
+
+
+def _is_same(schemas: Schemas, row: Row, stored: bytes) -> bool:
+    """An instance adds the ID and the defaults to a record, which must not keep an import from being repeated."""
+    states = [decode(row.value), decode(stored)]
+    for table in (model for model in schemas.of_key(row.key) if model.is_table):
+        ids = {name: states[1][name] for name in table.ids if name in states[1]}
+        states = [ids | table.with_defaults(state) for state in states]
+    return json.dumps(states[0], sort_keys=True) == json.dumps(states[1], sort_keys=True)
 
 
 async def _change_live(admin: StateAdmin, changes: Sequence[KeyChange], by: str, warn: Warn) -> None:
