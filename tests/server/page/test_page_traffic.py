@@ -143,6 +143,16 @@ async def test_unreadable_routes_take_the_key_template_and_routes_are_bounded(tm
         }
 
 
+async def test_a_mounted_service_counts_an_exception_without_a_response(tmp_path):
+    async def broken(*_):
+        raise RuntimeError
+
+    async with replica(tmp_path) as running, shop(running, broken, key="/items/{sku}") as service:
+        async with caller(Starlette(routes=[Mount("/v1", service)])) as http:
+            await http.post("/v1/items/a")
+        assert await routes(running, 1) == {"POST /items/{sku}/*": (1, 1)}
+
+
 async def test_a_forwarded_write_is_counted_once(tmp_path):
     async with (
         replica(tmp_path) as running,

@@ -27,6 +27,7 @@ class RouteNames(dict[str, Matcher]):
     """The matcher for each method. It is compiled at the first request with that method."""
 
     def __init__(self, table: KeyTable) -> None:
+        self.table = table
         routes = [rule.route for rule in table.rules if rule.route.method != WEBSOCKET]
         own = [route for route in routes if route.handler is not None]
         mounts = [route for route in own if not route.method]

@@ -99,7 +99,7 @@ class InstanceReports(Reports):
 
     def _counts(self) -> Counts:
         runs = self._traffic.begun + sum(queue.joined for queue in self._ownership.queues)
-        return {_ALL: [runs]} | {name: [*counts] for name, counts in self._traffic.routes.copy().items()}
+        return {_ALL: [runs], **{name: [*counts] for name, counts in self._traffic.routes.copy().items()}}
 
     async def _report(self) -> None:
         data = self._describe().encode()

@@ -13,13 +13,15 @@ Every request pays for a `Meter`, so it makes as few calls as it can.
 
 from __future__ import annotations
 
+import sys
 from bisect import bisect_left
 from collections.abc import Awaitable
 from time import perf_counter
 
 from synod.formats.services import BOUNDS_S, BUCKETS, BUSY, CLIENT_ERROR, COUNTS, ERROR, OK, OTHER, ROUTES_MAX, SECONDS
-from synod.framework.service.asgi import Message, Send
+from synod.framework.service.asgi import LEFT, Message, Scope, Send
 from synod.framework.service.peers import MISDIRECTED
+from synod.framework.service.routes import RouteNames
 
 
 class Traffic:
@@ -49,16 +51,20 @@ class Meter:
     """Wraps the `send` of one request, and adds the start of its response to the counts of its route.
 
     Attributes:
+        counts: those of the route.
         is_open: whether the request has yet to be counted.
     """
 
-    __slots__ = ("_began", "_counts", "_send", "is_open")
+    __slots__ = ("_began", "_send", "counts", "is_open")
 
-    def __init__(self, counts: list[float], send: Send) -> None:
-        self._counts = counts
+    def __init__(self, traffic: Traffic, names: RouteNames, scope: Scope, send: Send, *, is_internal: bool) -> None:
+        (match, by_group), path, mount = names[scope["method"]], scope["path"], scope.get("root_path", "")
+        found = match(names.table.local_path(path, mount) if mount or names.table.root or "//" in path else path)
+        route = OTHER if found is None else by_group[found.lastgroup]
+        self.counts = traffic.routes.get(route) or traffic.add_route(route)
         self._send = send
         self._began = perf_counter()
-        self.is_open = True
+        self.is_open = not (is_internal and "synod.forwarded" in scope)
 
     def send(self, message: Message) -> Awaitable[None]:
         """Pass a message on."""
@@ -66,11 +72,15 @@ class Meter:
             self.count(message["status"])
         return self._send(message)
 
+    def count_without_response(self) -> None:
+        """Count a request as it ends. The server responds to an exception with 500. Otherwise, the caller has left."""
+        self.count(500 if sys.exception() else LEFT)
+
     def count(self, status: int) -> None:
         """Count the request, unless `Transport` will send it to another instance."""
         self.is_open = False
         if status != MISDIRECTED:
-            counts, seconds = self._counts, perf_counter() - self._began
+            counts, seconds = self.counts, perf_counter() - self._began
             counts[OK if status < 400 else ERROR if status >= 500 else BUSY if status == 423 else CLIENT_ERROR] += 1
             counts[SECONDS] += seconds
             counts[BUCKETS + bisect_left(BOUNDS_S, seconds)] += 1
