@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import re
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
+import httpx2
 import pytest
+from fastapi import FastAPI, Response
 
 import synod
 from _cells import STEADY, RealCell
@@ -45,3 +50,41 @@ def test_an_operator_starts_and_pauses_a_job_and_sees_a_busy_key(browser, tmp_pa
         page.get_by_role("button", name="Drain…").click()
         page.get_by_role("dialog").get_by_text("web1:7").wait_for()
         page.close()
+
+
+def test_the_requests_of_a_service_are_shown_by_route_and_in_graphs(browser, tmp_path):
+    """A real instance reports them, because the Overview asks for its reports."""
+    api = FastAPI()
+
+    @api.post("/items/{sku}")
+    async def restock(sku: str):
+        await asyncio.sleep(0.05)
+        return Response(status_code=500 if sku == "broken" else 200)
+
+    async def serve(hosts):
+        async with (
+            synod.Service("shop", api, key="/items/{sku}", cell=hosts) as shop,
+            httpx2.AsyncClient(transport=httpx2.ASGITransport(shop), base_url="http://shop") as http,
+        ):
+            await asyncio.gather(*(http.post(f"/items/{sku}") for sku in ["<img src=x>"] * 6 + ["broken"]))
+            await asyncio.to_thread(done.wait)
+
+    done = threading.Event()
+    with RealCell(tmp_path, settings=STEADY) as cell, ThreadPoolExecutor() as thread:
+        served = thread.submit(asyncio.run, serve(cell.hosts))
+        try:
+            page = browser(f"http://127.0.0.1:{cell.http_ports[0]}/", viewport={"width": 390, "height": 800})
+            page.locator(".graph", has_text="Errors and restarts").locator(".curve").first.wait_for(state="attached")
+            page.get_by_role("link", name="Services").click()
+            route = page.locator(".row.route", has_text="(7)")
+            assert re.match(
+                r"POST /items/\{sku\} \S+ \(7\) \S+ \(1\) 0 \(0\) \S+ ms \S+ ms$", " ".join(route.inner_text().split())
+            )
+            assert page.locator(".row.contended").inner_text().split("\n")[:2] == ["/items/<img src=x>", "5"]
+            assert page.locator(".graph", has_text="Latency").locator(".curve").count() == 2
+            assert "NaN" not in page.locator(".traffic").inner_html()
+            assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+            page.close()
+        finally:
+            done.set()
+        served.result()

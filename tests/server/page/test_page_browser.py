@@ -233,7 +233,7 @@ def test_the_graphs_are_drawn_and_the_locks_have_pages(cell, browser):
         ]
         page = browser(f"http://127.0.0.1:{cell.http_ports[0]}/")
         page.locator(".graph", has_text="Writes").locator(".curve").first.wait_for(state="attached")
-        assert "NaN" not in page.locator(".graphs").inner_html()
+        assert "NaN" not in page.locator("main > .graphs").inner_html()
         page.get_by_role("link", name="Locks", exact=True).click()
         page.get_by_role("button", name="Next").click()
         page.get_by_text("51 to 51 of 51 locks").wait_for()

@@ -19,7 +19,7 @@ from synod.core.replica import Rights
 from synod.server._status import host_status
 from synod.server.page import AuthorizedView, DashboardState, LogEvents, _chroots, _result_cache, _routes
 from synod.service import Registration
-from synod.tools.cli import _doctor, _page_settings
+from synod.tools.cli import _doctor, _page_edits
 from synod.tools.cli._settings_list import fetch_settings
 
 ONLY_CLIENTS = [ACL(PERM_ALL, "ip", "127.0.0.1")]
@@ -51,7 +51,7 @@ async def test_an_application_in_a_chroot_is_listed_checked_and_controlled(tmp_p
         pass
 
     async with (
-        replica(tmp_path, edit=_page_settings.edit) as running,
+        replica(tmp_path, edit=_page_edits.edit) as running,
         synod.connect(running.hosts) as outside,
         synod.connect(f"{running.hosts}/team/app") as cell,
         Registration(cell, "shop", "http://127.0.0.1:1"),

@@ -8,7 +8,7 @@ import pytest
 from page_world import replica
 
 import synod
-from synod.tools.cli._page_settings import edit
+from synod.tools.cli._page_edits import edit
 
 
 @dataclass(frozen=True)

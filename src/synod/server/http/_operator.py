@@ -78,6 +78,7 @@ def operator_routes(host: Host, edit: Edit | None, shared: DashboardState) -> li
         _route(host, "job", partial(control_job, host, shared)),
         _route(host, "call", partial(control_call, host, shared)),
         _route(host, "settings", page.change_settings),
+        _route(host, "record", page.change_record),
         _route(host, "member-list", operator.member_list),
         _route(host, "member-add", operator.member_add),
         _route(host, "member-promote", operator.member_promote),

@@ -1,20 +1,22 @@
-"""The dashboard's actions other than membership changes: break a lock, drain an instance, change dynamic configuration."""
+"""The dashboard's actions other than membership changes: break a lock, drain an instance, change settings or a record."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import logging
+import re
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal
 
-from synod.base import NotApplied, SynodError, UserError, printable
+from synod.base import STATE_PATH, NotApplied, SynodError, UserError, printable
 from synod.core.tree import SUPER
 from synod.formats.services import (
     DrainRequest,
 )
+from synod.formats.state import digest_of
 from synod.server._in_process_client import Request, acl_of, connect_in_process, send_as_operator
 from synod.server.page import DRAINS, AuthorizedView, DashboardState, drain_requests, entries_of, guard_of, holder_named
 from synod.wire import READ_ACL, Create, Delete
@@ -26,7 +28,7 @@ logger = logging.getLogger("synod.server")
 
 Document = dict[str, Any]
 Connect = Callable[[Callable[[], asyncio.Protocol]], Awaitable[None]]
-Edit = Callable[[Connect, Document], Awaitable[Document]]
+Edit = Callable[[Literal["settings", "record"], Connect, Document], Awaitable[Document]]
 
 FOLLOW_S: Final = 5.0
 """How long an instance may take to follow an operator's wish: it hears it within milliseconds, unless it is cut off."""
@@ -45,8 +47,8 @@ class PageActions:
     """The dashboard's actions. Each waits until it has finished, and returns the result. A request's `why` is logged.
 
     Args:
-        edit: changes live settings, given a function that connects a client and the request; None if this process cannot: the
-            classes for that are in packages that the server must not import.
+        edit: changes live settings or a record, given a function that connects a client and the request; None if this process
+            cannot: the classes for that are in packages that the server must not import.
         shared: is notified of each change, so that the dashboard shows it immediately.
     """
 
@@ -173,7 +175,7 @@ class PageActions:
             await asyncio.sleep(LOOK_S)  # until the next poll
         return True
 
-    # -- settings -------------------------------------------------------------------------------------
+    # -- settings and records -------------------------------------------------------------------------
 
     async def change_settings(self, asked: Document) -> Document:
         """Change live settings, or go back to an earlier version, after a running instance has tried it.
@@ -187,12 +189,7 @@ class PageActions:
             NotApplied: another version was published first.
             UserError: the instance refuses the values.
         """
-        if self._edit is None:
-            raise Refused(
-                "this replica is embedded in another application and cannot change settings. Nothing was changed"
-            )
-        done = await self._edit(partial(connect_in_process, self._host), {**asked, "by": _operator(asked)})
-        self._shared.results.forget()
+        done = await self._edited("settings", asked)
         if done["is_published"]:
             logger.info(
                 "setting: %s was changed to version %d by %s%s",
@@ -202,6 +199,43 @@ class PageActions:
                 because(str(asked.get("why", ""))),
             )
         return done
+
+    async def change_record(self, asked: Document) -> Document:
+        """Have a running instance set or delete the `key` of the state at `path`.
+
+        `state` is the new state as JSON text, or null to delete the key. `seen` is the digest of the state that the operator
+        has seen, or null for an absent key.
+
+        Raises:
+            NotApplied: the key has another state now, or no instance has applied the change.
+            UserError: the instance refuses the state.
+        """
+        path, key, state, seen = (asked.get(name, False) for name in ("path", "key", "state", "seen"))
+        root = re.fullmatch(rf"(.*){STATE_PATH}/([^/]+)", str(path))
+        if root is None or not isinstance(key, str) or not all(isinstance(one, str | None) for one in (state, seen)):
+            raise UserError("the request needs a state's `path`, a `key`, and `state` and `seen` as text or null")
+        more = {"chroot": root[1], "name": root[2], "seen": digest_of(b"{}") if seen is None else seen}
+        done = await self._edited("record", asked | more)
+        logger.warning(
+            "state: %s of %s was %s by %s%s",
+            printable(key),
+            printable(path),
+            "deleted" if state is None else "changed",
+            _operator(asked),
+            because(str(asked.get("why", ""))),
+        )
+        return done
+
+    async def _edited(self, subject: Literal["settings", "record"], asked: Document) -> Document:
+        if self._edit is None:
+            raise Refused(
+                "this replica is embedded in another application and cannot change settings or records. Nothing was "
+                "changed. Use `synod settings` or `synod state`"
+            )
+        try:
+            return await self._edit(subject, partial(connect_in_process, self._host), {**asked, "by": _operator(asked)})
+        finally:
+            self._shared.results.forget()
 
 
 def _operator(asked: Document) -> str:

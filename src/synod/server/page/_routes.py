@@ -41,9 +41,9 @@ from ._models import model_misfits
 from ._refusals import refusals
 from ._replicas import own_probe, replica_rows, site_rows
 from ._result_cache import KEPT_S, ResultCache
-from ._state import state_of, state_usage
-from ._state_keys import KeyLister
-from ._summary import summarize
+from ._state import databases, models_of, state_of, state_usage
+from ._state_keys import KeyLister, KeyQuery, page_of
+from ._summary import summarize, traffic_rows
 from ._time_slice import TimeSlice
 
 DIRECTORY: Final = Path(__file__).parent / "files"
@@ -180,10 +180,7 @@ async def _answer(name: str, request: Request, view: AuthorizedView, shared: Das
     if name == "calls":
         return await calls_list(view, shared)
     if name in MAKERS:
-        encoded = await _list(name, view, shared)
-        if name == "services":
-            shared.callers.looked(_all_rows(name, encoded.document), text(view.chroot))
-        return encoded
+        return await (_viewed_services(view, shared) if name == "services" else _list(name, view, shared))
     if name not in DATA:
         return None
     scan = await shared.results.get("look", partial(shared.locks.scan, view.tree, view.wall_ms), KEPT_S)
@@ -191,6 +188,8 @@ async def _answer(name: str, request: Request, view: AuthorizedView, shared: Das
         more = {"events": shared.events.latest(12) if view.may_act else []}
         if "after" in request.query_params:
             more["history"] = shared.history.after(_number(request, "after"))
+            services = await _viewed_services(view, shared)
+            more["traffic"] = traffic_rows(_all_rows("services", services.document))
         return _write(await _now(view, scan, shared) | more)
     return await (
         _one_lock(view, scan, shared, path) if path else _locks(view, scan, shared, find, _number(request, "offset"))
@@ -214,14 +213,30 @@ async def _tree(
 async def _state(view: AuthorizedView, shared: DashboardState, query: Mapping[str, str]) -> EncodedDocument:
     """Return the usage of all state. For the state at `path`, `key` adds one key's data, and `prefix` a page of keys."""
     usage = await _list("state", view, shared)
-    path, prefix, after = (query.get(name, "") for name in ("path", "prefix", "after"))
-    more: Document = {}
+    chroots = (await _chroots(view, shared)).by_list["services"]
+    more: Document = {
+        "databases": await shared.results.get(("databases", *view.key), partial(databases, view, chroots))
+    }
     if "key" in query:
-        more["found"] = state_of(view, path, query["key"])
+        more["found"] = state_of(view, query.get("path", ""), query["key"])
     if "prefix" in query:
-        make = partial(shared.keys.page, view, root=path, prefix=prefix, after=after)
-        more["page"] = await shared.results.get(("keys", path, prefix, after, *view.key), make, KEPT_S)
-    return _write(usage.document | more) if more else usage
+        more["page"] = await _keys(view, shared, query)
+    return _write(usage.document | more)
+
+
+async def _keys(view: AuthorizedView, shared: DashboardState, query: Mapping[str, str]) -> Document:
+    """Return a page of all keys, or of the table or view with the number `model`. `where.FIELD` filters a column."""
+    root, prefix, after = (query.get(name, "") for name in ("path", "prefix", "after"))
+    models = await shared.results.get(("models", root, *view.key), partial(models_of, view, root))
+    number = next((number for number in range(len(models)) if str(number) == query.get("model")), None)
+    model = None if number is None else models[number]
+    filters = [(name.removeprefix("where."), wanted) for name, wanted in query.items() if name.startswith("where.")]
+    asked = KeyQuery(root, prefix, after, tuple(sorted(filters)))
+    key = (asked, number, model and model.digest, *view.key)
+    found = await shared.results.get(("keys", *key), partial(shared.keys.find, view, asked, model), KEPT_S)
+    page = await shared.results.get(("rows", found.next, *found.paths, *key), partial(page_of, view, found, model))
+    listed = [{"template": one.template, "name": one.model, "is_table": one.is_table} for one in models]
+    return page | {"models": listed, "model": number}
 
 
 async def _list(name: str, view: AuthorizedView, shared: DashboardState) -> EncodedDocument:
@@ -236,6 +251,13 @@ async def _list(name: str, view: AuthorizedView, shared: DashboardState) -> Enco
         return _write(document | {"is_partial": bool(noting.denied)})
 
     return await shared.results.get((name, *view.key), make)
+
+
+async def _viewed_services(view: AuthorizedView, shared: DashboardState) -> EncodedDocument:
+    """Return the list of services, and ask their instances and callers to keep reporting."""
+    encoded = await _list("services", view, shared)
+    shared.callers.looked(_all_rows("services", encoded.document), text(view.chroot))
+    return encoded
 
 
 async def calls_list(view: AuthorizedView, shared: DashboardState) -> EncodedDocument:

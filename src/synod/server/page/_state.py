@@ -3,7 +3,7 @@
 A service may have millions of keys, so nothing here visits them. The tree counts the znodes and bytes below each quota as it
 applies writes, and its table of quotas also tells where state is, in any chroot.
 
-A `DistributedSystem` appears as `system:NAMESPACE`, and state in PostgreSQL is not listed. Without a readable quota,
+A `DistributedSystem` appears as `system:NAMESPACE`, and state in PostgreSQL is listed apart. Without a readable quota,
 only the numbers of keys and responses are known, not their size. State without a quota is found only outside a chroot.
 
 The limit on keys fails writes to new keys, the limit on their size fails writes that add data, and both limits on
@@ -13,13 +13,14 @@ with the `synod state` command that raises it. From 99%, the finding is critical
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Iterable
 from typing import Final
 
 from synod.base import STATE_BUCKETS, STATE_PATH, UserError, state_znode_name
 from synod.core.tree import is_overdue
-from synod.formats.state import CELL, Location, StateValue, Usage
+from synod.formats.state import CELL, POSTGRESQL, Location, ModelSchema, Schemas, StateValue, Usage, digest_of
 
 from ._authorized_view import TEXT_BYTES_MAX, AuthorizedView, Document, text
 from ._time_slice import TimeSlice
@@ -62,6 +63,23 @@ async def state_usage(view: AuthorizedView, time_slice: TimeSlice) -> list[Docum
     return found
 
 
+async def databases(view: AuthorizedView, chroots: Iterable[bytes], time_slice: TimeSlice) -> list[Document]:
+    """Return each service whose state is in PostgreSQL, with the host and name of its database."""
+    found = []
+    for root in await state_roots(view, time_slice, chroots):
+        if view.may_find(root) and (location := location_of(view, root)).store == POSTGRESQL:
+            parent, _, name = root.rpartition(b"/")
+            found.append(
+                {"name": text(name), "chroot": text(parent.removesuffix(STATE)), "database": location.database}
+            )
+    return found
+
+
+async def models_of(view: AuthorizedView, root: str, _: TimeSlice) -> tuple[ModelSchema, ...]:
+    """Return the tables and views that a service has published."""
+    return (view.record(f"{root}/schemas".encode(errors="surrogatepass"), Schemas.decode) or Schemas()).models
+
+
 def location_of(view: AuthorizedView, root: bytes) -> Location:
     """Return where a state is; in the cell, unless the viewer can read something else."""
     return view.record(root + b"/location", Location.decode) or Location(CELL)
@@ -96,6 +114,7 @@ def state_of(view: AuthorizedView, root: str, key: str) -> Document | None:
     """Return the state of one key; None if it has none or may not be read.
 
     The state is JSON as text, because a browser would round large numbers. Trying every bucket saves knowing the hash.
+    An edit must name the state's `digest`, which is None unless the text is the whole state, unaltered.
 
     Args:
         view: of the viewer.
@@ -104,17 +123,22 @@ def state_of(view: AuthorizedView, root: str, key: str) -> Document | None:
     """
     keys, name = f"{root}/keys".encode(errors="surrogatepass"), f"/{state_znode_name(key)}".encode()
     for path in (keys + bucket + name for bucket in _BUCKETS):
-        if (value := view.value(path)) is not None:
-            if is_overdue(view.tree.nodes[path], view.tree.cell_time_ms):
-                return None
-            try:
-                shown = StateValue.of(text(path), value).state
-            except UserError:
-                shown = value
+        if (state := state_at(view, path)) is not None:
+            shown = text(state[:TEXT_BYTES_MAX])
             return {
+                "key": key,
                 "znode": text(path),
-                "value": text(shown[:TEXT_BYTES_MAX]),
-                "bytes": len(shown),
+                "value": shown,
+                "bytes": len(state),
                 "changed_ms": view.tree.nodes[path].mtime,
+                "digest": digest_of(state) if shown.encode() == state else None,
             }
     return None
+
+
+def state_at(view: AuthorizedView, path: bytes) -> bytes | None:
+    """Return the state in a key's znode, or whatever else it holds; None if it has expired or may not be read."""
+    if (value := view.value(path)) is not None:
+        with contextlib.suppress(UserError):
+            value = StateValue.of(text(path), value).state
+    return None if value is None or is_overdue(view.tree.nodes[path], view.tree.cell_time_ms) else value

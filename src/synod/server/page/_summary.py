@@ -16,6 +16,11 @@ def summarize(*, services: list[Document], jobs: list[Document]) -> Document:
     return {"services": _first([*map(_service, services)]), "jobs": _first([*map(_job, jobs)])}
 
 
+def traffic_rows(services: list[Document]) -> list[Document]:
+    """Return what the graphs need of each service that has reported requests."""
+    return [{field: one.get(field) for field in ("name", "chroot", "traffic")} for one in services if one.get("routes")]
+
+
 def _first(rows: list[Document]) -> Document:
     return {"count": len(rows), "rows": sorted(rows, key=lambda row: row["is_healthy"])[:ROWS_MAX]}
 

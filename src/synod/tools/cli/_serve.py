@@ -43,7 +43,7 @@ def serve(config: str, settings: Sequence[str], formats: bool = False) -> NoRetu
     from synod.server import load_config, log_to_stderr
     from synod.server import serve as run
 
-    from ._page_settings import edit
+    from ._page_edits import edit
 
     read = functools.partial(load_config, config, settings)
     found = read()

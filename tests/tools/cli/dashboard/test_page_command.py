@@ -112,24 +112,52 @@ class OperatedCell(TlsCell):
         super().use_tls(id_, 'auth = { operators = ["CN=admin,O=prod"] }\n', *more)
 
 
-@pytest.mark.slow
-def test_the_browser_has_the_rights_of_the_login(tmp_path):
+@pytest.fixture
+def logins(tmp_path):
+    """A cell with TLS, and the config files of an operator and of a viewer."""
     files, admin, viewer = user_files(tmp_path, "admin"), tmp_path / "admin.toml", tmp_path / "viewer.toml"
     with OperatedCell(tmp_path, settings=STEADY) as cell:
         admin.write_text(f'cell = "{cell.hosts}"\nca = "{files.ca}"\ncert = "{files.cert}"\nkey = "{files.key}"\n')
         added = command("user", "add", "viewer", "--out", str(viewer), environment={"SYNOD_CONFIG": str(admin)})
         assert added.returncode == 0, added.stderr
-        for login, may_act in ((viewer, False), (admin, True)):
-            with (
-                dashboard("--no-browser", SYNOD_CONFIG=str(login)) as url,
-                httpx2.Client(trust_env=False, timeout=PATIENCE_S) as client,
-            ):
-                client.base_url = client.get(url, follow_redirects=True).url
-                assert client.get("page/now").json()["may_act"] == may_act
-                assert client.post("operator/transfer-leader", json={}).status_code == (200 if may_act else 403)
-                assert client.post("operator/job", content=bytes(70_000)).status_code == 413
-                for path in ("operator/backup", "page/%2E%2E/status", "page/%2E%2E"):
-                    assert client.post(path, json={}).status_code == client.get(path).status_code == 404
+        yield admin, viewer
+
+
+@pytest.mark.slow
+def test_the_browser_has_the_rights_of_the_login(logins):
+    for login, may_act in zip(logins, (True, False), strict=True):
+        with (
+            dashboard("--no-browser", SYNOD_CONFIG=str(login)) as url,
+            httpx2.Client(trust_env=False, timeout=PATIENCE_S) as client,
+        ):
+            client.base_url = client.get(url, follow_redirects=True).url
+            assert client.get("page/now").json()["may_act"] == may_act
+            assert client.post("operator/transfer-leader", json={}).status_code == (200 if may_act else 403)
+            assert client.post("operator/record", json={}).status_code == (400 if may_act else 403)
+            assert client.post("operator/job", content=bytes(70_000)).status_code == 413
+            for path in ("operator/backup", "page/%2E%2E/status", "page/%2E%2E"):
+                assert client.post(path, json={}).status_code == client.get(path).status_code == 404
+
+
+@pytest.mark.slow
+@pytest.mark.requires("chromium")
+def test_a_viewer_sees_a_record_and_cannot_change_it(logins, browser, monkeypatch):
+    async def fill():
+        async with synod.connect() as client:
+            await stored(client, "shop", {"/items/1": '{"stock":1}'})
+
+    monkeypatch.setenv("SYNOD_CONFIG", str(logins[0]))
+    with ThreadPoolExecutor() as thread, dashboard("--no-browser", SYNOD_CONFIG=str(logins[1])) as url:
+        thread.submit(asyncio.run, fill()).result()
+        page = browser(url)
+        page.get_by_role("link", name="State").click()
+        page.get_by_role("button", name="/items/1").click()
+        page.locator("pre").get_by_text('"stock": 1').wait_for()
+        assert page.get_by_text("you are not logged in as an operator").is_visible()
+        assert all(page.get_by_role("button", name=name).is_disabled() for name in ("Edit…", "Delete…"))
+        root = page.url.partition("#")[0]
+        page.close()
+    browser.said[:] = [text for text in browser.said if not text.startswith(root)]
 
 
 @contextlib.contextmanager
@@ -180,10 +208,10 @@ def test_a_browser_is_opened_privately_and_outlives_its_replica(tmp_path, browse
             page.get_by_role("link", name="State").click()
             page.get_by_role("button", name="Next").click()
             page.get_by_role("button", name="/items/25").click()
-            page.get_by_text('"stock": 25').wait_for()
+            page.locator("pre").get_by_text('"stock": 25').wait_for()
             page.get_by_role("searchbox").fill("/items/0")
             page.get_by_role("button", name="/items/00").wait_for()
-            assert page.locator(".row.key").count() == 10
+            assert page.locator("tr.key").count() == 10
 
             assert "cookie" not in page.goto(other).text().lower()
             page.close()

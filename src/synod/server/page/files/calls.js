@@ -1,19 +1,14 @@
 /* The Calls tab. */
 import { operate } from "./api.js";
 import { ask } from "./dialog.js";
-import { code, h, keep, quoted } from "./dom.js";
+import { code, h, keep } from "./dom.js";
 import { counted, moment, now, since, span } from "./format.js";
 import { t } from "./language.js";
-import { button, chrootLabel, columns, heading, nothing } from "./parts.js";
+import { button, chrootLabel, columns, heading, nothing, stateCommand } from "./parts.js";
 
 const OLD_MS = 15000; // counts that are older show their age
 
-const command = (service, option) =>
-  code(
-    `synod state ${quoted(service.name)} ${option}` +
-      (service.store === "cell" ? "" : " --database URL") +
-      (service.chroot && " --cell " + quoted("HOSTS" + service.chroot)),
-  );
+const command = (service, option) => stateCommand(service, option + (service.store === "cell" ? "" : " --database URL"));
 
 const actions = ({ path, id, to, failures }) => {
   const run = (action) => (why) => operate("call", { path, id, action, why });

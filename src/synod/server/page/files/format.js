@@ -32,6 +32,8 @@ export const tick = () =>
 
 export const counted = (n) => n.toLocaleString("en");
 
+export const rounded = (value) => counted(+value.toFixed(value >= 100 ? 0 : value >= 1 ? 1 : 2));
+
 export const sized = (n) => {
   const i = Math.min(3, Math.floor(Math.log2(n || 1) / 10));
   return counted(Math.round((n / 1024 ** i) * 10) / 10) + " " + ["B", "KiB", "MiB", "GiB"][i];

@@ -1,7 +1,9 @@
-/* The Overview's graphs of the last minutes. The replica keeps the samples, and sends only those that are new. */
+/* The graphs of the last minutes. The replica keeps the cell's samples, and sends only those that are new. The samples of
+   services are kept here, because instances report only while someone looks. */
 import { h } from "./dom.js";
-import { counted, moment, span } from "./format.js";
+import { counted, moment, now, rounded, span } from "./format.js";
 import { t } from "./language.js";
+import { serviceId } from "./parts.js";
 
 const MINUTE_MS = 60_000;
 const WINDOW_MS_MAX = 10 * MINUTE_MS; // as long as the replica keeps samples
@@ -9,15 +11,24 @@ const GAP_MS = 10_000; // samples that are further apart are not connected: the 
 const WIDTH = 600; // of the drawing, which is stretched to fit
 const HEIGHT = 100;
 
-let samples = [];
+let cellSamples = [];
+const serviceSamples = new Map();
 
 /** The query string that asks for the samples that are missing here. */
-export const missingSamples = () => "?after=" + (samples.at(-1)?.at_ms ?? 0);
+export const missingSamples = () => "?after=" + (cellSamples.at(-1)?.at_ms ?? 0);
 
-const addSamples = (added) => {
-  if (!added.length) return;
+const extended = (samples, added) => {
+  if (!added.length) return samples;
   const oldest = added.at(-1).at_ms - WINDOW_MS_MAX;
-  samples = [...samples.filter((s) => s.at_ms > oldest && s.at_ms < added[0].at_ms), ...added];
+  return [...samples.filter((s) => s.at_ms > oldest && s.at_ms < added[0].at_ms), ...added];
+};
+
+/** Add a sample for each service that has reported. */
+export const sampleTraffic = (services) => {
+  for (const service of services.filter((s) => s.traffic)) {
+    const id = serviceId(service);
+    serviceSamples.set(id, extended(serviceSamples.get(id) ?? [], [{ ...service.traffic, at_ms: now() }]));
+  }
 };
 
 const svg = (tag, attributes, ...children) => {
@@ -28,11 +39,11 @@ const svg = (tag, attributes, ...children) => {
 };
 
 /* ---- scales ---- */
-const timeAxis = () => {
+const timeAxis = (samples) => {
   const end = samples.at(-1)?.at_ms ?? 0;
   const covered = end - (samples[0]?.at_ms ?? end);
   const length = Math.max(1, Math.ceil(covered / MINUTE_MS)) * MINUTE_MS;
-  return { end, length, x: (at) => +(WIDTH * (1 - (end - at) / length)).toFixed(1) };
+  return { samples, end, length, x: (at) => +(WIDTH * (1 - (end - at) / length)).toFixed(1) };
 };
 
 /** A round number above the largest value, whose half is round too. */
@@ -41,10 +52,8 @@ const ceiling = (largest) => {
   return [1, 2, 3, 4, 6, 8, 10, 20].map((n) => n * power).find((n) => n >= 1.05 * largest);
 };
 
-const rounded = (value) => counted(+value.toFixed(value >= 100 ? 0 : value >= 1 ? 1 : 2));
-
 /** Split the samples into stretches of neighbors that pass a test. */
-const stretches = (passes) => {
+const stretches = (samples, passes) => {
   const found = [];
   samples.forEach((sample, i) => {
     if (!passes(sample)) return;
@@ -56,10 +65,10 @@ const stretches = (passes) => {
 };
 
 /** The runs of samples that have a value. A latency has none in an idle second, which does not interrupt its line. */
-const runs = (key, isSparse) => {
+const runs = (samples, key, isSparse) => {
   const hasValue = (s) => s[key] !== null;
-  if (!isSparse) return stretches(hasValue);
-  return stretches(() => true)
+  if (!isSparse) return stretches(samples, hasValue);
+  return stretches(samples, () => true)
     .map((run) => run.filter(hasValue))
     .filter((run) => run.length);
 };
@@ -68,9 +77,9 @@ const vertical = (kind, x) => svg("path", { class: kind, d: `M${x},0V${HEIGHT}` 
 
 /* ---- what a graph draws: the labels of its vertical axis, its shapes, and its reading for one sample ---- */
 const lines = (series, unit) => (axis, sample) => {
-  const top = ceiling(Math.max(0, ...series.flatMap(({ key }) => samples.map((s) => s[key] ?? 0))));
+  const top = ceiling(Math.max(0, ...series.flatMap(({ key }) => axis.samples.map((s) => s[key] ?? 0))));
   const shapes = series.map(({ key, kind, isSparse }) =>
-    runs(key, isSparse).map((run) => {
+    runs(axis.samples, key, isSparse).map((run) => {
       const points = run.map((s) => `${axis.x(s.at_ms)},${(HEIGHT * (1 - s[key] / top)).toFixed(1)}`);
       const line = `M${points.join("L")}h0`; // h0 makes a dot of a single sample
       const area = svg("path", { class: "area", d: `${line}V${HEIGHT}H${axis.x(run[0].at_ms)}Z` });
@@ -97,6 +106,7 @@ const lines = (series, unit) => (axis, sample) => {
 
 /** A lane for each replica, which is filled while that replica is the leader. */
 const leaders = (replicas) => (axis, sample, isPointedAt) => {
+  const { samples } = axis;
   const known = [...replicas.filter((r) => r.member !== "observer").map((r) => r.id), ...samples.map((s) => s.leader)];
   const ids = [...new Set(known)].filter((id) => id !== null).sort((a, b) => a - b);
   const elections = samples.reduce((sum, s) => sum + s.elections, 0);
@@ -105,7 +115,7 @@ const leaders = (replicas) => (axis, sample, isPointedAt) => {
   const countedMs = axis.end - ((first?.elections === 0 ? first : samples[0])?.at_ms ?? axis.end);
   const shapes = ids.map((id, lane) => {
     const y = (HEIGHT * (lane + 0.5)) / ids.length;
-    const terms = stretches((s) => s.leader === id).map((run) => {
+    const terms = stretches(samples, (s) => s.leader === id).map((run) => {
       const before = samples[samples.indexOf(run[0]) - 1];
       const start = before?.leader && run[0].at_ms - before.at_ms < GAP_MS ? before : run[0];
       return `M${axis.x(start.at_ms)},${y}H${Math.max(axis.x(start.at_ms) + 2, axis.x(run.at(-1).at_ms))}`;
@@ -133,8 +143,8 @@ const leaders = (replicas) => (axis, sample, isPointedAt) => {
   };
 };
 
-const figure = (title, scope, draw, pointedAt) => {
-  const axis = timeAxis();
+const figure = (title, scope, draw, axis, pointedAt) => {
+  const { samples } = axis;
   const sample = pointedAt ?? samples.at(-1);
   const { labels, shapes, reading } = draw(axis, sample, Boolean(pointedAt));
   const elections = samples.flatMap((s, i) =>
@@ -160,24 +170,16 @@ const figure = (title, scope, draw, pointedAt) => {
   ];
 };
 
-/** Make the three graphs. Returns their element, and the function that updates them with a response of /page/now. */
-export const graphs = () => {
+/** Make three graphs with one time axis. Returns their element, and the function that draws samples in them. */
+const graphRow = () => {
   const figures = [h("figure.graph"), h("figure.graph"), h("figure.graph")];
-  let replicas = [];
+  let [samples, described] = [[], []];
   let pointer = null; // as a share of the time axis
   const draw = () => {
-    const axis = timeAxis();
+    const axis = timeAxis(samples);
     const at = axis.end - (1 - pointer) * axis.length;
     const pointedAt = pointer === null ? undefined : samples.find((s) => s.at_ms >= at);
-    const latencies = [
-      { key: "request_ms", kind: "first", name: t("requests"), isSparse: true },
-      { key: "sync_ms", kind: "second", name: t("disk sync"), isSparse: true },
-    ];
-    [
-      [t("Writes"), t("whole cell"), lines([{ key: "writes_per_s", kind: "first" }], t("per second"))],
-      [t("Mean latency"), t("this replica"), lines(latencies, "ms")],
-      [t("Elections"), t("leader over time"), leaders(replicas)],
-    ].forEach((graph, i) => figures[i].replaceChildren(...figure(...graph, pointedAt)));
+    described.forEach((graph, i) => figures[i].replaceChildren(...figure(...graph, axis, pointedAt)));
   };
   const point = (event) => {
     const box = event.currentTarget.querySelector("svg")?.getBoundingClientRect();
@@ -186,10 +188,39 @@ export const graphs = () => {
     draw();
   };
   for (const one of figures) for (const type of ["pointermove", "pointerleave"]) one.addEventListener(type, point);
-  const update = (cell) => {
-    replicas = cell.replicas;
-    addSamples(cell.history ?? []);
+  const update = (...given) => {
+    [samples, described] = given;
     draw();
   };
   return [h(".graphs", {}, figures), update];
+};
+
+const pair = (first, second, isSparse) =>
+  [first, second].map(([key, name], i) => ({ key, name, isSparse, kind: i ? "second" : "first" }));
+
+/** Returns the cell's graphs, and the function that updates them with a response of /page/now. */
+export const cellGraphs = () => {
+  const [element, draw] = graphRow();
+  const latencies = pair(["request_ms", t("requests")], ["sync_ms", t("disk sync")], true);
+  const update = (cell) => {
+    cellSamples = extended(cellSamples, cell.history ?? []);
+    draw(cellSamples, [
+      [t("Writes"), t("whole cell"), lines([{ key: "writes_per_s", kind: "first" }], t("per second"))],
+      [t("Mean latency"), t("this replica"), lines(latencies, "ms")],
+      [t("Elections"), t("leader over time"), leaders(cell.replicas)],
+    ]);
+  };
+  return [element, update];
+};
+
+/** Returns the graphs of a service, and the function that draws those of the given service. */
+export const serviceGraphs = () => {
+  const [element, draw] = graphRow();
+  const update = (service) =>
+    draw(serviceSamples.get(serviceId(service)) ?? [], [
+      [t("Requests"), service.name, lines([{ key: "rate", kind: "first" }], t("per second"))],
+      [t("Latency"), service.name, lines(pair(["p50_ms", t("median")], ["p99_ms", "p99"], true), "ms")],
+      [t("Errors and restarts"), service.name, lines(pair(["error_rate", t("errors")], ["restart_rate", t("restarts")]), "/s")],
+    ]);
+  return [element, update];
 };

@@ -3,12 +3,13 @@ import { operate } from "./api.js";
 import { ask } from "./dialog.js";
 import { code, h, keep } from "./dom.js";
 import { counted, moment, since, span } from "./format.js";
-import { graphs, missingSamples } from "./graphs.js";
+import { cellGraphs, missingSamples } from "./graphs.js";
 import { t } from "./language.js";
 import { lockHead, lockRow } from "./locks.js";
 import { button, columns, heading, marked } from "./parts.js";
 import { edgeSites } from "./sites.js";
 import { summary } from "./summary.js";
+import { trafficOverview } from "./traffic.js";
 
 const NEVER_MS = Date.UTC(9999, 11, 31); // the expiry date of a certificate that never expires
 
@@ -166,7 +167,8 @@ export const overviewTab = {
       h("span"),
       h("div"),
     ];
-    const [figures, updateGraphs] = graphs();
+    const [figures, updateGraphs] = cellGraphs();
+    const [requests, updateRequests] = trafficOverview();
     const facts = h("p.under.small.quiet");
     const [sites, updateSites] = edgeSites();
     const [applications, updateSummary] = summary();
@@ -183,6 +185,7 @@ export const overviewTab = {
       title,
       troubles,
       figures,
+      requests,
       h("section", {}, h("h2", {}, t("Replicas"), transfer), h(".sheet", {}, replicaHead, replicas), facts),
       sites,
       applications,
@@ -203,6 +206,7 @@ export const overviewTab = {
         keep(list, findings, (one) => one.id, findingRow);
       }
       updateGraphs(cell);
+      updateRequests(cell.traffic ?? []);
       updateSites(cell);
       updateSummary(cell);
       keep(

@@ -83,7 +83,7 @@ const caveats = (id, d) => {
     CHROOT && id !== "tree" && ["chroot", t("Only the chroot {0} is shown.", code(CHROOT))],
     (d.is_partial || d.denied?.length > 0) && ["denied", t("You may not read everything, so this page is incomplete.")],
     perChroot && !view.cell.has_all_chroots && ["search", t("The largest directories were not searched for chroots")],
-    (perChroot || id === "locks" || id === "calls") &&
+    (perChroot || ["locks", "state", "calls"].includes(id)) &&
       !view.cell.may_act && ["viewer", t("The buttons are disabled, because you are not logged in as an operator.")],
   ].filter(Boolean);
   const list = document.getElementById("caveats") ?? h("div", { id: "caveats" });
@@ -130,7 +130,7 @@ const refresh = async () => {
     } else view.lost = view.lost || seenAt || now();
     if (!page) document.querySelector("main").replaceChildren(h("p.none", {}, failed.message));
   }
-  running = 0;
+  if (turn === running) running = 0; // the tab may have asked for more
   menu();
   notice();
 };

@@ -3,12 +3,12 @@ import { operate } from "./api.js";
 import { ask } from "./dialog.js";
 import { code, h, keep } from "./dom.js";
 import { counted, since, span } from "./format.js";
+import { sampleTraffic } from "./graphs.js";
 import { t } from "./language.js";
-import { button, chrootLabel, chrootOf, columns, heading, matches, nothing, search, withNested } from "./parts.js";
+import { button, chrootLabel, chrootOf, columns, heading, matches, nothing, search, serviceId, withNested } from "./parts.js";
+import { traffic } from "./traffic.js";
 
 const labelOf = (i) => i.process || i.address || i.name;
-
-const idOf = (service) => chrootOf(service) + "/" + service.name;
 
 const drain = (service, i, undo) => {
   const others = service.instances.filter((o) => o !== i && o.weight > 0).length,
@@ -152,8 +152,11 @@ const notes = (s) =>
       ],
   ].filter(Boolean);
 
-const frame = (service) =>
-  h(
+const trafficOf = new WeakMap(); // the function that updates a section's traffic
+
+const frame = (service) => {
+  const [requests, update] = traffic();
+  const section = h(
     "section.service",
     {},
     h("h2", {}, service.name, chrootLabel(service)),
@@ -164,6 +167,7 @@ const frame = (service) =>
       h("div.instances"),
       h("div.notes"),
     ),
+    requests,
     h(
       ".sheet.in-flight",
       {},
@@ -172,17 +176,21 @@ const frame = (service) =>
       h("p.pad.small.quiet.more"),
     ),
   );
+  trafficOf.set(section, update);
+  return section;
+};
 
 const latest = new Map(); // each service as last received, for the dialogs
 
 const fill = (section, s) => {
   const part = (name) => section.querySelector(name);
-  latest.set(idOf(s), s);
+  latest.set(serviceId(s), s);
+  trafficOf.get(section)(s);
   const instances = new Map(s.instances.map((i) => [i.name + " " + i.address, i]));
   const rows = keep(part(".instances"), [...instances.keys()], String, () => h(".row.instance"));
   [...instances.values()].forEach((i, n) => {
     const act = (undo) => {
-      const service = latest.get(idOf(s));
+      const service = latest.get(serviceId(s));
       drain(service, service.instances.find((one) => one.name === i.name) ?? i, undo);
     };
     const made = cells(s, i, act);
@@ -214,7 +222,7 @@ export const servicesTab = {
     main.append(
       heading(
         t("Services"),
-        t("The instances of each service, and their oldest requests in flight."),
+        t("The instances of each service, its requests by route, and its busiest keys."),
         search("Service, host or version"),
       ),
       all,
@@ -223,8 +231,9 @@ export const servicesTab = {
     return (d) => {
       const texts = (i) => [i.process, i.address, i.public_address, i.zone, i.version];
       const services = withNested(d.services, d);
+      sampleTraffic(services);
       const found = new Map(
-        services.filter((s) => matches(s.name, s.chroot, ...s.instances.flatMap(texts))).map((s) => [idOf(s), s]),
+        services.filter((s) => matches(s.name, s.chroot, ...s.instances.flatMap(texts))).map((s) => [serviceId(s), s]),
       );
       note.hidden = found.size > 0;
       note.textContent = nothing(d, t(services.length ? "No service matches." : "No services are running."));

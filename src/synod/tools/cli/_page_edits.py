@@ -1,6 +1,6 @@
-"""Change settings from a replica's dashboard.
+"""Change settings and records from a replica's dashboard.
 
-The server must not import the framework, so `synod serve` passes `edit` to it. The client and the settings package are imported
+The server must not import the framework, so `synod serve` passes `edit` to it. The client and the framework are imported
 at the first change, because most replicas never need them.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from synod.base import UserError
 
@@ -17,19 +17,33 @@ if TYPE_CHECKING:
     from synod.framework.settings import Tried, Version
 
 Document = dict[str, Any]
+Connect = Callable[[Callable[[], asyncio.Protocol]], Awaitable[object]]
 
 
 class _DryRunDone(Exception):
     """A version was validated, and must not be published."""
 
 
-async def edit(connect: Callable[[Callable[[], asyncio.Protocol]], Awaitable[object]], asked: Document) -> Document:
-    """Change settings as `synod settings` does; see `PageActions.change_settings`.
+async def edit(subject: Literal["settings", "record"], connect: Connect, asked: Document) -> Document:
+    """Carry out a request of `PageActions`, with a client that `connect` connects to the replica."""
+    return await (_change_settings if subject == "settings" else _change_record)(connect, asked)
 
-    Args:
-        connect: connects a client to the replica.
-        asked: the request.
-    """
+
+async def _change_record(connect: Connect, asked: Document) -> Document:
+    """Hand the change to a running instance, as `synod state` does."""
+    await asyncio.to_thread(import_module, "synod.framework.state.admin")
+    from synod.client import InnerCell
+    from synod.formats.state import KeyEdit
+    from synod.framework.state.admin import submit_edit
+
+    async with InnerCell(connect) as cell:
+        change = KeyEdit(asked["key"], asked["seen"], asked["state"])
+        outcome = await submit_edit(cell, asked["name"], [change], by=asked["by"], chroot=asked["chroot"])
+    return {"key": asked["key"], "warning": outcome.warning}
+
+
+async def _change_settings(connect: Connect, asked: Document) -> Document:
+    """Change settings as `synod settings` does."""
     await asyncio.to_thread(import_module, "synod.framework.settings")  # slow, and the replica has other work
     from synod.client import InnerCell
     from synod.framework.settings import Editor, Typed, try_elsewhere

@@ -1,0 +1,51 @@
+/* The dialog that edits or deletes one record. Its JSON stays text all the way, because JavaScript would round numbers. */
+import { fetched, operate } from "./api.js";
+import { ask } from "./dialog.js";
+import { code, h } from "./dom.js";
+import { pretty } from "./format.js";
+import { t } from "./language.js";
+
+const REQUEST_BYTES_MAX = 60_000; // a replica accepts 64 KiB, including the key and the reason
+
+export const textOf = (record) => pretty({ value: record.value, hex: record.value });
+
+export const isEditable = (record) =>
+  Boolean(record.digest) && new Blob([JSON.stringify(textOf(record))]).size < REQUEST_BYTES_MAX;
+
+const newerValue = (record) => [
+  h("p.small.look", {}, t(record ? "The record has changed since you opened it. It now holds:" : "The record has been deleted since you opened it.")),
+  record ? h("pre", { tabindex: "0" }, textOf(record)) : "",
+  h("label.check.small", {}, h("input", { type: "checkbox", required: true }), t("Apply my change anyway")),
+];
+
+/** `done` gets what to tell the operator afterwards. */
+export const editRecord = (path, record, isDeletion, done) => {
+  const { key } = record;
+  let seen = record.digest;
+  const newer = h(".newer", { hidden: true });
+  const rows = Math.min(16, textOf(record).split("\n").length + 1);
+  const text = h("textarea.code", { rows, spellcheck: "false" }, textOf(record));
+  const run = async (why) => {
+    try {
+      const { warning } = await operate("record", { path, key, seen, state: isDeletion ? null : text.value, why });
+      done([t(isDeletion ? "{0} was deleted." : "{0} was saved.", code(key)), " ", warning]);
+    } catch (failed) {
+      // Whatever has failed, a newer value may be replaced only after the operator has seen it, and has agreed.
+      const { found } = await fetched("state", "?" + new URLSearchParams({ path, key })).catch(() => ({}));
+      const latest = found && (found.digest ?? ""); // null if it was deleted; no state has an empty digest
+      if (latest !== undefined && latest !== seen) {
+        seen = latest;
+        newer.replaceChildren(...newerValue(found));
+        newer.hidden = false;
+      }
+      throw failed;
+    }
+  };
+  if (isDeletion) {
+    const effect = t("The record disappears from all lists and queries. Only a backup can bring it back.");
+    ask(t("Delete {0}?", code(key)), [effect], t("Delete"), run, [h("pre", { tabindex: "0" }, textOf(record)), newer]);
+  } else {
+    const effect = t("A running instance checks the record, and saves it like any other write.");
+    ask(t("Edit {0}", code(key)), [effect], t("Save"), run, [h("label.small", {}, t("Record, as JSON"), text), newer]);
+  }
+};
