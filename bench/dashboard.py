@@ -13,11 +13,13 @@ import asyncio
 import base64
 import contextlib
 import math
+import os
 import random
+import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -27,7 +29,6 @@ from playwright.async_api import Page, async_playwright
 import synod
 from synod.framework.settings import Editor
 
-from .page import instance
 from .peers import SynodCell, free_ports
 
 COLLAGE_CSS: Final = """
@@ -38,6 +39,17 @@ div:first-child { grid-column: 1 / 3; }
 img { display: block; width: 100%; }
 """
 """Arranges the screenshots of three tabs in the home page's picture."""
+
+
+@contextlib.contextmanager
+def instance(cell: SynodCell, host: str, port: int) -> Iterator[None]:
+    """Run one instance of the shop."""
+    command = [sys.executable, "-m", "synod", "run", "bench._dashboard_app:app", "--port", str(port)]
+    with subprocess.Popen(command, env={**os.environ, "SYNOD_CELL": cell.hosts, "SHOP_HOST": host}) as process:
+        try:
+            yield
+        finally:
+            process.terminate()
 
 
 async def write(hosts: str) -> None:
@@ -58,6 +70,17 @@ async def call(http: httpx.AsyncClient, ports: list[int], skus: range, seconds: 
         with contextlib.suppress(httpx.HTTPError):
             await http.put(url, params={"seconds": round(seconds * random.uniform(0.5, 1.5), 3)})
         await asyncio.sleep(0.1)
+
+
+async def buy(http: httpx.AsyncClient, ports: list[int]) -> None:
+    """Place orders and read them, in bursts that compete for one customer."""
+    names = ["ann", "ben", "chen", "dara", "emil", "farid", "gita"]
+    while True:
+        url = f"http://127.0.0.1:{random.choice(ports)}/customers/{random.choice(names)}"
+        total = {"total": f"{random.uniform(5, 90):.2f}"}
+        requests = [http.post(f"{url}/orders", params=total) for _ in range(random.choice((1, 1, 3)))]
+        await asyncio.gather(*requests, http.get(url), return_exceptions=True)
+        await asyncio.sleep(0.3)
 
 
 async def publish(hosts: str) -> None:
@@ -91,19 +114,23 @@ async def screenshot(page: Page, url: str, *, down_to: str, width: int = 1120, o
     return await page.screenshot(clip={"x": 0, "y": 0, "width": width, "height": bottom}, animations="disabled")
 
 
-async def take_pictures(url: str, directory: Path, stop_follower: Callable[[], None]) -> None:
+async def take_pictures(url: str, directory: Path, stop_follower: Callable[[], None], watch_s: float) -> None:
     """Write dashboard.png, a picture of each tab, and one of the findings while a replica is down."""
     async with async_playwright() as playwright:
         browser = await playwright.chromium.launch(executable_path="/usr/bin/chromium")
         page = await browser.new_page(device_scale_factor=1.5, locale="en-US", timezone_id="UTC")
+        await page.goto(f"{url}#now")
+        await asyncio.sleep(watch_s)  # the graphs of a service begin when the page is opened
+        overview = await screenshot(page, f"{url}#now", down_to=".service-graphs")
         tabs = {
-            "overview": await screenshot(page, url, down_to=".briefs"),
-            "locks": await screenshot(page, f"{url}#locks", down_to=".sheet", opens="details.lock summary"),
+            "overview": await screenshot(page, f"{url}#now", down_to=".briefs"),
             "services": await screenshot(page, f"{url}#services", down_to="main section"),
+            "locks": await screenshot(page, f"{url}#locks", down_to=".sheet", opens="details.lock summary"),
             "jobs": await screenshot(page, f"{url}#jobs", down_to="main .sheet", opens="details.job summary"),
             "settings": await screenshot(page, f"{url}#settings", down_to="main section"),
+            "state": await screenshot(page, f"{url}#state", down_to=".keys", opens="tr.key button"),
         }
-        windows = [await screenshot(page, url, down_to="section:has(.replica)"), tabs["services"], tabs["jobs"]]
+        windows = [overview, tabs["state"], tabs["jobs"]]
         stop_follower()
         tabs["findings"] = await screenshot(page, url, down_to=".sheet:has(.trouble):not(.notes)")
         for name, picture in tabs.items():
@@ -125,15 +152,16 @@ async def main(directory: Path, seconds: float) -> None:
             work = [write(f"127.0.0.1:{port}") for port in cell.ports]
             work += [call(http, ports, range(100, 900), 0.05) for _ in range(2)]
             work += [call(http, ports, skus, 2.5) for skus in (range(17, 18),) * 2 + (range(20, 90),) * 3]
+            work.append(buy(http, ports))
             load = asyncio.gather(*work)
             print(f"the dashboard is at {await leader_url(http, cell)}, and the cell at {cell.hosts}", flush=True)
             await asyncio.sleep(0.6 * seconds or 30)
             await publish(cell.hosts)
             await http.post(f"{await leader_url(http, cell)}operator/transfer-leader", json={"why": "kernel update"})
-            await asyncio.sleep(0.4 * seconds or math.inf)
+            await asyncio.sleep(5 if seconds else math.inf)
             url = await leader_url(http, cell)
             follower = next(number for number, port in enumerate(cell.http_ports) if f":{port}/" not in url)
-            await take_pictures(url, directory, lambda: cell.processes.kill(follower))
+            await take_pictures(url, directory, lambda: cell.processes.kill(follower), 0.4 * seconds)
             load.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await load
