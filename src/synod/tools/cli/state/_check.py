@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import contextlib
-import sys
 from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import UserError, printable, shortened
 from synod.formats.state import ModelSchema, pattern_of
+from synod.framework.service.owned_keys import models_of
 from synod.framework.state import KEYS
 from synod.framework.state.location import Checker, accept_release, checker_of, read_schemas
 from synod.tools.cli._output import print_error
+
+from ._import import load_service
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -25,14 +26,7 @@ _EXAMPLES_SHOWN: Final = 10
 
 def load_models(app: str, name: str) -> Sequence[tuple[ModelSchema, Checker]]:
     """Import an application, and return its tables and views."""
-    from synod.framework.service.owned_keys import models_of
-    from synod.tools.runner import load
-
-    with contextlib.redirect_stdout(sys.stderr):  # the application may print while it is imported
-        service = load(app)[1]
-    if service.name != name:
-        raise UserError(f"{app} is the service {service.name}, not {name}.")
-    if not (models := models_of(service)):
+    if not (models := models_of(load_service(app, name))):
         raise UserError(f"{app} has no table and no view, so there is nothing to check.")
     return models
 

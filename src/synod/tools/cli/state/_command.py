@@ -59,6 +59,7 @@ class _Size(click.ParamType):  # type: ignore[type-arg]  # generic only in recen
     sections={
         "Change a key": "--set --edit --expect --restore --at --only-missing",
         "Export and import": "--export --snapshot --import --app --overwrite --missing-calls --ttl",
+        "Models": "--check --accept-release",
         "Queries": "--sql --from",
         "Stored calls": "--calls --retry --drop",
         "Limits": "--limit-keys --limit-bytes --limit-responses --limit-response-bytes --limit-calls --limit-call-bytes",
@@ -79,6 +80,8 @@ class _Size(click.ParamType):  # type: ignore[type-arg]  # generic only in recen
     "--at", metavar="TIME", about="with a directory in --from: the last backup until '2027-01-31 14:00' or '2h ago'"
 )
 @flag("--only-missing", about="with --restore: only recreate deleted keys")
+@flag("--check", about="list the records that do not fit their table or view, and exit with code 1 if there are any")
+@flag("--accept-release", about="let the release start that was last refused because records do not fit it")
 @flag("--calls", about="list the pending, overdue and failing stored calls")
 @option("--retry", metavar="ID", about="make a stored call due now")
 @option("--drop", metavar="ID", about="delete a stored call, so that it is never applied")
@@ -89,7 +92,11 @@ class _Size(click.ParamType):  # type: ignore[type-arg]  # generic only in recen
     "--from", "backup", metavar="BACKUP", about="with --sql, --export or --restore: a backup, or a directory of them"
 )
 @option("--import", "file", metavar="FILE", about="add the keys and calls of an export; - is standard input")
-@option("--app", metavar="MODULE:APP", about="with --import: spell the keys as this application does")
+@option(
+    "--app",
+    metavar="MODULE:APP",
+    about="with --import: spell keys as this application does; with --check: use its models",
+)
 @flag("--overwrite", about="with --import: replace keys that have a different state")
 @option(
     "--missing-calls",
@@ -133,6 +140,8 @@ def state(
     restore: bool,
     at: str | None,
     only_missing: bool,
+    check: bool,
+    accept_release: bool,
     calls: bool,
     retry: str | None,
     drop: str | None,
@@ -173,7 +182,7 @@ def state(
 
     Example: synod state shop --export > shop.jsonl
     """
-    from . import _calls, _import, _move, _overview
+    from . import _calls, _check, _import, _move, _overview
 
     call_id = drop if retry is None else retry
     key_actions = {
@@ -185,6 +194,8 @@ def state(
     changes_key = any(key_actions.values())
     actions: dict[str, tuple[bool, Callable[[StateAdmin], Awaitable[Result]]]] = {
         "KEY": (key is not None and not changes_key, partial(_overview.show_key, key or "")),
+        "--check": (check, lambda admin: _check.check(models, admin)),
+        "--accept-release": (accept_release, _check.accept),
         "--calls": (calls and call_id is None, _calls.show_calls),
         "--retry": (retry is not None, partial(_calls.retry, call_id=retry or "")),
         "--drop": (drop is not None, partial(_calls.drop, call_id=drop or "")),
@@ -213,7 +224,7 @@ def state(
         (snapshot and not reads_all, "--snapshot needs --export or --sql"),
         (backup is not None and not (reads_all or restore), "--from needs --export, --sql or --restore"),
         (reads_all and backup is not None and database is not None, "--from and --database cannot be combined"),
-        (file is None and app is not None, "--app needs --import"),
+        (file is None and app is not None and not check, "--app needs --import or --check"),
         (file is None and missing_calls, "--missing-calls needs --import"),
         (
             call_id is not None and not StoredCall.is_name(StoredCall.name_of(0, call_id)),
@@ -248,7 +259,8 @@ def state(
             _sql.query(fill, sql, as_json=as_json)
         return
     rows = [] if file is None else _import.read_rows(file, name or "", ttl, progress)
-    spellings = None if app is None else _import.load_spellings(app, name or "")
+    models = _check.load_models(app, name or "") if check and app is not None else None
+    spellings = None if check or app is None else _import.load_spellings(app, name or "")
     operator = _records.Operator(name or "", with_admin, as_json)
     if name is None:
         document, text = with_cell(cell, timeout, _overview.list_states)
@@ -266,6 +278,8 @@ def state(
         print_json(document)
     else:
         sys.stdout.buffer.write(f"{text}\n".encode())  # JSON is UTF-8, whatever the locale
+    if check and isinstance(document, dict) and document["misfits"]:
+        raise SystemExit(1)
 
 
 def _with_admin(

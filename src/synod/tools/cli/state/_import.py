@@ -8,7 +8,7 @@ from typing import Final
 
 from synod.base import UserError, counted, printable
 from synod.formats.state import StoredCall
-from synod.framework.service.owned_keys import spellings_of
+from synod.framework.service.owned_keys import Service, spellings_of
 from synod.framework.service.routes import Spelling
 from synod.framework.state import Progress, Row
 from synod.framework.state.admin import StateAdmin, import_live, is_live, parse_lines
@@ -39,15 +39,20 @@ def read_rows(file: str, name: str, ttl_s: float | None, progress: Progress) -> 
     return rows
 
 
-def load_spellings(app: str, name: str) -> list[Spelling]:
-    """Return how an application spells its keys."""
+def load_service(app: str, name: str) -> Service:
+    """Import the application that `--app` names."""
     from synod.tools.runner import load
 
     with contextlib.redirect_stdout(sys.stderr):  # the application may print while it is imported
         service = load(app)[1]
     if service.name != name:
-        raise UserError(f"{app} is the service {service.name}, not {name}. Nothing was imported.")
-    return spellings_of(service)
+        raise UserError(f"{app} is the service {service.name}, not {name}. Nothing was changed.")
+    return service
+
+
+def load_spellings(app: str, name: str) -> list[Spelling]:
+    """Return how an application spells its keys."""
+    return spellings_of(load_service(app, name))
 
 
 async def import_rows(
