@@ -57,10 +57,14 @@ async def test_a_refused_release_is_diagnosed_listed_accepted_and_repaired(tmp_p
             return await asyncio.to_thread(typed, "state", "shop", *options, *database, "--cell", hosts)
 
         async def findings():
-            return {one["id"]: one for one in (await running.page("now"))["troubles"] if one["id"].startswith("state-")}
+            return {
+                one["id"].partition(":")[0]
+                for one in (await running.page("now"))["troubles"]
+                if one["id"].startswith("state-")
+            }
 
         async def has_findings(*ids):
-            return set(await findings()) == set(ids)
+            return await findings() == set(ids)
 
         async def rows(after_s):
             view = AuthorizedView(running.server.host.replica.tree, [], {}, int(1000 * (time.time() + after_s)))
