@@ -77,7 +77,7 @@ async def test_edits_between_concurrent_writes_lose_no_write_and_are_not_lost(op
 
     async def write(instance):
         nonlocal writes
-        while not 5 <= refusals <= edits:
+        while not 5 <= refusals <= edits and edits < 40:
             responses = await asyncio.gather(*(instance.http.post("/c/1") for _ in range(3)))
             assert [response.status_code for response in responses] == [200] * 3
             writes += 3
@@ -85,7 +85,7 @@ async def test_edits_between_concurrent_writes_lose_no_write_and_are_not_lost(op
 
     async def correct():
         nonlocal edits, refusals
-        while not 5 <= refusals <= edits:
+        while not 5 <= refusals <= edits and edits < 40:
             seen = await one.state()
             try:
                 await submit_edit(cell, "counters", [edit("/c/1", seen, {**seen, "edits": edits + 1})], by="ann")
