@@ -74,6 +74,41 @@ def test_a_reload_warns_of_pending_calls_that_the_release_cannot_run(tmp_path):
             program.terminate()
 
 
+TABLE = """
+import dataclasses, fastapi, synod
+
+@dataclasses.dataclass
+class Order:
+    id: int
+    cents: int = 1
+
+api = fastapi.FastAPI()
+app = synod.Service("shop", api)
+orders = app.table("/orders/{id}", Order)
+
+@api.post("/orders/{number}")
+async def place(number: int):
+    await orders.put(Order(number))
+"""
+
+
+def test_a_reload_names_the_field_for_which_a_table_refuses_the_release(tmp_path):
+    (tmp_path / "shop.py").write_text(TABLE)
+    command = [sys.executable, "-m", "synod", "run", "shop:app", "--port=0", "--linger=0", "--cell=local"]
+    with subprocess.Popen(command, cwd=tmp_path, env=clean_environment(), stdout=subprocess.PIPE, text=True) as program:
+        try:
+            url = next(line for line in program.stdout if " at http" in line).split(" at ")[1].split(";")[0]
+            httpx2.post(f"{url}/orders/1", timeout=PATIENCE_S, trust_env=False).raise_for_status()
+            (tmp_path / "shop.py").write_text(TABLE.replace("cents: int = 1", "currency: str"))
+            done = subprocess.run(
+                [*command[:3], "reload", str(program.pid)], capture_output=True, text=True, check=False
+            )
+            assert (done.returncode, "'/orders/1': currency: Field required" in done.stderr) == (1, True), done.stderr
+            httpx2.post(f"{url}/orders/2", timeout=PATIENCE_S, trust_env=False).raise_for_status()
+        finally:
+            program.terminate()
+
+
 @pytest.mark.requires("pure")
 @pytest.mark.parametrize("release", [pytest.param("0.3.0", marks=pytest.mark.thorough), "0.4.0", "0.5.0"])
 @pytest.mark.parametrize("direction", ["upgrade", "rollback"])

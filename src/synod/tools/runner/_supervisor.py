@@ -112,6 +112,8 @@ class Supervisor:
         self.unavailable = UnavailableResponder(public)
         self.failure = ""
         """Why the latest instance failed, in words that any caller may read."""
+        self._failure_warnings: list[str] = []
+        """Those of the latest instance to start, if it failed. They may name keys, so only `synod reload` gets them."""
         self.requests: set[asyncio.Future[str | None]] = set()
         """The results for which `synod reload` commands wait."""
         self.is_stopping = False
@@ -202,7 +204,7 @@ class Supervisor:
         return [each for each in self._running if each.is_ready and not each.is_stopping and not each.left.is_set()]
 
     def _warnings(self) -> list[str]:
-        return list(dict.fromkeys(text for each in self._serving() for text in each.warnings))
+        return self._failure_warnings or list(dict.fromkeys(text for each in self._serving() for text in each.warnings))
 
     def _record_failure(self, failure: str, *, is_crash: bool = False) -> None:
         """Remember why an instance failed. If none is left, tell the cell, and on a machine with a replica, callers too."""
@@ -241,6 +243,7 @@ class Supervisor:
         if process.is_stopping:  # it was asked to leave before it existed
             self._end(process)
         await process.settled.wait()
+        self._failure_warnings = [] if process.is_ready else process.warnings
         if process.is_ready:
             log.info("instance %d is ready after %.1f s", process.pid, time.monotonic() - process.began)
             self._refusal.withdraw()

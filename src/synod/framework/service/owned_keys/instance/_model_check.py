@@ -89,12 +89,14 @@ class ModelCheck:
             _warn(f"{self._service} starts without a check of its stored records: {error}")
         if refused:
             await self._change(refused=tuple(refused), refused_ms=clock_here().wall_ms())
-            raise UserError(
+            refusal = (
                 f"{self._service} cannot start, because {self._describe(refused[0])} No record was changed. Give a new "
                 "field a default, or keep the old name or type. Or convert the records first, with Table.migrate in a "
                 "script or in a job with `once`. If this release converts them itself, allow it with `synod state "
                 f"{self._service} --accept-release`."
             )
+            supervisor.tell("warning", text=refusal)
+            raise UserError(refusal)
         self._note(checked)
 
     def _with_examples(self, old: Schemas) -> list[Model]:
