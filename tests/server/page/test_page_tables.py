@@ -7,6 +7,7 @@ import contextlib
 import json
 import logging
 import threading
+import time
 from decimal import Decimal
 from urllib.parse import urlencode
 
@@ -125,6 +126,17 @@ async def test_a_search_stops_at_its_limit_says_so_and_can_be_continued(tmp_path
         assert [(names(page), page["searched"]) for page in pages] == [(["m09"], 10), (["m19"], 10), (["m29"], None)]
 
 
+async def test_an_old_search_tells_its_age_and_shows_current_values(tmp_path, monkeypatch):
+    monkeypatch.setattr("synod.server.page._routes.KEPT_S", 3_600)
+    monkeypatch.setattr("synod.server.page._routes.OLD_MS", 0)
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        layout = (await stored(cell, "club", {"a": '{"n":1}'})).layout
+        assert (await page_of(running))["found_ms"] is None
+        await cell.set(layout.key_path("a"), StateValue(b"1" * 16, None, b'{"n":2}').encoded())
+        query = "state?" + urlencode({"path": "/state/club", "prefix": ""})
+        await running.until(query, lambda found: found["page"]["found_ms"] and '{"n":2}' in str(found["page"]["keys"]))
+
+
 async def test_state_in_postgresql_is_named_apart(tmp_path):
     async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
         location = Location("postgresql", "db1:5432/shop", "id").encode()
@@ -221,6 +233,15 @@ def test_an_operator_filters_edits_and_deletes_in_a_browser(tmp_path, browser):
         assert page.get_by_text("synod state shop KEY --edit --database URL").is_visible()
         page.get_by_role("button", name="Next").click()
         page.get_by_role("button", name="/members/m24").wait_for()
+        stopped = {"searched": 10_000, "found_ms": time.time_ns() // 1_000_000 - 120_000}
+
+        def stop_early(route):
+            found = route.fetch(headers={"If-None-Match": "none"}).json()
+            route.fulfill(json=found | {"page": found["page"] | stopped})
+
+        page.route("**/page/state*", stop_early)
+        page.get_by_text("searched 2 min ago · This page covers only 10,000 records.").wait_for()
+        page.unroute_all(behavior="wait")
         page.get_by_label("Filter by <b>note</b>").fill("<i>")
         page.get_by_role("button", name=key).click()
         assert page.locator("tr.key td").all_inner_texts()[:-1] == [key, MARKUP, *map(str, record.values())]

@@ -42,7 +42,7 @@ from ._refusals import refusals
 from ._replicas import own_probe, replica_rows, site_rows
 from ._result_cache import KEPT_S, ResultCache
 from ._state import databases, models_of, state_of, state_usage
-from ._state_keys import KeyLister, KeyQuery, page_of
+from ._state_keys import FoundKeys, KeyLister, KeyQuery, page_of
 from ._summary import summarize, traffic_rows
 from ._time_slice import TimeSlice
 
@@ -81,7 +81,7 @@ CONTENDERS_MAX: Final = 1_000
 """Contenders in the answer about one lock."""
 
 OLD_MS: Final = 5_000
-"""The dashboard shows the time of its last scan of the locks only if the scan is older than this."""
+"""The dashboard shows the time of its last scan of the locks or keys only if the scan is older than this."""
 
 FINDINGS_S: Final = 2.0
 """Maximum time that a scrape waits for new findings. A scrape that timed out would look like a replica that is down."""
@@ -233,10 +233,18 @@ async def _keys(view: AuthorizedView, shared: DashboardState, query: Mapping[str
     filters = [(name.removeprefix("where."), wanted) for name, wanted in query.items() if name.startswith("where.")]
     asked = KeyQuery(root, prefix, after, tuple(sorted(filters)))
     key = (asked, number, model and model.digest, *view.key)
-    found = await shared.results.get(("keys", *key), partial(shared.keys.find, view, asked, model), KEPT_S)
+
+    async def find(time_slice: TimeSlice) -> tuple[FoundKeys, int]:
+        return await shared.keys.find(view, asked, model, time_slice), view.wall_ms
+
+    found, found_ms = await shared.results.get(("keys", *key), find, KEPT_S)
     page = await shared.results.get(("rows", found.next, *found.paths, *key), partial(page_of, view, found, model))
     listed = [{"template": one.template, "name": one.model, "is_table": one.is_table} for one in models]
-    return page | {"models": listed, "model": number}
+    return page | {
+        "models": listed,
+        "model": number,
+        "found_ms": found_ms if view.wall_ms - found_ms > OLD_MS else None,
+    }
 
 
 async def _list(name: str, view: AuthorizedView, shared: DashboardState) -> EncodedDocument:

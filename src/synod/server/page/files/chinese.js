@@ -137,6 +137,7 @@ export const CHINESE = {
   "A filter matches a part of a value, or compares it, as in =ann, >100 or <=2026-01-31.": "筛选条件可以是值的一部分，也可以是比较，例如 =ann、>100 或 <=2026-01-31。",
   "Values in italics are not stored. They are the model's defaults.": "斜体的值并未保存，而是模型的默认值。",
   "This page covers only {0} records. Click Next to search the following ones.": "本页只搜索了 {0} 条记录。点击“下一页”继续搜索后面的记录。",
+  "searched {0} ago": "{0}前搜索",
   "No match on this page.": "本页没有匹配项。",
   "Edit…": "编辑…",
   "Delete…": "删除…",

@@ -70,14 +70,15 @@ const keyRow = ({ key, cells = [], changed_ms, isChosen }) =>
     h("td.quiet", {}, t("{0} ago", since(changed_ms, true))),
   );
 
-const pager = ([pages, next, searched]) => {
+const pager = ([pages, next, searched, found_ms]) => {
   const turn = (text, disabled, to) =>
     h("button", { type: "button", disabled, "data-key": text, onclick: () => turnTo(to) }, text);
   const warning = searched && t("This page covers only {0} records. Click Next to search the following ones.", counted(searched));
+  const age = found_ms && t("searched {0} ago", since(found_ms, true)); // a costly search is repeated rarely
   return h(
     ".pager",
     {},
-    h("span.small.quiet", {}, t("Page {0}", pages.length + 1), warning && [" · ", h("b.look", {}, warning)]),
+    h("span.small.quiet", {}, t("Page {0}", pages.length + 1), age && [" · ", age], warning && [" · ", h("b.look", {}, warning)]),
     turn(t("Previous"), !pages.length, pages.slice(0, -1)),
     turn(t("Next"), !next, [...pages, next]),
   );
@@ -121,7 +122,7 @@ export const records = () => {
     const service = d.state.find((s) => s.path === owner);
     section.hidden = !service;
     if (!service) return d.state.length && show(d.state[0].path, "0");
-    const { keys, next, searched = null, columns = [], models: published = [], model: number = null } = d.page;
+    const { keys, next, searched = null, found_ms = null, columns = [], models: published = [], model: number = null } = d.page;
     const gone = [...filters.keys()].filter((name) => !columns.some((column) => column.name === name));
     if (gone.length) return show(owner, model); // a release has changed the model
     options(services, d.state.map((s) => [s.path, nameWithChroot(s)]), owner);
@@ -132,7 +133,7 @@ export const records = () => {
     keep(rows, keys.map((row) => ({ ...row, isChosen: row.key === d.found?.key })), (row) => row.key, keyRow);
     empty.hidden = keys.length > 0;
     empty.textContent = t(next || cursors.length ? "No match on this page." : "No key that you may read matches.");
-    keep(pages, next || cursors.length ? [[cursors, next, searched]] : [], () => 0, pager);
+    keep(pages, next || cursors.length || found_ms ? [[cursors, next, searched, found_ms]] : [], () => 0, pager);
     hint.textContent = [
       t("Click a key to see or edit its data."),
       t("A filter matches a part of a value, or compares it, as in =ann, >100 or <=2026-01-31."),
