@@ -6,11 +6,12 @@ import asyncio
 import contextlib
 import logging
 from datetime import date
+from typing import Annotated
 from uuid import UUID, uuid4
 
 import fastapi
 import pytest
-from pydantic import BaseModel, Field
+from pydantic import AfterValidator, BaseModel, Field
 from starlette.testclient import TestClient
 
 import synod
@@ -219,3 +220,16 @@ async def test_two_releases_with_different_fields_and_indexes_share_a_table(opti
         )
         assert await newer.migrate(lambda data: data.setdefault("token", uuid4())) == 1
         assert await newer.get("bob") == await newer.get("bob")
+
+
+@in_cell
+async def test_a_migration_stores_a_value_as_its_validator_makes_it(options, library):
+    class Lowered(Member):
+        mail: Annotated[str, AfterValidator(str.lower)] = ""
+
+    await library.put(*members(2))
+    app, people = release(options, Lowered, index=["mail"])
+    async with app.connect():
+        assert await people.migrate(lambda data: data.update(mail=f"{data['name']}@Example.com")) == 2
+        assert (await people.first(mail="m1@example.com")).name == "m1"
+        assert await people.migrate(lambda data: data.update(mail=f"{data['name']}@Example.com")) == 0

@@ -18,6 +18,7 @@ from synod.framework.state import Collision, Progress, StateMismatch, decode, en
 from synod.framework.state.location import LocatedStore
 
 from ._catalog import Catalog
+from ._edits import edited_record
 from ._engine import Engine
 from ._functions import run_transaction
 from ._record import Record
@@ -178,4 +179,4 @@ class Migration:
                 raise UserError(
                     f"the function has changed {key} through both its dict and its table. Use only the dict."
                 )
-            record.rewrite(after)
+            record.rewrite(edited_record(schema, key, decode(after)))
