@@ -5,7 +5,7 @@
 #   synod certs shared && kubectl create secret generic synod-tls --from-file=prod/shared
 #
 # Then copy `cell_id` from prod/ca/cell.toml into the config below. If the cell is not named prod, change `auth` too.
-# All pods share the config: id = "hostname" makes synod-0 replica 1, and so on. See docs/operations/own-ca-setup.md.
+# All pods share the config: id = "hostname" makes synod-0 replica 1, and so on. See docs/operations/own-ca.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:

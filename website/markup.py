@@ -25,6 +25,11 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join(f"| {' | '.join(map(prose, row))} |" for row in (head, ["---"] * len(head), *rows))
 
 
+def entries(terms: Iterable[tuple[str, str]]) -> str:
+    """Return a list of terms, each with its explanation."""
+    return "\n".join(f"- {prose(term)}: {prose(text)}" for term, text in terms)
+
+
 def document(blocks: Iterable[str]) -> str:
     """Join the blocks that are not empty."""
     return "\n\n".join(filter(None, blocks)) + "\n"

@@ -28,8 +28,7 @@ def generated() -> dict[Path, str]:
     texts = {
         "cli": commands.commands(),
         "configuration": tables.config(),
-        "errors": tables.errors(),
-        "findings": tables.findings(),
+        "errors": f"{tables.errors()}\n{tables.findings()}",
         "metrics": tables.metrics(),
         "api": api.contents(),
         **{f"api/{name}": api.page(name) for name in api.PAGES},

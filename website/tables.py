@@ -5,7 +5,6 @@ from __future__ import annotations
 import importlib
 import inspect
 import json
-import re
 
 import synod
 from synod.admin.findings._kinds import KINDS, NOTES
@@ -13,7 +12,7 @@ from synod.integrations.telemetry._metrics import ATTRIBUTES, METRICS
 from synod.server import CONFIG_HELP, config_keys
 from synod.server._metrics import FAMILIES, LABELS
 
-from .markup import code, document, prose, table
+from .markup import code, document, entries, prose, table
 
 _PACKAGES = ("", ".base", ".client", ".recipes", ".jobs", ".service", ".balance", ".settings", ".stores")
 """An exception is listed under the first of these packages that exports it."""
@@ -46,27 +45,22 @@ def errors() -> str:
         ("The outcome is unknown", synod.OutcomeUnknown),
         ("Other exceptions", Exception),
     ):
-        rows = [
-            (f"`{names.pop(error)}`", code(parent.__name__ for parent in error.__bases__), _description(error))
-            for error in list(names)
-            if issubclass(error, base)
-        ]
-        blocks += [f"## {title}", table(["Exception", "Derives from", "Cause, and what to do"], rows)]
-    return document(blocks)
+        found = [error for error in names if issubclass(error, base)]
+        blocks += [f"### {title}", entries((f"`{names.pop(error)}`", _summary(error)) for error in found)]
+    return document(["## All exceptions", *blocks])
 
 
-def _description(error: type) -> str:
-    """The docstring up to its first section, such as `Example:`."""
-    return re.split(r"^\w+:$", inspect.cleandoc(error.__doc__), flags=re.MULTILINE)[0]
+def _summary(error: type) -> str:
+    """The first paragraph of the docstring."""
+    return inspect.cleandoc(error.__doc__).partition("\n\n")[0]
 
 
 def findings() -> str:
     """Return every kind of finding, by check."""
-    blocks = []
+    blocks = ["## All findings"]
     for check, kinds in KINDS.items():
-        rows = [(f"`{id_}`", " or ".join(kind.levels), kind.meaning, kind.advice) for id_, kind in kinds.items()]
-        blocks += [f"## {check.title()}", prose(NOTES.get(check, ""))]
-        blocks.append(table(["Id", "Level", "Meaning", "What to do"], rows))
+        blocks += [f"### {check.title()}", prose(NOTES.get(check, ""))]
+        blocks.append(entries((f"`{id_}` ({' or '.join(kind.levels)})", kind.meaning) for id_, kind in kinds.items()))
     return document(blocks)
 
 

@@ -1,4 +1,4 @@
-"""Change a cell on three machines from plain text to TLS, as docs/operations/own-ca-setup.md says: a script.
+"""Change a cell on three machines from plain text to TLS, as docs/operations/own-ca.md says: a script.
 
 Each machine is a network namespace. The script and the clients run in a fourth one. The namespaces and the host names go
 with this process. The first argument is an empty directory; a second argument, `zkCli`, adds Java's client.

@@ -242,20 +242,20 @@ def test_the_guide_leads_to_a_cell_that_systemd_runs(machines: Machines, tmp_pat
     for name in (*HOSTS, SPARE):
         machines.start_machine(name)
     machines.start("app1.example.com", "synod", "--user=0", "--entrypoint=sleep", command=["infinity"])
-    guide.follow("own-ca-setup", "Create the cell")
+    guide.follow("own-ca", "Create the cell")
     guide.run(USER_WITH_OWN_CA)
 
     login = {"SYNOD_CONFIG": str(tmp_path / "prod" / "admin" / "client.toml")}
     machines.here(*SYNOD, "create", "-p", "/app/flag", "on", environment=login)
     guide.follow("backup", "Take a backup")
     machines.here("cp", "monday.synod", "rescued.synod", cwd=tmp_path)
-    guide.follow("own-ca-maintenance", "Restore a backup")
+    guide.follow("own-ca", "Restore a backup")
     machines.here(*SYNOD, "rm", "-r", "/app", environment=login)
     guide.follow("backup", "Restore data into a running cell", cell=f"{first}:2181")
     assert machines.here(*SYNOD, "get", "/app/flag", environment=login).stdout == "on\n"
 
-    guide.follow("own-ca-maintenance", "Restart or upgrade a replica")
-    guide.follow("own-ca-maintenance", "Renew certificates")
+    guide.follow("own-ca", "Restart or upgrade a replica")
+    guide.follow("own-ca", "Renew certificates")
     guide.run("laptop$ synod certs check prod/admin/client.toml\n...\n")
     machines.on(first, "systemctl", "reload", "synod")
     wait_for(lambda: logged(first, "a new certificate is in use"), "the new certificate")
@@ -269,8 +269,8 @@ def test_the_guide_leads_to_a_cell_that_systemd_runs(machines: Machines, tmp_pat
     machines.on(second, "systemctl", "restart", "synod")
 
     machines.here("podman", "rm", "--force", "--time=0", third)
-    guide.follow("own-ca-maintenance", "Replace a machine that is gone for good")
-    guide.follow("own-ca-maintenance", "Add a replica")
+    guide.follow("own-ca", "Replace a machine that is gone for good")
+    guide.follow("own-ca", "Add a replica")
     members = json.loads(machines.here(*SYNOD, "member", "list", "--json", environment=login).stdout)["members"]
     assert [(member["role"], member["incarnation"]) for member in members] == [("voter", n) for n in (1, 1, 2, 1)]
     guide.run("laptop$ synod member remove 1\n...\n")

@@ -31,13 +31,10 @@ TRANSLATED = [
             "sizing",
             "grow",
             "edge-sites",
-            "observers",
-            "upgrading",
             "backup",
             "records",
             "recovery",
             "monitoring",
-            "dashboard",
             "troubleshooting",
         )
     ),

@@ -29,7 +29,7 @@ def errors_below(kind: type[Exception]) -> Iterator[type[Exception]]:
 def test_every_error_is_explained() -> None:
     """The generated list has each class, under the heading that says whether the operation was applied."""
     unknown = tables.errors().partition("## The outcome is unknown")[2].partition("##")[0]
-    name = re.compile(r"^\| `[\w.]+\.(\w+)` \| .* \| \w.* \|$", flags=re.MULTILINE)
+    name = re.compile(r"^- `[\w.]+\.(\w+)`: \w", flags=re.MULTILINE)
     known = {error.__name__: error for error in errors_below(synod.SynodError) if error.__name__[0] != "_"}
     # A service handles these, or callers catch their base class.
     internal = {"UnreadableTable", "LenderLost", "OwnKey", "BadKeyArgument"}

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from website import tables
 
-from _docs import blocks, page, rows
+from _docs import blocks, page
 from synod.admin._status import CoreStatus, ReplicaStatus
 from synod.server import config_keys, load_config
 from synod.server._config import _TOP
@@ -32,7 +32,7 @@ def test_the_example_of_a_config_can_be_used(tmp_path: Path) -> None:
 
 
 def test_every_field_of_the_status_is_explained() -> None:
-    """Each field of `/status` is explained once, on the page or at its definition."""
-    on_page = [name for row in rows(page("reference/http"), "status") for name in re.findall(r"`(\w+)`", row[0])]
-    in_code = re.findall(r"^ +(\w+): ", CoreStatus.__doc__ + ReplicaStatus.__doc__, flags=re.MULTILINE)
-    assert sorted(on_page + in_code) == sorted(STATUS)
+    """Each field of `/status` is explained once, at its definition, to which the manual links."""
+    entries = re.findall(r"^ {4,8}(\w+(?:, \w+)*): ", CoreStatus.__doc__ + ReplicaStatus.__doc__, flags=re.MULTILINE)
+    assert sorted(", ".join(entries).split(", ")) == sorted(STATUS)
+    assert "admin/_status.py)" in page("reference/metrics")

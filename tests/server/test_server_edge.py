@@ -1,4 +1,4 @@
-"""A site with an observer, whose link to the voters is cut, or long: docs/operations/observers.md."""
+"""A site with an observer, whose link to the voters is cut, or long: docs/operations/edge-sites.md."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ _IDENTITY: Final = {
     "listen.http": (
         '`"IP:PORT"`. Where the replica serves health checks, metrics, the dashboard and operator actions. '
         "Optional, but `synod member`, `transfer-leader`, `backup` and `stoppable` need it. See "
-        "docs/reference/http.md."
+        "docs/reference/metrics.md."
     ),
     "advertise.client, advertise.http": (
         '`"HOST:PORT"`. The addresses that other machines are told to use. Needed only if the replica listens '

@@ -113,7 +113,7 @@ LABELS: Final = {
         "or `bytes`."
     ),
     "synod_findings": (
-        "`id`, `level` and `subject` are those in docs/reference/findings.md. Findings about locks are counted "
+        "`id`, `level` and `subject` are those in docs/reference/errors.md. Findings about locks are counted "
         "without a subject, because paths may be confidential. A finding that has ended has no sample."
     ),
     "synod_route_requests": (

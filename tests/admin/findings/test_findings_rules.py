@@ -272,7 +272,7 @@ def test_the_reference_lists_every_finding_and_every_check() -> None:
                 id_ = node.args[1 if node.func.id == "Finding" else 0]
                 ids |= {id_.value} if isinstance(id_, ast.Constant) else set()
     assert set(KINDS) == set(CHECKS)
-    assert set(re.findall(r"^\| `([\w-]+)`", tables.findings(), flags=re.MULTILINE)) == IDS
+    assert set(re.findall(r"^- `([\w-]+)`", tables.findings(), flags=re.MULTILINE)) == IDS
     assert ids <= IDS
     for seen, _ in CASES.values():
         for check, findings in diagnose(seen).by_check.items():

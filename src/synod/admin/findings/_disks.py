@@ -57,7 +57,7 @@ def _replacement(member: Member, cell: CellView) -> list[Sentence]:
         [
             "Run `synod member replace {0}`, and follow the steps that it prints. See {1}.",
             member.id,
-            "docs/operations/own-ca-maintenance.md",
+            "docs/operations/own-ca.md",
         ]
     ]
 

@@ -105,7 +105,7 @@ def certificates(cell: CellView, seen: Observations) -> Iterator[Finding]:
             [
                 [
                     "Unless the network is private, use TLS, and remove `insecure` and `accept_plain`. See {0}.",
-                    "docs/operations/own-ca-maintenance.md",
+                    "docs/operations/own-ca.md",
                 ]
             ],
         )
@@ -201,7 +201,7 @@ def versions(cell: CellView, _: Observations) -> Iterator[Finding]:
             "",
             ["The replicas run different versions of synod"],
             [["Version {0}: replica {1}.", version, listed(ids)] for version, ids in sorted(running.items())],
-            [["Finish the upgrade, one replica at a time. See {0}.", "docs/operations/upgrading.md"]],
+            [["Finish the upgrade, one replica at a time. See {0}.", "docs/operations/machines.md"]],
         )
     # Every replica applies every write, so the requests of the whole cell count.
     per_s = sum(

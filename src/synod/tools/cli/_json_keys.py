@@ -33,7 +33,7 @@ JSON_KEYS: Final = {
     ),
     "status": (
         "`serving`, `leader`, `replicas`, `silent`, `sites`. Each of the `replicas` has `address`, `state`, and all "
-        "fields of `/status`; `silent` lists the members that did not respond. See docs/reference/http.md."
+        "fields of `/status`; `silent` lists the members that did not respond. See docs/reference/metrics.md."
     ),
     "transfer-leader": "`from`, `leader`.",
     "plan": (
