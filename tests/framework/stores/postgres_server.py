@@ -28,7 +28,7 @@ def programs() -> Path | None:
     return candidates[0].resolve().parent if candidates else None
 
 
-def _user() -> str | None:
+def user() -> str | None:
     """The user who runs the server, which refuses root."""
     if os.geteuid():
         return None
@@ -38,23 +38,23 @@ def _user() -> str | None:
 @contextmanager
 def server() -> Iterator[str]:
     """Run a server, and return the directory of its socket. The user `postgres` may do everything, without a password."""
-    at, user = programs(), _user()
+    at, owner = programs(), user()
     assert at is not None
     # Not below pytest's own directory: only root may enter that one, and a socket's path has at most 107 bytes.
     with tempfile.TemporaryDirectory(prefix="synod-postgres-") as directory:
-        if user is not None:
-            shutil.chown(directory, user)
+        if owner is not None:
+            shutil.chown(directory, owner)
         data = f"{directory}/data"
         environment = {"PATH": os.environ["PATH"], "LC_ALL": "C"}
         subprocess.run(
             [at / "initdb", "--no-sync", "--auth=trust", "--username=postgres", "--encoding=UTF8", data],
-            user=user, env=environment, cwd=directory, check=True, capture_output=True,
+            user=owner, env=environment, cwd=directory, check=True, capture_output=True,
         )  # fmt: skip
         settings = [f"--{name}={value}" for name, value in {**OPTIONS, "unix_socket_directories": directory}.items()]
         with (Path(directory) / "log").open("wb") as log:
             process = subprocess.Popen(
                 [at / "postgres", "-D", data, *settings],
-                user=user,
+                user=owner,
                 env=environment,
                 cwd=directory,
                 stdout=log,

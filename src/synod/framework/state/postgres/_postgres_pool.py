@@ -1,7 +1,8 @@
 """Connections to PostgreSQL: bounded waits, reconnection, and errors that say whether a statement was applied.
 
 asyncpg's own pool waits for the server to confirm a cancellation, and resets each connection with another round trip.
-Here a connection whose state is in doubt is simply closed. No message or chained exception contains the password.
+Here a connection whose state is in doubt is simply closed. A cancellation would also end a commit's wait for the synchronous
+standby, and show that commit to readers. No message or chained exception contains the password.
 
 If the database is down, or a connection to the primary or a statement takes more than 3 seconds, the caller gets 503,
 and nothing was saved. If a connection breaks during a save that cannot be verified afterward, the caller gets 502.
@@ -13,19 +14,31 @@ import asyncio
 import logging
 import re
 import ssl
-from collections.abc import AsyncGenerator
+from collections import deque
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Any, Final
 
 from synod.base import NotApplied, OutcomeUnknown, SynodError, UserError
 from synod.client import Unavailable
 
+from ._postgres_connections import Connections, NearlyFull, is_full, reason_of
+from ._postgres_hosts import Hosts
 from ._postgres_pooler import IS_WRITABLE, begin_script, is_direct, is_pooler_error
-from ._postgres_url import DatabaseUrl
+from ._postgres_url import Address, DatabaseUrl
 
 _log = logging.getLogger("synod.state")
 
 CONNECTIONS_MAX: Final = 10
 """Per instance. PostgreSQL allows 100 connections by default."""
+
+_CONNECTIONS_ASSURED: Final = 2
+_IS_NEARLY_FULL: Final = """
+    SELECT 1 FROM (SELECT current_setting('max_connections')::int AS most) AS setting
+    WHERE (SELECT sum(pg_stat_get_db_numbackends(oid)) FROM pg_database) > most - least(30, most * 0.3)
+"""
+"""A pool takes more than the assured connections only while the server has room for new instances and for other programs."""
+
+_FULL_CURE: Final = "Raise the server's max_connections, lower connection_limit in the database URL, or use PgBouncer"
 
 STATEMENT_S: Final = 3.0
 """Maximum wait for a connection, and the time after which the server rolls a statement back."""
@@ -41,6 +54,9 @@ _MISCONFIGURED: Final = ("28", "3D", "3F", "42")
 
 _LASTING: Final = ("25", "53", *_MISCONFIGURED)
 """Prefixes of error codes that are not about one statement's data. They add a read-only server, and a lack of resources."""
+
+TIMEOUTS: Final = ("57014", "55P03")
+"""The error codes of a statement, and of a wait for a lock, that the server has ended."""
 
 _TLS_REQUIRED: Final = re.compile("SSL|TLS|no encryption|insecure")
 
@@ -76,6 +92,8 @@ class Database:
         successes: how many statements have succeeded.
         rejections: how many statements the server has rejected for a reason that an operator must fix.
         last_rejection: the latest such reason.
+        abandoned: the server processes of the latest statements whose response was not awaited. They may still be running.
+        before_write: is called before each `write`, and raises `NotApplied` to prevent it.
 
     Raises:
         UserError: the URL is malformed, or the driver is not installed.
@@ -92,14 +110,18 @@ class Database:
             ) from None
         self._driver = asyncpg
         self._statement_s = statement_s or STATEMENT_S
-        self._slots = asyncio.Semaphore(min(self._url.connections_max or CONNECTIONS_MAX, CONNECTIONS_MAX))
+        self._connect_s = max(self._url.connect_s or self._statement_s, STATEMENT_S)
+        self._connections = Connections(self._add, min(self._url.connections_max or CONNECTIONS_MAX, CONNECTIONS_MAX))
+        addresses = self._url.addresses
+        self._hosts = Hosts(addresses, self._connect_to_any, self._connections.drop_all) if addresses else None
         self._settings = {**self._url.settings, "statement_timeout": str(round(self._statement_s * 1000))}
         self._begin = begin_script(self._settings)
         self._is_pooled: bool | None = self._url.is_pooled or None  # None until the first connection shows it
         self._password: str | None = None  # overrides the URL's
-        self._idle: list[Any] = []
-        self._spare_timers: dict[Any, asyncio.TimerHandle] = {}
-        self._is_closed = False
+        self._unreplicated: set[Any] = set()
+        self._has_warned_of_limit = False
+        self.abandoned: deque[int] = deque(maxlen=2 * CONNECTIONS_MAX)
+        self.before_write: Callable[[], Awaitable[None]] | None = None
         self.successes = 0
         self.rejections = 0
         self.last_rejection = ""
@@ -111,14 +133,20 @@ class Database:
         """Whether a pooler is in between. This is known after the first statement."""
         return bool(self._is_pooled)
 
+    @property
+    def interruptions(self) -> int:
+        """How many times a connection was lost. The server may be another one afterward."""
+        return self._connections.losses
+
     def with_time_limit(self, statement_s: float) -> Database:
         """Return another pool for the same database, which the caller must close."""
         return Database(self._url, statement_s)
 
     def close(self) -> None:
         """Close the idle connections now, and the others when their statements end."""
-        self._is_closed = True
-        self._drop_idle()
+        self._connections.close()
+        if self._hosts is not None:
+            self._hosts.close()
 
     async def read(self, sql: str, *values: object) -> list[Any]:
         """Return the rows of a statement that is safe to repeat. After a lost connection, it is repeated once.
@@ -128,9 +156,9 @@ class Database:
         """
         try:
             try:
-                return await self.write(sql, *values)
+                return await self._send(sql, values)
             except (OutcomeUnknown, _Interrupted):
-                return await self.write(sql, *values)
+                return await self._send(sql, values)
         except OutcomeUnknown as error:
             raise Unavailable(str(error)) from None
 
@@ -141,7 +169,24 @@ class Database:
             NotApplied: the statement was not sent, or was rolled back.
             OutcomeUnknown: the connection was lost, or the response did not come in time.
         """
+        if self.before_write is not None:
+            await self.before_write()
+        try:
+            return await self._send(sql, values)
+        except RejectedStatement as error:
+            if error.sqlstate in TIMEOUTS:
+                self._count(
+                    f"{error}. Look in pg_stat_activity for a session that holds locks on synod's tables, and end it."
+                )
+            raise
+
+    def _count(self, rejection: str) -> None:
+        self.rejections += 1
+        self.last_rejection = rejection
+
+    async def _send(self, sql: str, values: tuple[object, ...]) -> list[Any]:
         connection = await self._acquire()
+        pid = connection.get_server_pid()
         is_usable, may_commit = False, not self._is_pooled
         try:
             async with asyncio.timeout(self._statement_s + _RESPONSE_MARGIN_S):
@@ -151,28 +196,29 @@ class Database:
                     rows = await self._run_uncommitted(connection, sql, values)
                     may_commit = True
                     await connection.execute("COMMIT")
+            if connection in self._unreplicated:
+                raise ConnectionError("the wait for the synchronous standby was canceled")
             is_usable = True
         except _Interrupted:
+            self._connections.drop_idle()
             raise
         except Exception as error:  # noqa: BLE001 -- a broken connection also shows as the driver's internal errors
             sqlstate = getattr(error, "sqlstate", None) or ""
+            is_usable = bool(sqlstate) and not sqlstate.startswith((*_UNCERTAIN, "25"))  # 25: it has become read-only
+            if not is_usable:
+                self._connections.drop_idle()
             if not sqlstate or sqlstate.startswith(_UNCERTAIN):
-                self._drop_idle()  # after a restart or a failover, they are all broken
                 kind = OutcomeUnknown if may_commit else _Interrupted
                 raise kind(self._describe("did not respond", error)) from None
-            is_usable = not sqlstate.startswith("25")  # such as a primary that has become read-only
             if sqlstate.startswith(_LASTING):
-                self.rejections += 1
-                self.last_rejection = self._describe("rejected a statement", error)
+                self._count(self._describe("rejected a statement", error))
             raise self._rejection(error, sqlstate) from None
         finally:
-            self._slots.release()
-            if is_usable and not self._is_closed:
-                self._idle.append(connection)
-                if self._is_pooled:
-                    self._close_if_spare_later(connection)
-            else:
+            if not is_usable:
                 connection.terminate()
+                self.abandoned.append(pid)
+                self._unreplicated.discard(connection)
+            self._connections.give_back(connection)
         self.successes += 1
         return rows
 
@@ -193,13 +239,13 @@ class Database:
             await connection.execute("COMMIT", timeout=limit_s)
         except SynodError:
             raise
-        except Exception as error:  # noqa: BLE001 -- as in `write`
+        except Exception as error:  # noqa: BLE001 -- as in `_send`
             if not (sqlstate := getattr(error, "sqlstate", None) or "") or sqlstate.startswith(_UNCERTAIN):
                 raise Unavailable(self._describe("did not respond", error)) from None
             raise self._rejection(error, sqlstate) from None
         finally:
-            self._slots.release()
             connection.terminate()
+            self._connections.give_back(connection)
 
     async def _run_uncommitted(self, connection: Any, sql: str, values: tuple[object, ...]) -> list[Any]:  # noqa: ANN401
         try:
@@ -213,40 +259,60 @@ class Database:
                 connection.terminate()
             raise
 
-    def _close_if_spare_later(self, connection: Any) -> None:  # noqa: ANN401
-        def close() -> None:
-            del self._spare_timers[connection]
-            if connection in self._idle[:-1]:
-                self._idle.remove(connection)
-                connection.terminate()
-
-        if (timer := self._spare_timers.get(connection)) is not None:
-            timer.cancel()
-        self._spare_timers[connection] = asyncio.get_running_loop().call_later(_SPARE_S, close)
-
     async def _acquire(self) -> Any:  # noqa: ANN401 -- asyncpg has no annotations
         try:
-            async with asyncio.timeout(self._statement_s):
-                await self._slots.acquire()
-                try:
-                    while self._idle:
-                        if not (connection := self._idle.pop()).is_closed():
-                            return connection
-                    return await self._connect()
-                except BaseException:
-                    self._slots.release()
-                    raise
-        except self._driver.TargetServerAttributeNotMatched:
-            raise Unavailable(self._read_only()) from None
-        except Exception as error:  # noqa: BLE001 -- as in `write`
-            raise self._connection_error(error) from None
+            async with asyncio.timeout(
+                self._statement_s if self.successes else max(self._statement_s, self._connect_s)
+            ):
+                return await self._connections.take()
+        except TimeoutError as error:
+            cause = self._connections.obstacle or error
+            if self._hosts is not None and not self._hosts.has_primary:
+                cause = self._hosts.failure()
+        except Exception as error:  # noqa: BLE001 -- as in `_send`
+            cause = error
+        failure = self._connection_error(cause)
+        if is_full(cause):
+            self._count(str(failure))
+        raise failure from None
 
-    async def _connect(self) -> Any:  # noqa: ANN401
+    async def _add(self, count: int) -> Any:  # noqa: ANN401
+        """Open a connection to the primary, for a pool that has so many."""
+        connection: Any = None
+        try:
+            async with asyncio.timeout(self._connect_s):
+                address = {} if self._hosts is None else (await self._hosts.primary())._asdict()
+                # A standby would serve stale reads.
+                connection = await self._connect(target_session_attrs="read-write", **address)
+                if self._is_pooled:
+                    self._connections.spare_s = _SPARE_S
+                elif count >= _CONNECTIONS_ASSURED and await connection.execute(_IS_NEARLY_FULL) == "SELECT 1":
+                    raise NearlyFull("few of its connections are free")
+        except BaseException as error:
+            if connection is not None:
+                connection.terminate()
+            if isinstance(error, self._driver.TooManyConnectionsError) and not self._has_warned_of_limit:
+                self._has_warned_of_limit = True
+                _log.warning("%s. %s.", self._describe("has no free connection, so statements wait", error), _FULL_CURE)
+            raise
+        connection.add_log_listener(self._on_notice)
+        return connection
+
+    def _on_notice(self, connection: Any, notice: Any) -> None:  # noqa: ANN401
+        """After `pg_cancel_backend`, a commit that the standby lacks succeeds with a mere warning."""
+        if notice.server_source_function == "SyncRepWaitForLSN":
+            self._unreplicated.add(connection)
+
+    async def _connect_to_any(self, address: Address) -> Any:  # noqa: ANN401
+        async with asyncio.timeout(self._connect_s):
+            return await self._connect(target_session_attrs="any", **address._asdict())
+
+    async def _connect(self, **options: object) -> Any:  # noqa: ANN401
         """Open a connection. Some poolers reject its settings, and others accept them and do not apply them."""
         if not self._is_pooled:
             connection: Any = None
             try:
-                connection = await self._open(server_settings=self._settings)
+                connection = await self._open(server_settings=self._settings, **options)
                 if (self._is_pooled is False or await is_direct(connection)) and not self._is_pooled:
                     self._is_pooled = False
                     direct, connection = connection, None
@@ -258,7 +324,7 @@ class Database:
                 if connection is not None:
                     connection.terminate()
             self._is_pooled = True
-        return await self._open(statement_cache_size=0)
+        return await self._open(statement_cache_size=0, **options)
 
     async def _open(self, **options: object) -> Any:  # noqa: ANN401
         """Log in. If the password has two readings, remember the one that the server accepts."""
@@ -274,7 +340,6 @@ class Database:
         return connection
 
     async def _log_in(self, **options: object) -> Any:  # noqa: ANN401
-        options["target_session_attrs"] = "read-write"  # a standby would serve stale reads
         try:
             return await self._driver.connect(self._url.for_driver(), **options)
         except self._driver.PostgresError as error:
@@ -284,6 +349,8 @@ class Database:
             raise
 
     def _connection_error(self, error: Exception) -> SynodError:
+        if isinstance(error, self._driver.TargetServerAttributeNotMatched):
+            return Unavailable(self._read_only())
         if (sqlstate := getattr(error, "sqlstate", None) or "").startswith(_MISCONFIGURED):
             return self._rejection(error, sqlstate)
         roots = "Set sslrootcert to the file with the server's root certificate, or to `system` for a public authority."
@@ -295,16 +362,14 @@ class Database:
             sentences += [f"Cannot read {file}" for file in self._url.unreadable_files()]
         elif isinstance(error, ssl.SSLCertVerificationError):
             sentences.append(" ".join([*self._url.warnings, roots]))
+        elif is_full(error):
+            sentences.append(_FULL_CURE)
         elif isinstance(error, TimeoutError) and self._is_pooled:
             sentences.append("Check that the pooler has free server connections")
         return Unavailable(". ".join(sentences))
 
     def _read_only(self) -> str:
         return f"PostgreSQL at {self.address} is read-only. Use the primary's address."
-
-    def _drop_idle(self) -> None:
-        while self._idle:
-            self._idle.pop().terminate()
 
     def _rejection(self, error: Exception, sqlstate: str) -> SynodError:
         if sqlstate == "42704":  # an unknown setting
@@ -316,7 +381,7 @@ class Database:
         return RejectedStatement(self._describe("rejected a statement", error), sqlstate)
 
     def _describe(self, what: str, error: Exception) -> str:
-        reason = "timeout" if isinstance(error, TimeoutError) else str(error).partition("\n")[0] or type(error).__name__
+        reason = reason_of(error)
         if "statement pooling" in reason:
             reason += ". Set PgBouncer's pool_mode to transaction"
         for password in self._url.passwords:

@@ -13,15 +13,18 @@ The spellings include SQLAlchemy's `postgresql+psycopg://` and Prisma's `schema=
 The driver has no channel binding, so `channel_binding=require` also becomes `verify-full`, with a warning. A `service`
 file is not checked for refused parameters.
 
+`target_session_attrs` is ignored, because only the primary has the current state: see `_postgres_hosts`.
+
 A `+` in a parameter is a space, as for SQLAlchemy and JDBC. libpq keeps the plus sign, so a password is tried both ways.
 """
 
 from __future__ import annotations
 
+import configparser
 import os
 import re
 import ssl
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import parse_qs, unquote, urlencode, urlsplit
 
 from synod.base import UserError
@@ -44,7 +47,7 @@ _PASSED_ON: Final = frozenset({
 
 _IGNORED: Final = frozenset({
     # libpq
-    "connect_timeout", "tcp_user_timeout", "keepalives", "keepalives_idle", "keepalives_interval", "keepalives_count",
+    "tcp_user_timeout", "keepalives", "keepalives_idle", "keepalives_interval", "keepalives_count",
     "client_encoding", "target_session_attrs", "load_balance_hosts", "sslcompression", "sslkeylogfile", "gssdelegation",
     "max_protocol_version",
     # Prisma, SQLAlchemy, JDBC, node-postgres, Rails and Supabase
@@ -79,6 +82,13 @@ _OPTION: Final = re.compile(r"(?<!\S)(?:-c\s*|--)([\w.-]+)=((?:\\.|\S)*)")
 """A setting in the parameter `options`, where a backslash escapes the next character."""
 
 
+class Address(NamedTuple):
+    """One of several hosts."""
+
+    host: str
+    port: int
+
+
 def split_url(url: str) -> tuple[str, list[str]]:
     """Return the host and database of a URL, for messages, and the passwords in it.
 
@@ -100,6 +110,8 @@ class DatabaseUrl:
         warnings: the protections that differ from what the user has asked for.
         is_pooled: whether the URL says that it leads to a connection pooler.
         connections_max: the limit that the URL sets, or None.
+        connect_s: `connect_timeout`, or 0.
+        addresses: the hosts if there are several, and otherwise none.
 
     Raises:
         UserError: the URL is malformed, or asks for something that the driver cannot do.
@@ -127,6 +139,10 @@ class DatabaseUrl:
         if limit is not None and not re.fullmatch("[1-9][0-9]{0,5}", limit):
             raise UserError("connection_limit in the database URL must be a positive integer.")
         self.connections_max = None if limit is None else int(limit)
+        timeout = _effective(given, "connect_timeout").strip()
+        given.pop("connect_timeout", None)
+        self.connect_s = int(timeout) if timeout.isdecimal() else 0
+        self.addresses = self._addresses(given)
         if name := given.pop("fallback_application_name", ""):
             given.setdefault("application_name", name)
         if schema := given.pop("schema", "").replace('"', '""'):
@@ -141,8 +157,9 @@ class DatabaseUrl:
         self._parameters = {name: value for name, value in given.items() if name in _PASSED_ON}
 
     def for_driver(self) -> str:
-        """Return the URL for asyncpg. It contains the password, and none of the settings."""
-        return f"postgresql://{self._login}@{self._hosts}{self._path}?{urlencode(self._parameters)}"
+        """Return the URL for asyncpg. It contains the password, and neither the settings nor `addresses`."""
+        hosts = "" if self.addresses else self._hosts
+        return f"postgresql://{self._login}@{hosts}{self._path}?{urlencode(self._parameters)}"
 
     def only_prefers_tls(self) -> bool:
         """Return whether the driver tries TLS first, and then plaintext."""
@@ -191,6 +208,25 @@ class DatabaseUrl:
             hosts = given["host"].split(",")
             given["host"] = ",".join(f"[{host}]" if re.match(r"\w*:\w*:", host) else host for host in hosts)
 
+    def _addresses(self, given: dict[str, str]) -> list[Address]:
+        """Pair the hosts with their ports. Both may also come from a service file, or from the environment."""
+        given = _service(given.get("service", "")) | given
+        hosts = (self._hosts or _effective(given, "host")).split(",")
+        if len(hosts) == 1:
+            return []
+        ports = _effective(given, "port").split(",")
+        if len(ports) == 1:
+            ports *= len(hosts)
+        addresses = []
+        try:
+            for host, port in zip(hosts, ports, strict=True):
+                own = "" if re.match(r"/|\w*:\w*:", host) else _port(host)
+                name = host.removesuffix(f":{own}").strip("[]") or "localhost"
+                addresses.append(Address(unquote(name) if self._hosts else name, int(own or port or 5432)))
+        except ValueError:
+            raise UserError("the database URL, or PGPORT, must have one port for all hosts, or one for each.") from None
+        return addresses
+
     def _remove_unsupported(self, given: dict[str, str]) -> None:
         for name, harmless in _UNSUPPORTED.items():
             if name in given:
@@ -208,12 +244,15 @@ def _split(url: str) -> tuple[str, str, str, dict[str, list[str]]]:
     """Return the login, the hosts, the path and the query. In a malformed URL, any part could belong to a password."""
     if (scheme := SCHEME.match(url)) is None:
         raise UserError(_INVALID)
+    rest = url[scheme.end() :]
+    several = re.match(r"(?:[^/?#]*@)?([^/?#@]*,[^/?#@]*)(?![^/?#])", rest)  # urlsplit rejects IPv6 addresses in a list
     try:
-        parts = urlsplit(f"//{url[scheme.end() :]}")
+        parts = urlsplit("//" + (rest[: several.start(1)] + rest[several.end(1) :] if several else rest))
         query = parse_qs(parts.query.strip("&"), strict_parsing=True)
     except ValueError:
         raise UserError(_INVALID) from None
     login, _, hosts = parts.netloc.rpartition("@")
+    hosts = several[1] if several else hosts
     # Only a user name may contain an @, as those of Azure and Google do.
     rest = login.partition(":")[2] + parts.path + re.sub("(?:^|&)user=[^&/:]*", "", parts.query) + parts.fragment
     if "@" in rest or "=" in parts.fragment or not all(port.isdigit() for port in map(_port, hosts.split(",")) if port):
@@ -221,12 +260,23 @@ def _split(url: str) -> tuple[str, str, str, dict[str, list[str]]]:
     return login.replace("@", "%40"), hosts, parts.path, query
 
 
+def _service(name: str) -> dict[str, str]:
+    """Return a section of the service file. The driver reports a file that is malformed."""
+    services = configparser.ConfigParser(interpolation=None)
+    try:
+        if name:
+            services.read(os.environ.get("PGSERVICEFILE") or os.path.expanduser("~/.pg_service.conf"))  # noqa: PTH111 -- Path raises without a home
+        return dict(services[name])
+    except (KeyError, configparser.Error):
+        return {}
+
+
 def _port(host: str) -> str:
     return host.rpartition("]")[2].partition(":")[2]
 
 
 def _variable(name: str) -> str:
-    return f"PG{name.replace('_', '').upper()}"
+    return "PGCONNECT_TIMEOUT" if name == "connect_timeout" else f"PG{name.replace('_', '').upper()}"
 
 
 def _effective(given: dict[str, str], name: str) -> str:
