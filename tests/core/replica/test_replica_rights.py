@@ -195,6 +195,24 @@ def test_each_write_is_checked_before_it_is_logged(cell: Users, name: str) -> No
         assert (cell.replica.tree.zxid > before) == (name in users)
 
 
+@pytest.mark.parametrize("read_only", [0, READ_ONLY_ALWAYS], ids=["session of the cell", "read-only session"])
+def test_a_token_with_the_scheme_x509_passes_acls_of_that_scheme(cell: Users, read_only: int) -> None:
+    """Patroni can write no other ACLs. The user keeps its limits, and other users stay out."""
+    assert cell.errors(OPERATOR, SetACL(INSIDE, (ACL(31, "x509", "user=shop"),))) == [0]
+    cell.wait(SECOND)
+    for conn, name, expected in ((2, b"shop", [0, ERR_NO_AUTH]), (3, b"free", [ERR_NO_AUTH, 0])):
+        cell.connects(conn, ConnectRequest(0, 40_000, 0, bytes(16), read_only))
+        assert cell.told(conn, auth(name + b":token", b"x509")) == [(XID_AUTH, 0)]
+        assert cell.errors(conn, GetData(INSIDE), GetData(OUTSIDE)) == expected
+
+
+@pytest.mark.parametrize("credentials", [b"shop:wrong", b"nobody:token", b"user=shop", b""])
+def test_the_scheme_x509_takes_only_a_valid_token(cell: Users, credentials: bytes) -> None:
+    """With the scheme `digest`, an unknown name proves an identity. Here it must prove none."""
+    cell.comes(2, APP)
+    assert cell.told(2, auth(credentials, b"x509")) == [(XID_AUTH, ERR_AUTH_FAILED)]
+
+
 def test_the_tests_send_every_operation_that_has_a_path() -> None:
     """A new operation is refused until `Rights.refused` lists it. This test then asks for a decision."""
     tested = {request.op for request in (*reads(INSIDE), *writes(INSIDE), GetEphemerals())}

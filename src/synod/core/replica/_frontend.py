@@ -762,7 +762,9 @@ class Frontend:
             self.gate.logged_in(c, proof, frame)
         if identity in self._super_users:
             self._state(c, SUPER, b"")
-        self.items.append(encode_auth(c.session, c.attach_epoch, xid, request.scheme.encode(), identity))
+        if proof.subject:
+            self._state(c, X509, proof.subject)
+        self.items.append(encode_auth(c.session, c.attach_epoch, xid, b"digest", identity))
         c.add_slice(1)
 
     def _skips_log(self, frame: bytes) -> bool:

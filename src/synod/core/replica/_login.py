@@ -12,6 +12,10 @@ A token is 256 random bits, so its hash needs no salt or slow hash function, and
 While a user exists, the cell accepts no other `digest` password for that name, so a new user should have a name that no
 ACL uses yet. The super user's password does not count as a login on a cell that requires credentials.
 
+Some ZooKeeper clients, such as Patroni, can write only ACLs of the scheme `x509`. They send `name:token` with that
+scheme. That is the same login, and also proves the identity `x509:user=NAME`. No certificate has such a subject, because
+`user` is not a keyword of subjects.
+
 A connection that logs in as several users gets the limits of all of them. Another token, a certificate or the super
 user's password never widens its rights. A client that knows the id and password of another client's session can take
 over or close that session, as in ZooKeeper, but does not get the other user's rights.
@@ -25,7 +29,7 @@ import hmac
 import re
 from typing import Final
 
-from synod.core.tree import Tree
+from synod.core.tree import X509_LEVEL, Tree
 
 from ._rights import Rights, decode_rights
 
@@ -83,14 +87,18 @@ class Proof:
     """What credentials prove.
 
     Attributes:
-        identity: for ACLs; None if the credentials are wrong.
+        identity: for ACLs of the scheme `digest`; None if the credentials are wrong.
         user: the user's name if the credentials are a login, and otherwise empty.
         rights: the limits of that user; None if there are none.
+        subject: for ACLs of the scheme `x509`; empty unless a user has logged in with that scheme.
     """
 
-    __slots__ = ("identity", "rights", "user")
+    __slots__ = ("identity", "rights", "subject", "user")
 
-    def __init__(self, identity: bytes | None, user: bytes = b"", rights: Rights | None = None) -> None:
+    def __init__(
+        self, identity: bytes | None, user: bytes = b"", rights: Rights | None = None, subject: bytes = b""
+    ) -> None:
+        self.subject = subject
         self.identity = identity
         self.user = user
         self.rights = rights
@@ -98,6 +106,9 @@ class Proof:
 
 def proved(tree: Tree, scheme: str, credentials: bytes) -> Proof:
     """Check credentials against the users of a tree."""
+    if scheme == "x509" and tree.feature_level >= X509_LEVEL:
+        login = proved(tree, "digest", credentials)
+        return Proof(login.identity, login.user, login.rights, b"user=" + login.user) if login.user else Proof(None)
     if scheme != "digest":
         return Proof(None)
     name, _, token = credentials.partition(b":")

@@ -270,7 +270,9 @@ class ReadOnlySessions:
             if proof.user:
                 self._gate.logged_in(c, proof, frame)
             known = self._reads.tree.visitors[c.session]
-            proven = [(request.scheme.encode(), identity)]
+            proven = [(b"digest", identity)]
+            if proof.subject:
+                proven.append((X509, proof.subject))
             if identity in self._super_users:
                 proven.append((SUPER, b""))
             new = [one for one in proven if one not in known]
