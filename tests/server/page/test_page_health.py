@@ -48,6 +48,12 @@ async def test_a_failing_store_is_critical_once_no_instance_is_left(tmp_path):
         assert not (await running.page("now"))["summary"]["services"]["rows"][0]["is_healthy"]
 
 
+async def test_a_database_that_can_lose_writes_is_a_finding(tmp_path):
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        await register(cell, "a", store_warning="it has only asynchronous standbys")
+        await until_findings(running, "warning service-store-unsafe shop")
+
+
 async def test_the_finding_for_a_stuttering_instance_names_drain(tmp_path):
     async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
         await register(cell, "a", stutters=True)

@@ -158,8 +158,13 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
         ),
         "service-store-failing": Kind(
             ("warning", "critical"),
-            "Instances cannot read their state from PostgreSQL, or their saves are rejected. It is critical if no "
-            "other instance can own the keys.",
+            "Instances cannot read their state from PostgreSQL, or their saves hang, are rejected, or wait for a lock "
+            "or a connection. It is critical if no other instance can own the keys.",
+        ),
+        "service-store-unsafe": Kind(
+            ("warning",),
+            "PostgreSQL has only asynchronous standbys, or its `synchronous_commit` can lose acknowledged writes. "
+            "Or it has lost some within the last hour.",
         ),
         "service-stuttering": Kind(
             ("warning",), "An instance has paused at least five times in 30 s, for 4 s in total. It keeps its keys."

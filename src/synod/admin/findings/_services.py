@@ -59,6 +59,16 @@ def _of_health(name: str, instances: Sequence[Document]) -> Iterator[Finding]:
             [["Check the database, and the network and the credentials on those machines."]],
             _TAB,
         )
+    if warnings := [one["store_warning"] for one in instances if one.get("store_warning")]:
+        yield Finding(
+            "warning",
+            "service-store-unsafe",
+            name,
+            ["The database of {0} can lose acknowledged writes", name],
+            [*map(quoted, sorted(set(warnings))[:NAMES_MAX])],
+            [["Use synchronous replication, with `synchronous_commit=on`."]],
+            _TAB,
+        )
     if slow := [one for one in instances if one.get("stutters") and one["weight"]]:
         drain = shlex.join(("synod", "services", name, "--drain", slow[0]["name"]))
         yield Finding(

@@ -39,6 +39,7 @@ class Instance(NamedTuple):
         is_replaceable: whether it has `fenced=True` and state in the cell, so that it saves nothing after a takeover.
         is_atomic: whether it has `atomic=True`, so that its handlers expect the retries of other instances.
         overloads: the keys that keep refusing or restarting its writes, or did so in the last minutes.
+        store_warning: why its database has lost acknowledged writes, or could; empty if there is no such sign.
     """
 
     name: str
@@ -59,12 +60,15 @@ class Instance(NamedTuple):
     is_replaceable: bool = False
     is_atomic: bool = False
     overloads: tuple[Overload, ...] = ()
+    store_warning: str = ""
 
     def encode(self) -> bytes:
         """Return the value of the instance's znode."""
         fields = dict(zip(self._fields[1:], self[1:], strict=True))
         if not self.store_failure and not self.stutters:
             del fields["store_failure"], fields["stutters"]
+        if not self.store_warning:
+            del fields["store_warning"]
         if fields.pop("overloads"):
             fields["overloads"] = [overload._asdict() for overload in self.overloads]
         return compact_json(fields)
@@ -97,6 +101,7 @@ class Instance(NamedTuple):
                 entry.get("is_replaceable") is True,
                 entry.get("is_atomic") is True,
                 Overload.all_in(entry),
+                text_of(entry, "store_warning"),
             )
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
             return None

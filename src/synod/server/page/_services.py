@@ -110,6 +110,7 @@ def _instance(
         "started_ms": 0 if node is None else node.ctime,
         "health": "stalled" if node is not None and view.silent_ms(node.owner) else "",
         "store_failure": "",
+        "store_warning": "",
         "stutters": False,
         "can_report": False,
         "rate": None,
@@ -149,6 +150,7 @@ def _add_shards(
         instance["unreachable_from"] = suspected[name]
         instance["drained"] = instance["drained"] or drained.get(name)
         instance["store_failure"], instance["stutters"] = entry.store_failure, entry.stutters
+        instance["store_warning"] = entry.store_warning
         instance["can_report"] = bool(entry.synod)
         reports.add_to(instance, name)
         if (report := instance_report(view, name_of_service, name)) is not None:

@@ -34,7 +34,9 @@ class Checked:
         )
         self.health = _health.Health(self.cell, ownership, None, ContendedKeys("shop"))
         self.database = SimpleNamespace(successes=0, rejections=0, last_rejection="disk full")
-        self.health._store = SimpleNamespace(rows=SimpleNamespace(database=self.database), read=self.read)
+        self.durability = SimpleNamespace(stall="", warning="")
+        rows = SimpleNamespace(database=self.database)
+        self.health._store = SimpleNamespace(rows=rows, read=self.read, durability=self.durability)
 
     async def read(self, _key):
         if not self.is_reachable:
@@ -94,6 +96,12 @@ async def test_rejected_saves_are_published_until_they_stop(checked):
     assert checked.published["store_failure"] == "disk full"
     await checked.run(20)
     assert not checked.published["store_failure"]
+
+
+async def test_hanging_commits_and_an_unsafe_standby_are_published(checked):
+    checked.durability.stall, checked.durability.warning = "commits hang", "asynchronous"
+    assert not await checked.run(60)
+    assert (checked.published["store_failure"], checked.published["store_warning"]) == ("commits hang", "asynchronous")
 
 
 async def test_an_instance_that_stutters_says_so_and_keeps_its_keys(checked):

@@ -8,6 +8,7 @@ stored calls, and their summary in the cell     `_postgres_calls`, `_call_report
 the tables, and the indexes of views            `_postgres_tables`, `_view_postgres_indexes`
 connections, URLs and connection poolers        `_postgres_pool`, `_postgres_url`, `_postgres_pooler`
 waiting for a connection, and failover          `_postgres_connections`, `_postgres_hosts`
+hanging commits, unsafe standbys, lost writes   `_postgres_durability`
 """
 
 from __future__ import annotations

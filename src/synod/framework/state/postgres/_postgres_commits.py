@@ -12,11 +12,20 @@ flight have ended. Until then, each statement checks that it is missing.
 A statement is never sent twice. A delayed duplicate that expects an absent key could otherwise bring back a key that was
 deleted in the meantime. When its response is lost, the rows are read: its write id there proves that it was applied, and in every
 other case the outcome is reported as unknown.
+
+A commit becomes visible without its standby if its wait is canceled, or if the server restarts. So a row that proves an earlier
+write, to that check or to a retry, is read with a lock. The lock makes the read a commit, which waits for the standby in turn.
+
+One group is in flight at a time, so a row that another session keeps locked delays all writes. After one such timeout, statements
+give up on a lock almost at once for a while, and the `Committer` fails only the commits that need the row.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import logging
+import math
 import secrets
 from collections.abc import Collection, Sequence
 from typing import Final
@@ -42,10 +51,12 @@ from synod.framework.state import (
     unsaved,
 )
 
-from ._postgres_pool import RejectedStatement
+from ._postgres_pool import TIMEOUTS, RejectedStatement
 from ._postgres_save import ABSENT, Save
 from ._postgres_store import IS_HERE, PostgresStore
 from ._postgres_tables import IS_LIVE, id_of
+
+_log = logging.getLogger("synod.state")
 
 _SLOTS: Final = 8
 """The rows are stored, so this must never change."""
@@ -54,6 +65,10 @@ _CONFLICTS: Final = ("22012", "40001", "40P01")
 """The division by zero with which a statement rolls itself back, a serialization failure, and a deadlock."""
 
 _DISK_FULL: Final = "53100"
+
+_SHORT_LOCK_WAIT: Final = "100ms"
+_SHORT_LOCK_WAITS_S: Final = 30.0
+"""The wait for a row after a statement has timed out, and for how long that applies."""
 
 CREATE_GUARDS: Final = (
     "CREATE TABLE IF NOT EXISTS synod_state_guards (name text NOT NULL, id integer NOT NULL, version bigint NOT NULL, "
@@ -85,10 +100,13 @@ _LOAD_WITH_RESPONSE: Final = _LOAD.format(
     f"SELECT write_id, value FROM synod_state_responses WHERE name = $1 AND id = $4 AND {IS_LIVE}"
 )
 _LOAD_WITH_CALL: Final = _LOAD.format("SELECT NULL, ''::bytea FROM synod_state_calls WHERE name = $1 AND call = $4")
-_HAS_WRITE: Final = """
-    SELECT FROM synod_state WHERE name = $1 AND id = ANY ($2::bytea[]) AND write_id = $4
-    UNION ALL SELECT FROM synod_state_responses WHERE name = $1 AND id = ANY ($3::bytea[]) AND write_id = $4
+_LOCK_WRITTEN: Final = "SELECT FROM {} WHERE name = $1 AND id = ANY ({}::bytea[]) AND write_id = {} FOR KEY SHARE"
+_HAS_WRITE: Final = f"""
+    WITH keys AS ({_LOCK_WRITTEN.format("synod_state", "$2", "$4")}),
+        responses AS ({_LOCK_WRITTEN.format("synod_state_responses", "$3", "$4")})
+    SELECT FROM keys UNION ALL SELECT FROM responses
 """
+_HAS_RESPONSES: Final = _LOCK_WRITTEN.format("synod_state_responses", "$2", "ANY ($3::bytea[])")
 
 
 class PostgresCommits:
@@ -99,6 +117,7 @@ class PostgresCommits:
         self._database, self._name = store.rows.database, store.rows.name
         self._slot = secrets.randbelow(_SLOTS)
         self._has_guards: bool | None = None
+        self._timed_out_at = -math.inf
 
     # -- reading --------------------------------------------------------------------------------------
 
@@ -125,6 +144,7 @@ class PostgresCommits:
         [[write_id, state, version, value]] = await self._store.fetch(key, sql, id_of(key), row_id)
         if slot is not None:
             slot.version, slot.value = version, value
+            await self._await_standby([slot])
         return Seen(state or EMPTY, write_id or ABSENT), slot
 
     async def look_up(self, key: str, identities: Sequence[Identity]) -> list[Slot]:
@@ -135,7 +155,24 @@ class PostgresCommits:
                 for row_id, version, value in await self._store.fetch(key, sql, [*slots]):
                     if row_id is not None:
                         slots[row_id].version, slots[row_id].value = version, value
+        await self._await_standby([slot for slot, _ in pairs])
         return [slot for slot, _ in pairs]
+
+    async def _await_standby(self, slots: Sequence[Slot]) -> None:
+        """Raise `Unavailable` unless the responses in these slots would survive a failover."""
+        if found := {id_of(slot.path): slot.version for slot in slots if slot.version is not None}:
+            try:
+                if len(await self._database.write(_HAS_RESPONSES, self._name, [*found], [*found.values()])) == len(
+                    found
+                ):
+                    return
+                reason = "its response has just changed"
+            except SynodError as error:
+                reason = str(error)
+            raise Unavailable(
+                "the database did not confirm whether an earlier attempt of this request was saved. Retry it with the "
+                f"same Idempotency-Key. ({reason})"
+            )
 
     async def lend(self, key: str, holder: Holder, token: int) -> Loan:  # noqa: ARG002 -- of `Backend`
         """Load a key for a transaction. The loan is valid while the row keeps its write id."""
@@ -157,11 +194,12 @@ class PostgresCommits:
         return set()
 
     async def guards(self, guards: Collection[int]) -> dict[int, object]:
-        """Return the versions of the rows of each guard."""
+        """Return the versions of the rows of each guard. A database that has gone back repeats them, so they have an epoch."""
         await self.repair()
+        epoch = self._database.interruptions + self._store.durability.losses
         ids = [row_id for guard in guards for row_id in _rows_of(guard)]
         found = dict(await self._store.fetch("a table", _GUARDS, ids))
-        return {guard: tuple(found.get(row_id, 0) for row_id in _rows_of(guard)) for guard in guards}
+        return {guard: (*(found.get(row_id, 0) for row_id in _rows_of(guard)), epoch) for guard in guards}
 
     async def has_changed(self, slots: Sequence[Slot], delivered: Sequence[str]) -> bool:
         """Return whether one of these slots has another version, or one of these calls is gone."""
@@ -199,7 +237,7 @@ class PostgresCommits:
             await self.repair()
         save = Save(self._store)
         guards: dict[int, tuple[int, ...]] = plan.guards  # type: ignore[assignment]  # from `guards`
-        expected = {row: one for guard in guards for row, one in zip(_rows_of(guard), guards[guard], strict=True)}
+        expected = {row: one for guard in guards for row, one in zip(_rows_of(guard), guards[guard][:-1], strict=True)}
         advanced = {_rows_of(guard_of(key))[self._slot] for key in plan.writes} if self._has_guards else set()
         if expected or advanced:
             save.change_guards(expected, advanced)
@@ -210,13 +248,20 @@ class PostgresCommits:
         save.change_calls(plan.delivered, plan.calls)
         if not self._has_guards:
             save.require(f"NOT {_HAS_GUARDS}")
+        now = asyncio.get_running_loop().time()
+        lock_wait = _SHORT_LOCK_WAIT if now < self._timed_out_at + _SHORT_LOCK_WAITS_S else ""
         try:
-            await self._database.write(save.sql(), *save.values)
+            [row] = await self._database.write(save.sql(lock_wait), *save.values)
+            self._store.durability.note_commit(row[0])
         except NotApplied as error:
+            if not lock_wait and isinstance(error, RejectedStatement) and error.sqlstate in TIMEOUTS:
+                self._timed_out_at = now
+                _log.warning("a save has delayed all writes of this process: %s", self._database.last_rejection)
             raise _explained(error) from None
         except OutcomeUnknown as error:
             await self._confirm(save.write_id, plan, error)
-        guards.update({guard: tuple(expected[row] + (row in advanced) for row in _rows_of(guard)) for guard in guards})
+        for guard, versions in guards.items():
+            guards[guard] = (*(expected[row_id] + (row_id in advanced) for row_id in _rows_of(guard)), versions[-1])
         for seen in plan.writes.values():
             seen.terms = ABSENT if seen.state == EMPTY else save.write_id
         for slot, _ in plan.responses:
@@ -226,7 +271,7 @@ class PostgresCommits:
         """Raise `OutcomeUnknown` unless a row proves that a statement was applied."""
         keys, slots = [*map(id_of, plan.base)], [id_of(slot.path) for slot, _ in plan.responses]
         with contextlib.suppress(SynodError):
-            if await self._database.read(_HAS_WRITE, self._name, keys, slots, write_id):
+            if await self._database.write(_HAS_WRITE, self._name, keys, slots, write_id):
                 return
         raise OutcomeUnknown(
             "the database did not confirm whether the write was saved. Retry the request with the same "

@@ -123,7 +123,13 @@ class Save:
                 f"INSERT INTO synod_state_calls SELECT $1, * FROM unnest({names}::text[], {values}::bytea[]) RETURNING 1"
             )
 
-    def sql(self) -> str:
-        """Return the statement. Plain SQL cannot raise an error, so it divides by each condition."""
+    def sql(self, lock_wait: str = "") -> str:
+        """Return the statement, whose first column is its transaction id. It waits up to `lock_wait` for each row.
+
+        Plain SQL cannot raise an error, so it divides by each condition. The changes run when a condition first needs them.
+        """
+        first = "txid_current()" + (lock_wait and f", set_config('lock_timeout', '{lock_wait}', true)")
         parts = ", ".join(f"change_{n} AS ({change})" for n, change in enumerate(self._changes))
-        return f"WITH {parts} SELECT 1 / (SELECT count(*) {IS_HERE}){self._conditions} AS synod_compare_and_set"
+        return (
+            f"WITH {parts} SELECT {first}, 1 / (SELECT count(*) {IS_HERE}){self._conditions} AS synod_compare_and_set"
+        )

@@ -20,6 +20,7 @@ from synod.framework.state import (
 )
 
 from ._postgres_calls import PostgresCalls
+from ._postgres_durability import Durability
 from ._postgres_tables import IS_LIVE, PostgresRows, id_of
 from ._view_postgres_indexes import drop_unused
 
@@ -61,24 +62,28 @@ class PostgresStore:
         self.ttl_s = ttl_s
         self.state_id = ""
         self.layout = Layout(name)
-        self._cleanup: asyncio.Task[None] | None = None
+        self.durability = Durability(rows.database)
+        rows.database.before_write = self.durability.admit_write
+        self._tasks: list[asyncio.Task[None]] = []
 
     async def open(self) -> None:
         """Start the background work."""
-        await self.rows.check_durability()
+        await self.durability.check()
         with contextlib.suppress(UserError):  # the first send tries again, and reports the cause
             await self.calls.prepare()
-        self._cleanup = asyncio.create_task(self._clean_up())
+        self._tasks = [asyncio.create_task(self._clean_up()), asyncio.create_task(self.durability.watch())]
 
     async def close(self) -> None:
         """Stop the background work, and close the connections."""
-        if self._cleanup is not None:
-            self._cleanup.cancel()
+        for task in self._tasks:
+            task.cancel()
         self.rows.database.close()
 
     async def _clean_up(self) -> None:
         for number in itertools.count():
             await asyncio.sleep(CLEANUP_S)
+            if self.durability.stall:
+                continue
             try:
                 await self.rows.delete_expired()
             except SynodError as error:

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import logging
 import re
 import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
@@ -28,10 +27,9 @@ from synod.formats.state import StoredCall, Usage
 from synod.framework.state import CALLS, EMPTY, KEYS, PAGE_ROWS, RESPONSES, Kind, Row
 
 from ._postgres_calls import PostgresCalls
+from ._postgres_durability import Durability
 from ._postgres_pool import Database
 from ._view_postgres_indexes import drop_unused
-
-_log = logging.getLogger("synod.state")
 
 TABLE_OF: Final[dict[Kind, str]] = {KEYS: "synod_state", RESPONSES: "synod_state_responses"}
 STORED_AS: Final[dict[Kind, str]] = {KEYS: "convert_from({}, 'UTF8')::json", RESPONSES: "{}"}
@@ -125,14 +123,8 @@ class PostgresRows:
         return str(found)
 
     async def check_durability(self) -> None:
-        """Warn if the server acknowledges commits that are not on disk."""
-        [[setting]] = await self.database.read("SELECT current_setting($1)", "synchronous_commit")
-        if setting == "off":
-            _log.warning(
-                "PostgreSQL at %s has synchronous_commit=off, so a crash can lose acknowledged writes. Add "
-                "?synchronous_commit=on to the URL.",
-                self.database.address,
-            )
+        """Warn if the server could lose acknowledged writes."""
+        await Durability(self.database).check()
 
     async def set_open(self, *, is_open: bool) -> None:
         """Allow or stop the reads and writes of all instances, even of one that has lost contact with the cell."""

@@ -5,6 +5,7 @@
     it cannot read its database, but another can  publishes it, gives up its keys, and fails its health check
     no instance can read the database             publishes it, and keeps its keys: no other owner would do better
     the database rejects its saves                publishes it, and keeps its keys: only a save can show a recovery
+    its commits hang, or could be lost            publishes it, and keeps its keys
     its event loop pauses again and again         publishes it, and keeps its keys: the cause may be a popular key
     a key keeps refusing or restarting writes     publishes the key, until ten minutes after that has ended
 
@@ -89,8 +90,10 @@ class Health:
         self._check_rejections()
         self._check_pauses()
         self._decide_on_keys(clock())
+        stall, warning = (self._store.durability.stall, self._store.durability.warning) if self._store else ("", "")
         self._ownership.publish_health(
-            store_failure=(self._read_failure or self._rejection)[:REASON_CHARS_MAX],
+            store_failure=(self._read_failure or stall or self._rejection)[:REASON_CHARS_MAX],
+            store_warning=warning[:REASON_CHARS_MAX],
             stutters=self._stutters,
             overloads=self._contended.overloads(),
             gives_up_keys=self.has_given_up_keys,
