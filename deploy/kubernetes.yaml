@@ -1,11 +1,23 @@
 # A cell of three replicas, whose pods meet the "restricted" Pod Security Standard.
-# First run this on your own machine:
+# Push synod's image to your registry, and set `image:` here and in kubernetes-admin.yaml. Then run this on your own machine:
 #
 #   synod init prod synod-0.synod synod-1.synod synod-2.synod
+#   synod certs replica 1 synod-0.synod --name '*.synod.NAMESPACE.svc.cluster.local'  # only for clients in other namespaces
 #   synod certs shared && kubectl create secret generic synod-tls --from-file=prod/shared
 #
 # Then copy `cell_id` from prod/ca/cell.toml into the config below. If the cell is not named prod, change `auth` too.
 # All pods share the config: id = "hostname" makes synod-0 replica 1, and so on. See docs/operations/own-ca.md.
+# Apply this file and kubernetes-admin.yaml. `kubectl exec synod-admin -- synod status` should show a leader and two followers.
+#
+# To connect an application, run `synod certs user app`, and mount prod/app/client.toml from a Secret, as the admin pod does.
+# To renew the pods' certificate, run `synod certs renew`, and then the kubectl command that it prints.
+# To upgrade, change `image:`. Changing `replicas:` does not resize the cell: only `synod member` does.
+# Once the cell has grown, give the initial replicas `args: [serve, /etc/synod/replica.toml]`, so that no empty volume is formatted.
+#
+# The preStop hook makes a normal shutdown of all pods wait ten minutes. To stop them sooner, and keep their volumes:
+#
+#   kubectl delete statefulset synod --cascade=orphan
+#   kubectl delete pod -l app=synod --grace-period=30
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -17,6 +17,7 @@ DOCS = ROOT / "docs"
 INTERNALS = DOCS / "internals"
 EXAMPLES = ROOT / "examples"
 DIFFERENCES = ROOT / "tests" / "interop" / "README.md"
+BENCHMARKS = ROOT / "bench" / "README.md"
 MARK = "<!-- `make reference` generates the rest of this page from the code. -->\n"
 
 _CODE_OR_LINK = re.compile(r"```.*?```|`[^`\n]*`|\]\(([^)#:\s]+)(#[^)\s]*)?\)", re.DOTALL)
@@ -67,7 +68,7 @@ def site_files() -> dict[Path, Path]:
     """Return the pages, images and data files of the site: the path on the site for each file of the repository."""
     manual = {path for path in DOCS.rglob("[!.]*") if path.is_file() and not path.is_relative_to(INTERNALS)}
     files = {path: path.relative_to(DOCS) for path in manual | set(generated())}
-    readmes = (EXAMPLES / "README.md", *EXAMPLES.glob("*/README.md"), DIFFERENCES)
+    readmes = (EXAMPLES / "README.md", *EXAMPLES.glob("*/README.md"), DIFFERENCES, BENCHMARKS)
     return files | {path: path.relative_to(ROOT) for path in readmes}
 
 

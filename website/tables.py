@@ -21,7 +21,7 @@ _PACKAGES = ("", ".base", ".client", ".recipes", ".jobs", ".service", ".balance"
 def config() -> str:
     """Return every key of a replica's config."""
     values = {
-        key: f" Default: `{json.dumps(default)}`. Values: {allowed.partition(';')[0]}."
+        key: f" Default: `{json.dumps(default)}`." + _values(default, allowed)
         for key, (default, allowed) in config_keys().items()
     }
     blocks = []
@@ -29,6 +29,11 @@ def config() -> str:
         rows = [(code(key.split(", ")), meaning + values.get(key, "")) for key, meaning in keys.items()]
         blocks += [f"## {title}", table(["Key", "Meaning"], rows)]
     return document(blocks)
+
+
+def _values(default: object, allowed: str) -> str:
+    """The values that a key allows, unless its default shows that it is a switch."""
+    return "" if isinstance(default, bool) else f" Values: {allowed.partition(';')[0]}."
 
 
 def errors() -> str:

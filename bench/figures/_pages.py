@@ -1,4 +1,4 @@
-"""Puts the stored figures between the marks of the performance page and of the README, in English and in Chinese."""
+"""Puts the stored figures between the marks of the performance page, of the README and of bench/README.md."""
 
 from __future__ import annotations
 
@@ -16,6 +16,19 @@ from ._tables import Table, Verbatim, tables
 
 ROOT: Final = Path(__file__).parents[2]
 _SMOKE: Final = "> **Warning:** Some of these figures come from a smoke test, and are not measurements."
+_IN_THE_MANUAL: Final = frozenset(
+    {
+        "throughput",
+        "failover",
+        "variants",
+        "memory",
+        "memory per item",
+        "tables in the cell",
+        "tables in postgresql",
+        "conditions",
+    }
+)
+"""The tables that help someone to choose. The others are in bench/README.md, which has no translation."""
 
 
 def render(parts: Mapping[str, Part], root: Path = ROOT) -> dict[str, str]:
@@ -23,17 +36,20 @@ def render(parts: Mapping[str, Part], root: Path = ROOT) -> dict[str, str]:
     chinese = tomllib.loads(Path(__file__).with_name("zh.toml").read_text())
     texts = {PARAGRAPH: chinese["readme"]} | {name: name for name in chinese["names"]} | chinese["texts"]
     files = {CHART: readme_chart(parts)}
+    is_smoke = any(part.conditions["is_smoke"] for part in parts.values())
+    all_tables = tables(parts)
     for readme, page, translate in (
         ("README.md", "docs/reference/performance.md", str),
         ("README.zh.md", "docs/zh/reference/performance.md", texts.__getitem__),
     ):
-        warning = f"{translate(_SMOKE)}\n\n" * any(part.conditions["is_smoke"] for part in parts.values())
-        blocks = {name: _formatted(rows, translate) for name, rows in tables(parts).items()}
-        files[page] = _filled(root / page, blocks | {"throughput": warning + blocks["throughput"]})
+        warning = f"{translate(_SMOKE)}\n\n" * is_smoke
+        blocks = {name: _formatted(all_tables[name], translate) for name in sorted(_IN_THE_MANUAL)}
+        files[page] = _filled(root / page, blocks | {"tables in the cell": warning + blocks["tables in the cell"]})
         files[readme] = _filled(
             root / readme, {"performance": warning + translate(PARAGRAPH).format_map(headline(parts))}
         )
-    return files
+    others = {name: _formatted(rows, str) for name, rows in all_tables.items() if name not in _IN_THE_MANUAL}
+    return files | {"bench/README.md": _filled(root / "bench" / "README.md", others)}
 
 
 def publish() -> None:

@@ -34,9 +34,7 @@ def tables(parts: Mapping[str, Part]) -> dict[str, Table]:
             parts["instances"], "Instances", {"cpu_us": "CPU time of a write, µs", "rate": "Writes per second"}
         ),
         "state": _state(parts["state"]),
-        "popular key": _relative(
-            parts["popular"], "One key, 64 callers", {"rate": "Writes per second", "p99_ms": "p99, ms"}
-        ),
+        "popular key": _popular_key(parts["popular"]),
         "transfers": _transactions(parts["transfers"]),
         **_views(parts["lists"]),
         **_timers(parts["timers"]),
@@ -159,6 +157,11 @@ def _relative(part: Part, head: str, columns: Mapping[str, str]) -> Table:
         for case in part.cases
     ]
     return [[head, columns[first], "Relative to the first row", columns[second]], *rows]
+
+
+def _popular_key(part: Part) -> Table:
+    rows: Table = [[case, part.median(case), part.median(case, "p99_ms")] for case in part.cases]
+    return [["One key, 64 callers", "Writes per second", "p99, ms"], *rows]
 
 
 def _records(part: Part) -> dict[str, Table]:

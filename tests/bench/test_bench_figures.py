@@ -31,7 +31,9 @@ def test_a_new_figure_stands_once_in_every_page_and_in_the_chart():
     parts = load()
     rates = parts["cell"].cases["Writes, 64 clients: synod"]["rate"]
     rates[:] = [7_712_345] * len(rates)
-    assert [text.count("7,700,000") for text in render(parts).values()] == [1] * 5
+    counts = {name: text.count("7,700,000") for name, text in render(parts).items()}
+    assert counts.pop("bench/README.md") == 0
+    assert list(counts.values()) == [1] * 5
 
 
 @pytest.mark.parametrize("smoke_part", ["lock", None])

@@ -39,7 +39,7 @@ def test_the_audit_finds_a_partial_a_lost_and_a_repeated_transfer(balances, erro
 def test_the_table_names_the_build(is_compiled):
     parts = load()
     parts["transfers"].conditions["is_compiled"] = is_compiled
-    page = render(parts)["docs/reference/performance.md"]
+    page = render(parts)["bench/README.md"]
     assert ("| With pure-Python replicas | Application |" in page) != is_compiled
 
 

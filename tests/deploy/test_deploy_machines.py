@@ -269,7 +269,7 @@ def test_the_guide_leads_to_a_cell_that_systemd_runs(machines: Machines, tmp_pat
     machines.on(second, "systemctl", "restart", "synod")
 
     machines.here("podman", "rm", "--force", "--time=0", third)
-    guide.follow("own-ca", "Replace a machine that is gone for good")
+    guide.follow("own-ca", "Replace a replica")
     guide.follow("own-ca", "Add a replica")
     members = json.loads(machines.here(*SYNOD, "member", "list", "--json", environment=login).stdout)["members"]
     assert [(member["role"], member["incarnation"]) for member in members] == [("voter", n) for n in (1, 1, 2, 1)]

@@ -6,6 +6,14 @@ streams to one host. All URLs are relative, so a proxy's path prefix needs no co
 
 A replica that cannot reach a majority serves its last known data with `"readable": false`. The page then shows a notice
 and disables all actions, and `synod locks` and `synod services` print a warning as their first line.
+
+All paths but `/page/tree` accept `?chroot=/PATH`. `is_partial` is true if the viewer's credentials hide a part of a list.
+
+- `/page/locks` returns 50 locks from `?offset=N` on: those with waiters as `locks`, and the others as `idle_locks`.
+- `/page/now?after=MS` includes the graphs' samples after that Unix time as `history`, and each service's `traffic`.
+- `/page/state` lists each service's usage and limits, and state in PostgreSQL as `databases`. With
+  `?path=/state/NAME&key=KEY`, `found` is that key's state, or null if it has none or the viewer may not read it.
+- `/page/calls` counts each service's stored calls, and lists the first of them.
 """
 
 from __future__ import annotations
