@@ -133,6 +133,16 @@ async def test_a_plus_sign_in_a_password_has_both_readings(show, user):
         await show(url + "&password=a+c")
 
 
+async def test_each_host_has_its_own_password_and_certificate(show, tmp_path):
+    (passfile := tmp_path / "passwords").write_text("localhost:*:*:*:wrong\n127.0.0.1:*:*:*:hunter2\n")
+    passfile.chmod(0o600)
+    url = f"postgresql://postgres@localhost:{{port}},127.0.0.1:{{port}}/postgres?passfile={passfile}"
+    assert await show(url) == "3s"
+    assert await show(url + "&password=hunter2&sslrootcert=system") == "3s"
+    with pytest.raises(synod.Unavailable, match="certificate is not valid for 'localhost'"):
+        await show(url.replace("127.0.0.1:", "localhost:") + "&sslrootcert=system")
+
+
 async def test_statement_pooling_is_refused_with_its_cure(show, server):
     with (
         pgbouncer(server, pool_mode="statement") as port,
