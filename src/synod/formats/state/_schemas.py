@@ -100,12 +100,14 @@ class Schemas(NamedTuple):
         accepted: the digests of the latest models that may start whatever is stored, the newest first.
         refused: the tables for which the latest start has failed.
         refused_ms: the wall time of that start.
+        defaults: for each field of a recent release, the JSON texts of the defaults that its starts have had.
     """
 
     models: tuple[ModelSchema, ...] = ()
     accepted: tuple[str, ...] = ()
     refused: tuple[ModelSchema, ...] = ()
     refused_ms: int = 0
+    defaults: tuple[tuple[str, tuple[str, ...]], ...] = ()
 
     def of_key(self, key: str) -> list[ModelSchema]:
         """Return the table and the views that a key belongs to."""
@@ -117,17 +119,19 @@ class Schemas(NamedTuple):
             [model._asdict() | {"misfit": model.misfit and model.misfit._asdict()} for model in group]
             for group in (self.models, self.refused)
         )
-        return compact_json(self._asdict() | {"models": models, "refused": refused})
+        return compact_json(self._asdict() | {"models": models, "refused": refused, "defaults": dict(self.defaults)})
 
     @classmethod
     def decode(cls, data: bytes) -> Schemas:
         """Read the znode. Raise `ValueError` if it holds something else."""
         fields = read_object(data)
+        defaults = _objects_in(fields).get("defaults", {})
         return cls(
             tuple(map(_model_of, objects_of(fields, "models"))),
             tuple(map(str, list_of(fields, "accepted"))),
             tuple(map(_model_of, objects_of(fields, "refused"))),
             int(number_of(fields.get("refused_ms"), 0)),
+            tuple((name, tuple(map(str, list_of(defaults, name)))) for name in defaults),
         )
 
 

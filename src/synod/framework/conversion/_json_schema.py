@@ -5,7 +5,7 @@
     `Decimal`                                            a string with the format `decimal`
     `timedelta`                                          a number of seconds with the format `duration`
     a default                                            its stored form, also from a factory that is constant
-    a field that is read under further names             `x-names`
+    a field that is read under further names             `x-names`, and its own name as `x-attribute`
     a value that the application's code sees first       `x-converted`
     options that JSON Schema has no keyword for          `x-options`
     a plain dataclass, which `_load` builds itself       strict numbers and booleans, and no constraints
@@ -174,5 +174,5 @@ def _of_class(described: dict[str, Any], schema: Any) -> dict[str, Any]:
     for field in class_fields(schema["cls"]):
         names = list(dict.fromkeys((*field.keys, field.name)))
         if len(names) > 1 and names[0] in properties:
-            properties[names[0]] = properties[names[0]] | {"x-names": names[1:]}
+            properties[names[0]] = properties[names[0]] | {"x-names": names[1:], "x-attribute": field.name}
     return described | _options(schema.get("config", {})) | ({"x-converted": True} if schema.get("custom_init") else {})

@@ -24,7 +24,7 @@ from synod.framework.state.postgres import Database, _postgres_store
 from synod.framework.state.postgres._view_postgres_indexes import drop_unused
 from synod.framework.state.views import _view_postgres
 from synod.framework.state.views._view_postgres import PostgresViews
-from synod.framework.state.views._view_postgres_sql import CREATE_FUNCTIONS, expression_of, indexes_of
+from synod.framework.state.views._view_postgres_sql import CREATE_FUNCTIONS, as_v1, expression_of, indexes_of
 from synod.framework.state.views._view_query import NONE, Column, Query, ViewSpec
 from synod.stores import include_name
 
@@ -99,8 +99,13 @@ def a_day_passes(url):
 
 def test_the_stored_functions_and_index_names_never_change():
     """Indexes of earlier releases hold these functions' results. A change needs new names, not a new digest here."""
-    assert hashlib.sha256(" ".join(CREATE_FUNCTIONS.split()).encode()).hexdigest()[:16] == "6edeaa1533f09a7c"
-    assert list(indexes_of(spec_of(EVERYTHING), "shop")) == [
+    texts = (" ".join(statements.split()) for statements in CREATE_FUNCTIONS.values())
+    assert [hashlib.sha256(text.encode()).hexdigest()[:16] for text in texts] == [
+        "6edeaa1533f09a7c",
+        "790ff2bac9da072b",
+    ]
+    assert hashlib.sha256(" ".join(indexes_of(spec_of(EVERYTHING), "shop")).encode()).hexdigest()[:8] == "273852ad"
+    assert list(indexes_of(spec_of(EVERYTHING), "shop", is_v1=True)) == [
         f"synod_state_view_{digest}"
         for digest in [
             "77236bb9791b902c",
@@ -349,3 +354,44 @@ async def test_a_page_shows_no_part_of_a_transaction(synod_cell, url):
             seen.add(tuple(item.stock for _, item in (await view.find(order_by="stock")).items))
         task.cancel()
     assert (len(seen), set(map(sum, seen))) == (30, {2})
+
+
+async def as_after_0_5_0(views, url):
+    """Stop an instance, and leave only the functions and indexes of 0.5.0. Return the names of those indexes."""
+    await views.stop()
+    for [function] in sql(url, "SELECT oid::regprocedure::text FROM pg_proc WHERE proname ^@ 'synod_v2_'"):
+        sql(url, f"DROP FUNCTION {function} CASCADE")
+    old = indexes_of(views.spec, "shop", is_v1=True)
+    for name in old.keys() - indexes(url):
+        sql(url, old[name])
+    await put(views.store, "/items/usual", b'{"stock":1}')
+    await put(views.store, "/items/odd", b'{"stock":"+1"}')
+    return set(old)
+
+
+async def test_an_upgrade_uses_the_old_indexes_until_the_new_ones_are_built(start, url, monkeypatch):
+    old = await as_after_0_5_0(await start(), url)
+    may_build, build = asyncio.Event(), _view_postgres.build
+
+    async def build_later(*arguments):
+        await may_build.wait()
+        return await build(*arguments)
+
+    monkeypatch.setattr(_view_postgres, "build", build_later)
+    new = await start(waits=False, at=f"{url}&enable_seqscan=off")
+    assert await new.keys(stock=1) == ["/items/usual"]
+    query = Query(new.spec, new.engine.dialects[new.spec], {"stock": 1})
+    explain = f"EXPLAIN WITH here AS (SELECT 1 AS one) {as_v1(query.page('stock', 50, None))}"
+    [stock_index] = old - new.indexes
+    assert stock_index in str(await new.store.store.rows.database.read(explain, *query.values))
+    may_build.set()
+    await new.engine.is_loaded.wait()
+    assert await new.keys(stock=1) == ["/items/odd", "/items/usual"]
+    assert indexes(url) == old | new.indexes
+
+
+async def test_after_an_upgrade_a_role_without_rights_keeps_its_lists_and_is_told_the_cure(guest, start, url, caplog):
+    old = await as_after_0_5_0(await start(), url)
+    assert await (await start(at=guest)).keys(stock=1) == ["/items/usual"]
+    assert ("miss values" in caplog.text, "Grant this role CREATE" in caplog.text) == (True, True)
+    assert indexes(url) == old

@@ -84,8 +84,6 @@ NO_NUMBERS = [
     *NESTED,
     "",
     "x",
-    "1\n",
-    " 1",
     "\u0661",
     "NaN",
     "Infinity",
@@ -94,7 +92,6 @@ NO_NUMBERS = [
     "1e" + "9" * 30,
     "0x10",
     "\0",
-    True,
 ]
 NO_TIMES = [
     *NESTED,

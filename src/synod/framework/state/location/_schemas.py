@@ -46,7 +46,7 @@ async def accept_release(cell: Cell, name: str) -> tuple[ModelSchema, ...]:
     if not old.refused:
         raise UserError(f"{name} has no refused release. Nothing was changed. Start or reload the release first.")
     accepted = (*(model.digest for model in old.refused), *old.accepted)
-    await write_schemas(cell, name, Schemas(old.models, accepted), version)
+    await write_schemas(cell, name, Schemas(old.models, accepted, defaults=old.defaults), version)
     return old.refused
 
 

@@ -5,6 +5,7 @@ subject                                 module
 a view's declaration and queries        `_view_query`
 its SQLite copy of a state in the cell  `_view_sqlite`, `_view_tables`
 its queries on a state in PostgreSQL    `_view_postgres`, `_view_postgres_sql`
+the spellings that a model loads        `_spellings`
 a table's columns and IDs               `_table_spec`
 a table's query, in Python and in SQL   `_selection`, `_selection_sql`
 """
@@ -13,9 +14,10 @@ from __future__ import annotations
 
 from ._selection import Selection
 from ._selection_sql import count, duplicates, select
+from ._spellings import respell
 from ._table_spec import TableSpec, escape_id
 from ._view_postgres import PostgresViews
-from ._view_query import Query, Views, ViewSpec, cursor_of
+from ._view_query import Query, Views, ViewSpec, cursor_of, plain_column
 from ._view_sqlite import SqliteViews
 
 __all__ = [
@@ -30,5 +32,7 @@ __all__ = [
     "cursor_of",
     "duplicates",
     "escape_id",
+    "plain_column",
+    "respell",
     "select",
 ]

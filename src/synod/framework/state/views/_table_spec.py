@@ -14,6 +14,7 @@ from synod.formats.state import unescape_id
 from synod.framework.conversion import ClassField, alternatives, class_fields, dump, is_model, load
 from synod.framework.state import BadQuery
 
+from ._spellings import respell_text
 from ._view_query import NESTED, NONE, Column, ViewSpec, bases_of, column_of, column_value, plain_column
 
 _EQUALITY: Final = ("eq", "ne", "in", "isnull")
@@ -55,9 +56,10 @@ def _described(field: ClassField) -> tuple[Column, tuple[str, ...]]:
         return dump(load(dump(given), options[0]))
 
     if options == [dt.timedelta]:
-        return plain_column(field, "float"), _EQUALITY + _RANGES
+        column = plain_column(field, "float")._replace(spelling="duration")
+        return column._replace(parse=lambda given: respell_text("duration", dump(given))), _EQUALITY + _RANGES
     if options == [dt.time]:
-        return plain_column(field, "text")._replace(parse=normalized), _EQUALITY + _RANGES
+        return plain_column(field, "text")._replace(parse=normalized, spelling="time"), _EQUALITY + _RANGES
     if len(options) == 1 and getattr(options[0], "__module__", "").startswith(_TEXT_MODULES):
         return plain_column(field, "text")._replace(parse=normalized), _EQUALITY + _SEARCHES
     column = plain_column(field, "any")
@@ -98,7 +100,9 @@ class TableSpec(ViewSpec):
             if "eq" not in self.operators[name]:
                 raise UserError(f"{model.__name__}.{name} cannot be an ID, because it is a list, a dict or a model")
             kind = "text" if self.kind(name) == "any" else self.kind(name)
-            self.columns[name] = self.columns[name]._replace(kind=kind, segment=number, is_path=part == "{path}")
+            self.columns[name] = self.columns[name]._replace(
+                kind=kind, segment=number, is_path=part == "{path}", spelling=""
+            )
         self.stored = dict(self.columns)
         for name, column in self.columns.items():
             if "contains" in self.operators[name]:

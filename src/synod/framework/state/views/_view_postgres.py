@@ -2,6 +2,9 @@
 
 A query is one statement on the primary, so it sees one snapshot, with every acknowledged write. Whatever is wrong with
 the views, the instance starts and saves state: without indexes, queries are slow, and without functions, they fail.
+
+A database that 0.5.0 has prepared lacks the functions of `_spellings`, and their indexes. Building those can take hours, or
+need an operator. Until then, queries use the old functions and indexes, so that an upgrade makes no list slow.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from synod.framework.state import Store
 from synod.framework.state.location import LocatedStore, StateReader
 from synod.framework.state.postgres import CREATE_TABLE, RENEWAL_S, PostgresStore, RejectedStatement, build, renew
 
-from ._view_postgres_sql import CREATE_FUNCTIONS, LAST_FUNCTION, dialect_of, indexes_of
+from ._view_postgres_sql import CREATE_FUNCTIONS, as_v1, dialect_of, indexes_of
 from ._view_query import LIMIT_MAX, Query, ViewSpec
 
 _log = logging.getLogger("synod.state")
@@ -35,12 +38,19 @@ _DIVISION_BY_ZERO: Final = "22012"
 _TIMEOUT: Final = "57014"
 
 # Unlike `to_regproc`, this query sees what was committed while the session waited for the lock.
-_INSTALL: Final = f"""
-    SELECT pg_advisory_xact_lock({int.from_bytes(b"synod")});
-    {CREATE_TABLE}
-    DO $do$ BEGIN IF NOT EXISTS (SELECT FROM pg_proc WHERE proname = '{LAST_FUNCTION}' AND pg_function_is_visible(oid))
-    THEN {CREATE_FUNCTIONS} END IF; END $do$
-"""  # noqa: S608 -- only constants
+_CREATE_MISSING: Final = ";".join(
+    f"DO $do$ BEGIN IF NOT EXISTS (SELECT FROM pg_proc WHERE proname = '{last}' AND pg_function_is_visible(oid)) "
+    f"THEN {statements} END IF; END $do$"
+    for last, statements in CREATE_FUNCTIONS.items()
+)
+_INSTALL: Final = f"SELECT pg_advisory_xact_lock({int.from_bytes(b'synod')}); {CREATE_TABLE} {_CREATE_MISSING}"
+
+_INSPECT: Final = """
+    SELECT current_setting('server_version_num')::int / 10000, current_setting('server_encoding'),
+        to_regproc($1) IS NOT NULL AND to_regclass('synod_state_views') IS NOT NULL, to_regproc($2) IS NOT NULL,
+        ARRAY(SELECT relname::text FROM pg_index JOIN pg_class ON oid = indexrelid
+            WHERE indrelid = to_regclass('synod_state') AND indisvalid)
+"""
 
 
 class PostgresViews:
@@ -59,7 +69,11 @@ class PostgresViews:
         self._located, self._store, self._is_reader = located, located.store, is_reader
         self._database, self._name = located.store.rows.database, located.store.rows.name
         self._indexes = {index: sql for spec in specs for index, sql in indexes_of(spec, self._name).items()}
-        self._is_installed = False
+        self._v1_indexes = {
+            index: sql for spec in specs for index, sql in indexes_of(spec, self._name, is_v1=True).items()
+        }
+        self._needs_v2 = any(column.spelling for spec in specs for column in spec.stored.values())
+        self._is_installed = self._reads_v1 = False
         self.dialects = {spec: dialect_of(spec, self._name, "(SELECT one FROM here) = 1") for spec in specs}
         self.is_loaded = asyncio.Event()
 
@@ -73,31 +87,37 @@ class PostgresViews:
             except SynodError as error:
                 if str(error) != warned:
                     effect = "are slow without their indexes" if self._is_installed else "do not work yet"
+                    effect = "miss values that are not spelled as synod stores them" if self._reads_v1 else effect
                     _log.warning("the views of %s %s: %s", self._name, effect, warned := str(error))
             self.is_loaded.set()
             await asyncio.sleep(RENEWAL_S)
         self.is_loaded.set()
 
     async def _maintain(self) -> None:
-        await self._install()
+        refusal = await self._install()
+        indexes = self._v1_indexes if refusal else self._indexes
         while True:
             try:
-                await renew(self._database, self._name, self._indexes)
+                await renew(self._database, self._name, indexes | self._v1_indexes if self._reads_v1 else indexes)
             except UserError as error:
                 raise UserError(
                     f"{error} This role needs SELECT, INSERT, UPDATE and DELETE on synod_state_views."
                 ) from None
-            if await build(self._database, self._indexes):
-                return
+            if await build(self._database, indexes):
+                break
             await asyncio.sleep(_TURN_S)
+        if refusal:
+            raise refusal
+        self._reads_v1 = False
 
-    async def _install(self) -> None:
-        """Create the functions and the table, unless they exist. Raise `UserError` if views cannot work here."""
-        [[version, encoding, exists]] = await self._database.read(
-            "SELECT current_setting('server_version_num')::int / 10000, current_setting('server_encoding'), "
-            "to_regproc($1) IS NOT NULL AND to_regclass('synod_state_views') IS NOT NULL",
-            LAST_FUNCTION,
-        )
+    async def _install(self) -> UserError | None:
+        """Create the functions and the table, unless they exist. Return the error if only the old functions do.
+
+        Raises:
+            UserError: views cannot work here.
+        """
+        [[version, encoding, exists, has_v2, valid]] = await self._database.read(_INSPECT, *CREATE_FUNCTIONS)
+        lacks_v2, refusal = self._needs_v2 and not has_v2, None
         where = f"PostgreSQL at {self._database.address}"
         if version < _VERSION_MIN:
             raise UserError(f"{where} has version {version}. Upgrade it: views need version {_VERSION_MIN} or later.")
@@ -105,22 +125,29 @@ class PostgresViews:
             raise UserError(f"{where} has the encoding {encoding}. Views need a database with the encoding UTF8.")
         if not exists and self._is_reader:
             raise UserError(f"{where} is not prepared for views. Start an instance that declares a view first.")
-        if not exists:
+        if not exists or (lacks_v2 and not self._is_reader):
             try:
                 await self._database.read(_INSTALL)
+                lacks_v2 = False
             except UserError as error:
-                raise UserError(
+                refusal = UserError(
                     f"{error} Views need SQL functions and the table synod_state_views. Grant this role CREATE on the "
                     "schema, or start one instance as the owner of the table synod_state."
-                ) from None
+                )
+        if refusal and not exists:
+            raise refusal
+        old, new = self._v1_indexes.keys() - self._indexes.keys(), self._indexes.keys() - self._v1_indexes.keys()
+        self._reads_v1 = lacks_v2 or not (old.isdisjoint(valid) or new.issubset(valid))
         self._is_installed = True
+        return refusal
 
     async def fetch(self, sql: str, query: Query) -> list[Any]:
         """Run a statement on a snapshot in which the state has not moved."""
         if self._is_reader and not await self._located.check():
             return [] if query.limit else [(0,)]  # the service has never started
-        if not self._is_installed:
+        if not self._is_installed or (self._is_reader and self._reads_v1):
             await self._install()
+        sql = as_v1(sql) if self._reads_v1 else sql
         now = asyncio.get_running_loop().time
         began = now()
         try:

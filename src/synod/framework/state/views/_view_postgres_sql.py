@@ -3,19 +3,22 @@
 PostgreSQL evaluates an index's expressions during each write, and rejects the write if one raises an error or yields too
 long an entry. So these functions accept every state, and return short values. They agree with `column_value`.
 
-Stored indexes depend on their results. To change a function, give all of them a new prefix. The functions call only
-built-in functions and read no setting, so they also work under the empty `search_path` of a restore.
+Stored indexes depend on their results. So a released function never changes: those of `_spellings` have a new prefix, and
+prepare the arguments of these. The functions call only built-in functions and read no setting, so they also work under the
+empty `search_path` of a restore.
 """
 
 from __future__ import annotations
 
 import hashlib
+import re
 from itertools import accumulate
 from typing import Final
 
 from synod.framework.state import to_text
 from synod.framework.state.postgres import INDEX_PREFIX, IS_LIVE, as_text, literal
 
+from . import _spellings
 from ._view_query import ITEM, NESTED, NONE, Column, Dialect, ViewSpec
 
 _ITEMS_INDEXED_MAX: Final = 1000
@@ -75,15 +78,21 @@ _FUNCTIONS: Final = {
     ),
 }
 
-LAST_FUNCTION: Final = "synod_v1_scalar"
-"""All functions are created in one transaction, so this one stands for all."""
 
-# Without the grant, default privileges could make the writes of another role fail.
-CREATE_FUNCTIONS: Final = "".join(
-    f"CREATE FUNCTION synod_v1_{head} RETURNS {result} IMMUTABLE LANGUAGE plpgsql AS $f$ BEGIN {body}; END $f$;\n"
-    f"GRANT EXECUTE ON FUNCTION synod_v1_{head} TO PUBLIC;\n"
-    for head, (result, body) in _FUNCTIONS.items()
-)
+def _create(prefix: str, functions: dict[str, tuple[str, str]]) -> str:
+    """Without the grant, default privileges could make the writes of another role fail."""
+    return "".join(
+        f"CREATE FUNCTION {prefix}{head} RETURNS {result} IMMUTABLE LANGUAGE plpgsql AS $f$ BEGIN {body}; END $f$;\n"
+        f"GRANT EXECUTE ON FUNCTION {prefix}{head} TO PUBLIC;\n"
+        for head, (result, body) in functions.items()
+    )
+
+
+CREATE_FUNCTIONS: Final = {
+    "synod_v1_scalar": _create("synod_v1_", _FUNCTIONS),
+    "synod_v2_duration": _create("synod_v2_", _spellings.FUNCTIONS),
+}
+"""The statements for each prefix, under the name of its last function. They run in one transaction."""
 
 _KEY: Final = 'synod_v1_text(key) COLLATE "C"'
 
@@ -117,13 +126,20 @@ def _any(stored: str) -> str:
 def expression_of(column: Column, items_max: int | None = None) -> str:
     """Return the expression that computes a column from `value`, or from `key`."""
     if column.kind == "list":
-        return f"synod_v1_list({_stored(column)}, {items_max or 'NULL'})"
+        items = f"synod_v2_{column.spelling}_list({_stored(column)})" if column.spelling else _stored(column)
+        return f"synod_v1_list({items}, {items_max or 'NULL'})"
     if column.kind == "any":
         return f'{_any(_stored(column))} COLLATE "C"'
     text = _id_text(column) if column.segment else f"synod_v1_scalar({_stored(column)})"
     if column.kind == "whole":
         return f'{text} COLLATE "C"'
+    text = f"synod_v2_{column.spelling}({text})" if column.spelling else text
     return f"synod_v1_{column.kind}({text})" + ' COLLATE "C"' * (column.kind == "text")
+
+
+def as_v1(sql: str) -> str:
+    """Return a query that needs only the functions and indexes of 0.5.0, and reads only the spellings that it read."""
+    return re.sub(r"(?<=\()synod_v2_[a-z_]+(?=\((?:synod_v1_scalar|coalesce)\()", "", sql)
 
 
 def _where(spec: ViewSpec, name: str) -> str:
@@ -136,11 +152,12 @@ def _where(spec: ViewSpec, name: str) -> str:
     return f"WHERE CASE WHEN name = {literal(name)} THEN key ~ {literal(pattern)} END"
 
 
-def indexes_of(spec: ViewSpec, name: str) -> dict[str, str]:
+def indexes_of(spec: ViewSpec, name: str, *, is_v1: bool = False) -> dict[str, str]:
     """Return the name of each index of a view, with the statement that creates it. `name` is that of `PostgresRows`."""
     statements = {}
     for fields in [(), *spec.indexes]:
         columns = [spec.columns[field] for field in spec.with_ids(fields)]
+        columns = [column._replace(spelling="") for column in columns] if is_v1 else columns
         if columns and columns[0].kind == "list":  # with fastupdate, one write in many would pay for all
             keys = f"USING gin ({expression_of(columns[0], _ITEMS_INDEXED_MAX)}) WITH (fastupdate = off)"
         else:

@@ -26,6 +26,8 @@ from synod.framework.conversion import ClassField, alternatives, class_fields, d
 from synod.framework.state import BadQuery, check_model, to_text
 from synod.framework.state.location import pattern_of
 
+from ._spellings import respell, respell_text
+
 TEXT_MAX: Final = 100
 FIELDS_MAX: Final = 4
 """With `TEXT_MAX`, this keeps an entry below the size at which a PostgreSQL index would reject the write."""
@@ -50,11 +52,11 @@ _KINDS: Final[dict[type, str]] = {
     **dict.fromkeys((bool, str, UUID), "text"),  # bool comes before int, its base class
     int: "int",
     **dict.fromkeys((float, Decimal), "float"),
-    dt.date: "time",
+    **dict.fromkeys((dt.datetime, dt.date), "time"),
 }
 _PYDANTIC_TYPES: Final[dict[str, type]] = {
     "EmailStr": str,
-    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), dt.date),
+    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), dt.datetime),
     **dict.fromkeys(("PastDate", "FutureDate"), dt.date),
 }
 _CONSTANT_FACTORIES: Final = (str, int, float, bool, Decimal)  # a missing list counts as empty anyway
@@ -107,6 +109,7 @@ class Column(NamedTuple):
         choices: the JSON of all valid values of an enum or a `Literal`. Other types have none.
         segment: for an ID field of a table, its place in `key.split("/")`.
         is_path: whether that ID includes all later segments.
+        spelling: its type in `_spellings`, or that of its items, if a value can be stored in several ways.
     """
 
     kind: str
@@ -117,6 +120,7 @@ class Column(NamedTuple):
     choices: tuple[object, ...] = ()
     segment: int = 0
     is_path: bool = False
+    spelling: str = ""
 
     def of(self, state: dict[str, Any]) -> Any:  # noqa: ANN401 -- its type depends on the kind
         """Return its value in a state."""
@@ -124,10 +128,14 @@ class Column(NamedTuple):
 
     def form(self, state: dict[str, Any]) -> object:
         """Return its JSON in a state."""
+        stored = self.default
         for name in self.names:
             if name in state:
-                return state[name]
-        return self.default
+                stored = state[name]
+                break
+        if self.spelling and isinstance(stored, list):
+            return [respell(self.spelling, item) for item in stored]
+        return respell(self.spelling, stored) if self.spelling else stored
 
 
 def bases_of(annotation: object) -> set[type | None]:
@@ -190,8 +198,13 @@ def column_of(field: ClassField) -> Column | None:
         return None
     column = plain_column(field, kind)._replace(choices=_choices(options))
     if bases == {bool}:
-        return column._replace(parse=lambda given: BOOLEANS[str(dump(given)).lower()])
-    return column._replace(parse=lambda given: str(UUID(str(given)))) if bases == {UUID} else column
+        return column._replace(parse=lambda given: BOOLEANS[str(dump(given)).lower()], spelling="bool")
+    if bases == {UUID}:
+        return column._replace(parse=lambda given: str(UUID(str(given))), spelling="uuid")
+    if kind == "time":
+        spelling = "datetime" if dt.datetime in bases else "date"
+        return column._replace(parse=lambda given: respell_text("datetime", dump(given)), spelling=spelling)
+    return column._replace(spelling="int" if bases == {int} else "float" if kind == "float" else "")
 
 
 class ViewSpec:
@@ -201,6 +214,7 @@ class ViewSpec:
         columns: the fields that queries may use.
         stored: all columns of an engine. A table has a second one for some fields, under the name plus ".".
         ids: the fields that break ties before the key does. Only a table has some.
+        varying: the value in use for each default that differs between starts, by the stored name of its field.
         is_lazy: whether a copy is made only for the first query.
 
     Raises:
@@ -219,6 +233,7 @@ class ViewSpec:
         self.indexes = [*dict.fromkeys((one,) if isinstance(one, str) else tuple(map(str, one)) for one in index)]
         self.columns: dict[str, Column] = {}
         self.stored = self.columns
+        self.varying: dict[str, object] = {}
         fields = {field.name: field for field in class_fields(model)}
         for names in self.indexes:
             for name in names:
@@ -241,6 +256,15 @@ class ViewSpec:
     def with_ids(self, index: tuple[str, ...]) -> tuple[str, ...]:
         """Return the fields by which an index is sorted, before the key."""
         return tuple(dict.fromkeys((*index, *self.ids)))
+
+    def use_default(self, field: ClassField, default: object, *, varies: bool) -> None:
+        """Set what stands for a missing field. Call this before an engine is made."""
+        self.varying.pop(field.keys[0], None)
+        if varies:
+            self.varying[field.keys[0]] = default
+        for columns in (self.columns, self.stored):
+            for one in {field.name, f"{field.name}."} & columns.keys():
+                columns[one] = columns[one]._replace(default=default)
 
     def as_queried(self, key: str, state: dict[str, Any]) -> dict[str, Any]:  # noqa: ARG002 -- a table uses the key
         """Return the state from which the columns are computed."""

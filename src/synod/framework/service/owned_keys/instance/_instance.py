@@ -53,6 +53,7 @@ from ._model_check import ModelCheck
 from ._models import declared_models
 from ._stored_keys import check_and_record_keys, check_client_keys
 from ._traffic import Traffic
+from ._varying_defaults import settle_defaults
 
 _log = logging.getLogger("synod.service._member")
 
@@ -427,6 +428,7 @@ class LocalInstance:
         if options is None:
             return None
         store = await open_store(options, cell, self.service)
+        await settle_defaults(cell, self.service, self._view_specs)
         outbox = self._outbox(store, is_pipelined=options.is_pipelined)
         self.stateful = StatefulApp(
             self.service,

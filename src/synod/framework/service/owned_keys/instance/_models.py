@@ -39,6 +39,9 @@ def declared_models(tables: Sequence[Schema], specs: Sequence[ViewSpec]) -> list
 def _model(spec: ViewSpec, table: Schema | None, describe: Callable[[type], dict[str, object]]) -> Model:
     kind = spec.model
     published = ModelSchema((table or spec).template, spec.shape, table is not None, kind.__name__, describe(kind))
+    for name, field in published.schema.get("properties", {}).items():
+        if name in spec.varying:
+            published.schema["properties"][name] = field | {"default": spec.varying[name], "x-varies": True}
     if table is not None:
         stored = {field.name: field.keys[0] for field in class_fields(kind)}
         published = published._replace(
