@@ -27,12 +27,13 @@ import synod
 from _cells import PATIENCE_S, SYNOD, Replica, http, wait_for
 from _docs import example, page
 from framework.state.admin.exported_calls import EXPORT, zookeeper
+from framework.state.admin.queried_state import STORES, cell, load, replica, rows, shaped
 from framework.state.state_commands import run
 from framework.state.state_databases import server, sql, url
-from synod.client import BlockingCell, Unavailable
+from synod.client import Unavailable
 from synod.core.tree import TTL, _snapshot, live_znodes
 from synod.core.tree._znode import TtlZnode
-from synod.formats.state import Layout, Location, StateValue, encode_shapes
+from synod.formats.state import Layout, Location, StateValue
 from synod.framework.state import Progress
 from synod.framework.state.postgres import Database
 from synod.tools.cli import _backup
@@ -41,38 +42,7 @@ from synod.tools.cli.state import _sql
 pytestmark = pytest.mark.slow
 
 with_postgres = pytest.mark.requires("postgres")
-STORES = ["cell", pytest.param("postgres", marks=with_postgres)]
 ACCOUNTS = 450
-
-
-@pytest.fixture(scope="module")
-def replica(tmp_path_factory):
-    with Replica(tmp_path_factory.mktemp("replica")) as running:
-        yield running
-
-
-@pytest.fixture
-def cell(replica, tmp_path, monkeypatch):
-    """A client of a real cell. Each test has its own chroot and working directory."""
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("SYNOD_CELL", hosts := f"{replica.hosts}/{tmp_path.name}")
-    with BlockingCell(replica.hosts) as client:
-        client.create(f"/{tmp_path.name}")
-    with BlockingCell(hosts) as client:
-        yield client
-
-
-def load(states, *words, name="shop"):
-    lines = (json.dumps({"key": key, "state": state}) for key, state in states.items())
-    run("state", name, "--import", "-", *words, stdin="\n".join(lines))
-
-
-def shaped(cell, *shapes):
-    cell.create(Layout("shop").shapes, encode_shapes(shapes))
-
-
-def rows(query, *words, name="shop"):
-    return json.loads(run("state", name, "--sql", query, "--json", *words).stdout, parse_float=Decimal)["rows"]
 
 
 @contextlib.contextmanager

@@ -2,29 +2,57 @@
 
     values, apart from null                         type
     ----------------------------------------------  ----------------------------
-    strings, or none                                VARCHAR
+    none                                            the declared type, or NULL
+    strings                                         VARCHAR
     booleans                                        BOOLEAN
     integers                                        BIGINT, or else DECIMAL(38,0)
     floats, also with integers up to 2**53          DOUBLE
+    a model's decimals, with up to 38 digits        DECIMAL
+    a model's dates and times                       DATE, TIME, TIMESTAMP(TZ)
     lists                                           a list of their items' type
-    objects with few, distinct names                a STRUCT
+    a model's dicts                                 a MAP
+    nested models                                   a STRUCT
+    objects with the same few, distinct names       a STRUCT
     anything else                                   JSON
 
 DuckDB's own inference is not exact. It takes the code `10-11-12` for a date, and writes some integers to Parquet as doubles.
+
+A STRUCT would give each object the members of all others, which matters only if the object is used as a whole. But a member
+of JSON is JSON, which compares and sorts as its quoted text. So objects with different members are a STRUCT in a query that
+selects one of their members by name.
 """
 
 from __future__ import annotations
 
+import datetime as dt
+import re
+from decimal import Decimal
 from typing import Any, Final
 
-Structure = str | list["Structure"] | dict[str, "Structure"]
-"""A type in the notation of DuckDB's `from_json`."""
+from ._model_reader import Entries, Fields
 
 _COLUMNS_MAX: Final = 1000
 _FIELDS_MAX: Final = 100
 """Of a nested object. With more, its names are probably data, such as the articles in a cart."""
 
 _DEPTH_MAX: Final = 8
+_DIGITS_MAX: Final = 38
+
+_SIMPLE: Final = {bool: "BOOLEAN", dt.date: "DATE", dt.time: "TIME", dt.datetime: "TIMESTAMP"}
+_MEMBER: Final = re.compile(r"""\.\s*(?:(\w+)|"([^"]*)")|\[\s*'([^']*)'|'[^']*'|"[^"]*"|--.*|(?s:/\*.*?\*/)""")
+
+
+class Usage:
+    """What a query does with objects.
+
+    Attributes:
+        members: the names that it may select, as in `address.city` or `address['city']`.
+        has_padded: whether objects with different members have therefore become a STRUCT.
+    """
+
+    def __init__(self, sql: str) -> None:
+        self.members = {"".join(groups).lower() for groups in _MEMBER.findall(sql)}
+        self.has_padded = False
 
 
 class Column:
@@ -32,49 +60,75 @@ class Column:
 
     Attributes:
         fields: of the objects among the values; None if they have too many.
+        count: of the values.
     """
 
     def __init__(self, depth: int = 0) -> None:
         self.fields: dict[str, Column] | None = {}
         self._depth = depth
         self._kinds: set[type] = set()
-        self._magnitude = 0
+        self._magnitude = self._scale = self.count = self._objects = 0
+        self._has_zone = False
         self._items: Column | None = None
 
-    def add(self, value: Any) -> None:  # noqa: ANN401 -- JSON
-        """Take account of a value."""
-        self._kinds.add(kind := type(value))
+    def add(self, value: Any, *, is_example: bool = False) -> None:  # noqa: ANN401 -- JSON, or from `ModelReader`
+        """Take account of a value. An example comes last, and counts only where no value has another type."""
+        kind = type(value)
+        if is_example and kind not in self._kinds and self._kinds - {type(None)}:
+            return
+        self._kinds.add(kind)
+        self.count += 1
         if kind is int:
             self._magnitude |= ~value if value < 0 else value
+        elif kind is Decimal:
+            self._magnitude |= abs(int(value))
+            self._scale = max(self._scale, -value.as_tuple().exponent)
+        elif kind is dt.datetime or kind is dt.time:
+            self._has_zone |= value.tzinfo is not None
         elif self._depth == _DEPTH_MAX:
             return
-        elif kind is list:
+        if kind is list or kind is Entries:
             self._items = self._items or Column(self._depth + 1)
-            for item in value:
-                self._items.add(item)
-        elif kind is dict and (fields := self.fields) is not None:
+            for item in value if kind is list else value.values():
+                self._items.add(item, is_example=is_example)
+        if isinstance(value, dict) and (fields := self.fields) is not None and not (is_example and kind is Entries):
+            self._objects += 1
             for name, item in value.items():
                 if name not in fields:
                     fields[name] = Column(self._depth + 1)
-                fields[name].add(item)
-            if len(fields) > (_FIELDS_MAX if self._depth else _COLUMNS_MAX):
+                fields[name].add(item, is_example=is_example)
+            if len(fields) > (_FIELDS_MAX if self._depth and kind is not Fields else _COLUMNS_MAX):
                 self.fields = None
 
-    def structure(self) -> Structure:
-        """Return the type."""
+    def sql_type(self, usage: Usage | None) -> str:
+        """Return the type for a query. Without `usage`, return the type of 0.5.0."""
         kinds, bits = self._kinds - {type(None)}, self._magnitude.bit_length()
-        if kinds <= {str}:
+        if not kinds:
+            return '"NULL"' if usage else "VARCHAR"
+        if usage and kinds - {int} == {Decimal} and self._magnitude < 10**_DIGITS_MAX // 10**self._scale:
+            return f"DECIMAL({_DIGITS_MAX},{self._scale})"
+        if len(kinds) == 1 and (simple := _SIMPLE.get(*kinds)) and (usage or bool in kinds):
+            return simple + "TZ" * self._has_zone
+        if kinds <= {str, Decimal, dt.date, dt.time, dt.datetime}:
             return "VARCHAR"
-        if kinds == {bool}:
-            return "BOOLEAN"
         if kinds == {int} and bits <= 126:  # below 10**38
             return "BIGINT" if bits <= 63 else "DECIMAL(38,0)"
         if kinds <= {int, float} and bits <= 53:
             return "DOUBLE"
         if kinds == {list} and self._items is not None:
-            return [self._items.structure()]
-        if kinds == {dict} and self.fields:
+            return f"{self._items.sql_type(usage)}[]"
+        if kinds == {Entries} and usage and self._items and (item := self._items.sql_type(usage)) != "JSON":
+            return f"MAP(VARCHAR, {item})"
+        if kinds <= {dict, Fields, Entries} and self.fields:
             names = {name.lower() for name in self.fields if name and name.isprintable()}  # SQL ignores case
-            if len(names) == len(self.fields):
-                return {name: field.structure() for name, field in self.fields.items()}
+            differ = kinds != {Fields} and any(field.count < self._objects for field in self.fields.values())
+            if len(names) == len(self.fields) and not (usage and differ and usage.members.isdisjoint(names)):
+                if usage and differ:
+                    usage.has_padded = True
+                return f"STRUCT({', '.join(f'{identifier(name)} {one.sql_type(usage)}' for name, one in self.fields.items())})"
         return "JSON"
+
+
+def identifier(name: str) -> str:
+    """Quote a name for SQL."""
+    return '"' + name.replace('"', '""') + '"'

@@ -22,10 +22,11 @@ from typing import TYPE_CHECKING, Any, Final
 from synod.base import STATE_PATH, NoNode, SynodError, UserError, printable
 from synod.client import split_chroot
 from synod.core.tree import live_znodes
-from synod.formats.state import CELL, Layout, Location, StateValue, StoredCall, decode_shapes
+from synod.formats.state import CELL, Layout, Location, Schemas, StateValue, StoredCall, decode_shapes
 from synod.framework.state import EMPTY, Progress, Row
 from synod.framework.state.admin import StateAdmin
 from synod.framework.state.cell import expiry_of
+from synod.framework.state.location import read_schemas
 from synod.framework.state.postgres import PostgresRows
 from synod.tools.backup import name_of, open_backup
 from synod.tools.cli._backup import FIND_S, backups_of
@@ -55,10 +56,12 @@ class Snapshot:
 
     Attributes:
         shapes: of the keys, at the service's latest start.
+        schemas: of its tables and views.
     """
 
     def __init__(self) -> None:
         self.shapes: set[str] = set()
+        self.schemas = Schemas()
         self._file = sqlite3.connect("")
         self._file.execute("CREATE TABLE entries (is_call, position, name, value, expires_at)")
 
@@ -109,6 +112,7 @@ def read_running(snapshot: Snapshot, with_admin: WithAdmin, hosts: str, timeout:
         location = await locate_complete(admin)
         if isinstance(rows := await admin.rows(location), PostgresRows):
             snapshot.shapes = await admin.shapes()
+            snapshot.schemas, _ = await read_schemas(admin.locator.cell, admin.name)
             advance = admin.progress.step("reading keys and calls")
             async with contextlib.aclosing(rows.snapshot()) as pages:
                 async for page in pages:
@@ -186,7 +190,7 @@ def _read(snapshot: Snapshot, reader: BackupReader, called: str, layout: Layout,
             elif directory == layout.calls and StoredCall.is_name(name):
                 advance(1)
                 yield name.encode(), StoredCall(name, data)
-            elif path in (location_path, layout.keys, layout.shapes):
+            elif path in (location_path, layout.keys, layout.shapes, layout.schemas):
                 about[path] = data
 
     snapshot.add(entries())
@@ -212,3 +216,5 @@ def _read(snapshot: Snapshot, reader: BackupReader, called: str, layout: Layout,
         )
     with contextlib.suppress(KeyError, ValueError):  # the keys then have no typed tables
         snapshot.shapes = decode_shapes(about[layout.shapes])
+    with contextlib.suppress(KeyError, ValueError):  # the types then follow from the values
+        snapshot.schemas = Schemas.decode(about[layout.schemas])

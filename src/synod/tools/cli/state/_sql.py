@@ -7,6 +7,9 @@
     items     the keys of the shape /items/{}    key, and each field with its type from `_columns`
 
 A table is a view of JSON Lines in a private temporary directory, so a query needs memory only for what it computes.
+
+In 0.5.0, dates and decimals were text, and small dicts were STRUCTs. A statement that fails with today's types, such as one
+with `placed_at LIKE '2026-05%'`, runs again with those.
 """
 
 from __future__ import annotations
@@ -20,6 +23,8 @@ import tempfile
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from concurrent import futures
+from decimal import Decimal
+from functools import partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final, TypeVar
 
@@ -29,14 +34,16 @@ from synod.framework.conversion import DETAILS_SUFFIX
 from synod.framework.state import decode
 from synod.framework.state.admin import line_of, line_of_call
 from synod.framework.state.location import pattern_of
+from synod.tools.cli._output import print_error
 from synod.tools.cli._text import format_table
 from synod.tools.common import raise_on_signals
 
-from ._columns import Column
+from ._columns import Column, Usage, identifier
+from ._model_reader import ModelReader
 from ._snapshot import Snapshot
 
 if TYPE_CHECKING:
-    from duckdb import DuckDBPyConnection, DuckDBPyRelation
+    from duckdb import DuckDBPyConnection, DuckDBPyRelation, Statement
 
 _T = TypeVar("_T")
 
@@ -51,6 +58,10 @@ _CALL_COLUMNS: Final = (
 _PRINTED_ROWS: Final = 10_000
 """Rows of a result that are formatted together, so that their columns are aligned."""
 
+_to_json: Final = json.JSONEncoder(
+    default=lambda value: str(value) if isinstance(value, Decimal) else value.isoformat()
+).encode
+
 _NOT_FINITE: Final = re.compile(r'"(?:[^"\\]|\\.)*"|(NaN|-?Infinity)')
 _NOT_ASCII: Final = re.compile("[^ -~]+")
 
@@ -61,12 +72,16 @@ def query(fill: Callable[[Snapshot], None], sql: str, *, as_json: bool) -> None:
         import duckdb
     except ImportError:
         raise UserError("--sql needs the package duckdb. Install it with: pip install duckdb") from None
+    if duckdb.__version__.startswith(("0.", "1.")):
+        raise UserError(
+            f"--sql needs DuckDB 2.0 or later, and this is {duckdb.__version__}. Run: pip install --upgrade duckdb"
+        )
     with raise_on_signals(), contextlib.ExitStack() as stack:
         with contextlib.closing(Snapshot()) as snapshot:
             fill(snapshot)
             try:
                 directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="synod-"))
-                views = _write_tables(snapshot, Path(directory))
+                views, old_views = _write_tables(snapshot, Path(directory), sql)
             except OSError as error:
                 raise UserError(
                     f"cannot hold the tables in temporary files: {error.strerror}. Set TMPDIR to a directory with "
@@ -77,18 +92,64 @@ def query(fill: Callable[[Snapshot], None], sql: str, *, as_json: bool) -> None:
         database.execute(
             "SET TimeZone = 'UTC'; SET python_enable_replacements = false; SET enable_progress_bar = false"
         )
-        for name, select in views.items():
-            database.execute(f"CREATE VIEW {_identifier(name)} AS {select}")
         try:
-            result: DuckDBPyRelation | None = _interruptibly(database, lambda: database.sql(sql))
-            if result is None:
+            if not (statements := database.extract_statements(sql)):
                 raise UserError(f"--sql has no statement. The tables are {', '.join(sorted(views))}.")
-            texts = (_as_json if as_json else _as_text)(result)
-            while text := _interruptibly(database, lambda: next(texts, "")):
-                sys.stdout.buffer.write(text.encode())
+            _define(database, views)
+            for statement in statements:
+                show = None if statement is not statements[-1] else _as_json if as_json else _as_text
+                try:
+                    text, texts = _begin(database, statement, show)
+                except (duckdb.BinderException, duckdb.ConversionException) as error:
+                    if old_views == views:
+                        raise
+                    try:
+                        _define(database, old_views)
+                        text, texts = _begin(database, statement, show)
+                        _define(database, {} if show else views)
+                    except duckdb.Error:
+                        raise error from None
+                    print_error(
+                        "a statement ran with dates and decimals as text, and with dicts as STRUCTs that have the "
+                        f"names of all rows. Add a cast to avoid that: {_reason(error)}"
+                    )
+                while text:
+                    sys.stdout.buffer.write(text.encode())
+                    text = _interruptibly(database, partial(next, texts, ""))
         except duckdb.Error as error:
-            reason = printable(" ".join(str(error).partition("\n\nLINE ")[0].split())).rstrip(".")
-            raise UserError(f"{reason}\nThe tables are {', '.join(sorted(views))}.") from None
+            raise UserError(f"{_reason(error)}\nThe tables are {', '.join(sorted(views))}.") from None
+
+
+def _reason(error: Exception) -> str:
+    return printable(" ".join(str(error).partition("\n\nLINE ")[0].split())).rstrip(".")
+
+
+def _define(database: DuckDBPyConnection, views: dict[str, str]) -> None:
+    for name, select in views.items():
+        database.execute(f"CREATE OR REPLACE VIEW {identifier(name)} AS {select}")
+
+
+def _begin(
+    database: DuckDBPyConnection, statement: Statement, show: Callable[[DuckDBPyRelation], Iterator[str]] | None
+) -> tuple[str, Iterator[str]]:
+    """Run a statement until it has the first part of its output. Return that part, and the others."""
+    if show is None:
+        _interruptibly(database, lambda: database.execute(statement).fetchall())
+        return "", iter(())
+    texts = show(_interruptibly(database, lambda: database.sql(_without_end(statement.query))))
+    return _interruptibly(database, lambda: next(texts, "")), texts
+
+
+def _without_end(statement: str) -> str:
+    """Remove the semicolons at the end, and the comments between them. DuckDB uses the text as a subquery."""
+    import duckdb
+
+    text = statement.encode()  # the offsets count bytes
+    for offset, kind in reversed(duckdb.tokenize(statement)):
+        if kind != duckdb.token_type.comment and not text.startswith(b";", offset):
+            break
+        text = text[:offset]
+    return text.decode()
 
 
 def _interruptibly(database: DuckDBPyConnection, work: Callable[[], _T]) -> _T:
@@ -128,33 +189,59 @@ def _as_json(result: DuckDBPyRelation) -> Iterator[str]:
     yield "]}\n" if has_begun else '{"rows": []}\n'
 
 
-def _write_tables(snapshot: Snapshot, directory: Path) -> dict[str, str]:
-    """Write each row to one file, and return the query that defines each table."""
+def _write_tables(snapshot: Snapshot, directory: Path, sql: str) -> tuple[dict[str, str], dict[str, str]]:
+    """Write the rows to files. Return the query that defines each table, and the same with the types of 0.5.0."""
     # A key belongs to the most specific shape: literal text comes before `{}`, and that before `{path}`.
     shapes = sorted(
         snapshot.shapes, key=lambda shape: shape.replace("{}", "\U0010fffe").replace("{path}", "\U0010ffff")
     )
+    models = snapshot.schemas.models
+    shapes += sorted({model.shape for model in models} - snapshot.shapes)
+    readers = [ModelReader([model for model in models if model.shape == shape]) for shape in shapes]
     matchers = [pattern_of([shape]).fullmatch for shape in shapes]
     columns = [Column() for _ in shapes]
     paths = [directory / f"{name}.jsonl" for name in (*range(len(shapes)), "others", "calls")]
     with contextlib.ExitStack() as stack:
         *files, others, calls = (stack.enter_context(path.open("wb")) for path in paths)
-        tables = list(zip(matchers, columns, files, strict=True))
+        tables = list(zip(matchers, readers, columns, files, strict=True))
         for row in snapshot.rows(is_sorted=False):
             if isinstance(row, StoredCall):
                 _write(calls, line_of_call(row))
                 continue
-            for matches, column, file in tables:
-                if matches(row.key):
+            for matches, reader, column, file in tables:
+                if not matches(row.key):
+                    continue
+                if reader.models:  # the table `state` has the record as it is stored
+                    column.add(record := reader.read(row.key, decode(row.value)))
+                    _write(file, b"%s\n" % _to_json({"key": row.key, "state": record}).encode())
+                    _write(others, line_of(row))
+                else:
                     column.add(decode(row.value))
                     _write(file, line_of(row))
-                    break
+                break
             else:
                 _write(others, line_of(row))
+    for reader, column in zip(readers, columns, strict=True):
+        for example in reader.examples():
+            column.add(example, is_example=True)
     words = (re.findall(r"\w+", re.sub(r"\{\w*\}", "", shape)) for shape in shapes)
     names = _distinct(["state", "calls", *("_".join(each).lower() or "keys" for each in words)])
-    selects = [_scan(paths[:-1], _STATE_COLUMNS), _scan(paths[-1:], _CALL_COLUMNS), *map(_typed, paths, columns)]
-    return dict(zip(names, selects, strict=True))
+    stored = [path for path, reader in zip(paths, readers, strict=False) if not reader.models]
+    common = [_scan([*stored, paths[-2]], _STATE_COLUMNS), _scan(paths[-1:], _CALL_COLUMNS)]
+    usage = Usage(sql)
+    views, old_views = (
+        dict(zip(names, [*common, *map(partial(_typed, usage=one), paths, columns)], strict=True))
+        for one in (usage, None)
+    )
+    for name, reader in zip(names[2:], readers, strict=True):
+        for warning in reader.warnings() if name in sql.lower() else ():
+            print_error(printable(f"{name}: {warning}"))
+    if usage.has_padded and re.search("json", sql, re.IGNORECASE):
+        print_error(
+            "this query selects a member with a dot, so JSON functions see the members of all rows in each such object. "
+            "Select the member with ->> instead"
+        )
+    return views, old_views
 
 
 def _write(file: IO[bytes], line: bytes) -> None:
@@ -168,7 +255,7 @@ def _scan(paths: Iterable[Path], columns: str) -> str:
     return f"FROM read_json([{files}], format='newline_delimited', hive_partitioning=false, columns={columns})"
 
 
-def _typed(path: Path, states: Column) -> str:
+def _typed(path: Path, states: Column, usage: Usage | None) -> str:
     """Return the query for the keys of a shape. The details of a model's fields are left out, as a model does."""
     scan = _scan([path], _STATE_COLUMNS)
     if not states.fields:  # no keys, or too many fields
@@ -182,10 +269,10 @@ def _typed(path: Path, states: Column) -> str:
     names = _distinct(["key", *(printable(name) or "_" for name in fields)])
     pointers = ", ".join(_literal("/" + name.replace("~", "~0").replace("/", "~1")) for name in fields)
     values = (
-        f"from_json(fields[{number}], {_literal(json.dumps(column.structure()))})"
+        f"from_json(fields[{number}], {_literal(json.dumps(column.sql_type(usage)))})"
         for number, column in enumerate(fields.values(), start=1)
     )
-    listed = ", ".join(f"{value} AS {_identifier(name)}" for value, name in zip(["key", *values], names, strict=True))
+    listed = ", ".join(f"{value} AS {identifier(name)}" for value, name in zip(["key", *values], names, strict=True))
     return f"FROM ({scan} SELECT key, json_extract(state, [{pointers}]::VARCHAR[]) AS fields) SELECT {listed}"
 
 
@@ -203,7 +290,3 @@ def _distinct(names: list[str]) -> list[str]:
 
 def _literal(text: str) -> str:
     return "'" + text.replace("'", "''") + "'"
-
-
-def _identifier(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
