@@ -129,7 +129,7 @@ class _Schema:
 
     def fields(self, part: dict[str, Any], stored: dict[str, Any], prefix: str, notes: _Notes) -> dict[str, Any]:
         """Return the declared fields of an object."""
-        found = {}
+        found: dict[str, Any] = {}
         for name, field in part["properties"].items():
             place = prefix + name
             if names := [one for one in (name, *field.get("x-names", ())) if one in stored]:
