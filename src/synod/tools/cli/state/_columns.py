@@ -38,7 +38,8 @@ _FIELDS_MAX: Final = 100
 _DEPTH_MAX: Final = 8
 _DIGITS_MAX: Final = 38
 
-_SIMPLE: Final = {bool: "BOOLEAN", dt.date: "DATE", dt.time: "TIME", dt.datetime: "TIMESTAMP"}
+_OBJECTS: Final[set[type]] = {dict, Fields, Entries}
+_SIMPLE: Final[dict[type, str]] = {bool: "BOOLEAN", dt.date: "DATE", dt.time: "TIME", dt.datetime: "TIMESTAMP"}
 _MEMBER: Final = re.compile(r"""\.\s*(?:(\w+)|"([^"]*)")|\[\s*'([^']*)'|'[^']*'|"[^"]*"|--.*|(?s:/\*.*?\*/)""")
 
 
@@ -107,7 +108,7 @@ class Column:
             return '"NULL"' if usage else "VARCHAR"
         if usage and kinds - {int} == {Decimal} and self._magnitude < 10**_DIGITS_MAX // 10**self._scale:
             return f"DECIMAL({_DIGITS_MAX},{self._scale})"
-        if len(kinds) == 1 and (simple := _SIMPLE.get(*kinds)) and (usage or bool in kinds):
+        if len(kinds) == 1 and (simple := _SIMPLE.get(next(iter(kinds)))) and (usage or bool in kinds):
             return simple + "TZ" * self._has_zone
         if kinds <= {str, Decimal, dt.date, dt.time, dt.datetime}:
             return "VARCHAR"
@@ -119,7 +120,7 @@ class Column:
             return f"{self._items.sql_type(usage)}[]"
         if kinds == {Entries} and usage and self._items and (item := self._items.sql_type(usage)) != "JSON":
             return f"MAP(VARCHAR, {item})"
-        if kinds <= {dict, Fields, Entries} and self.fields:
+        if kinds <= _OBJECTS and self.fields:
             names = {name.lower() for name in self.fields if name and name.isprintable()}  # SQL ignores case
             differ = kinds != {Fields} and any(field.count < self._objects for field in self.fields.values())
             if len(names) == len(self.fields) and not (usage and differ and usage.members.isdisjoint(names)):
