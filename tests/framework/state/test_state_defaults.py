@@ -167,6 +167,11 @@ def test_a_renamed_field_is_reported_once(define, caplog):
     assert caplog.text.count("AliasChoices('amount', 'balance')") == 2
 
 
+def test_no_pair_is_guessed_among_two_renamed_fields(define, caplog):
+    as_model("/k", {"credit": "-0.10", "note": "hi"}, define(balance=(str, "0"), memo=(str, "")))
+    assert caplog.text.count("'credit' and 'note'") == caplog.text.count("AliasChoices(OLD_NAME, ") == 2
+
+
 def test_an_alias_renames_a_field_and_keeps_its_stored_name(caplog):
     class Wallet(pydantic.BaseModel):
         balance: int = pydantic.Field(0, validation_alias=pydantic.AliasChoices("amount", "balance"))

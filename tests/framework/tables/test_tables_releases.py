@@ -9,7 +9,7 @@ from typing import Literal
 
 import fastapi
 import pytest
-from pydantic import BaseModel, Field, create_model, field_validator
+from pydantic import AliasChoices, BaseModel, Field, create_model, field_validator, model_validator
 
 import synod
 from _waiting import wait_until
@@ -129,6 +129,68 @@ async def test_each_kind_of_change_names_its_field(options):
                 await Shop(options, model).app.start()
         async with Shop(options, Tagged).app:
             assert not (await published()).refused
+
+
+class Renamed(BaseModel):
+    id: int
+    amount: int = 0
+    status: str = "open"
+    note: str = Field("hi", alias="Note")
+    lines: list[Line] = []
+
+
+@in_both
+async def test_a_renamed_field_is_a_warning_until_the_records_are_migrated(options, caplog):
+    def move(data):
+        if "cents" in data:
+            data["amount"] = data.pop("cents")
+
+    async with (old := Shop(options)).app:
+        await old.put(Order(id=1), Order(id=2))
+    async with (new := Shop(options, Renamed)).app:
+        assert "does not read the stored cents, and shows the default of amount. If you renamed" in caplog.text
+        assert (await published()).models[0].misfit.is_rename
+        await new.orders.migrate(move)
+        await until(lambda schemas: not schemas.models[0].misfit, "the repair")
+    assert caplog.text.count("does not read") == 1
+
+
+@in_cell
+async def test_only_a_lost_value_counts_as_a_rename_at_any_depth(options, caplog):
+    class Aliased(Renamed):
+        amount: int = Field(0, validation_alias=AliasChoices("amount", "cents"))
+
+    class Converting(Renamed):
+        @model_validator(mode="before")
+        @classmethod
+        def convert(cls, data):
+            return {"amount": data.get("cents", 5) - 5} | data
+
+    class Nested(Order):
+        lines: list[create_model("Line", code=(str, ""))] = []
+
+    async with (old := Shop(options)).app:
+        await old.put(Order(id=1))
+    async with (new := Shop(options, Tagged)).app:
+        await new.put(Tagged(id=2, tags=["new"]))
+    for model in Order, Aliased, Converting, Log:
+        async with Shop(options, model, view=create_model("Part", cents=int, seen=(bool, False))).app:
+            assert not any(model.misfit for model in (await published()).models)
+    assert "does not read" not in caplog.text
+    async with Shop(options, Nested).app:
+        assert "Line does not read the stored sku, and shows the default of code" in caplog.text
+
+
+@in_cell
+async def test_a_renamed_field_does_not_hide_a_record_that_fails_to_load(options, monkeypatch):
+    class Paid(Renamed):
+        status: Literal["paid"]
+
+    monkeypatch.setattr(_model_check, "_PAGE", 2)
+    async with (old := Shop(options)).app:
+        await old.put(*(Order(id=number, status="open" if number == 17 else "paid") for number in range(40)))
+    with pytest.raises(synod.UserError, match="'/orders/17': status"):
+        await Shop(options, Paid).app.start()
 
 
 @in_both

@@ -94,3 +94,14 @@ async def test_a_refused_release_is_diagnosed_listed_accepted_and_repaired(tmp_p
             assert (listed.returncode, "  /orders/2: currency: Field required" in listed.stdout) == (1, True)
             await new.orders.migrate(lambda data: data.update(currency="EUR"))
             await wait_until(has_findings, "the finding to clear", every_s=0.2)
+
+        renamed = release("renamed", "unit: str = ''")
+        warning = "Order does not read the stored currency, and shows the default of unit"
+        checked = await command("--check", "--app", "renamed:app")
+        assert (checked.returncode, warning in checked.stdout) == (0, True), checked.stderr
+        async with renamed.app:
+            await wait_until(lambda: has_findings("state-model-misfit"), "the finding", every_s=0.2)
+            doctor = " ".join((await asyncio.to_thread(typed, "doctor", "--cell", running.hosts)).stdout.split())
+            assert warning in doctor
+            assert "old name as an alias" in doctor
+            assert warning in (await command("--check")).stdout

@@ -33,6 +33,18 @@ def _finding(row: Document) -> Finding:
                 ["If the release converts them itself, allow it with `{0}`.", f"{command} --accept-release"],
             ],
         )
+    if row.get("is_rename"):
+        return Finding(
+            "warning",
+            "state-model-misfit",
+            f"{name}:{template}:{row['model']}",
+            ["A field of {0} in {1} may have been renamed, and shows its default", template, name],
+            [example],
+            [
+                ["If you renamed the field, give it its old name as an alias, or move the values with Table.migrate."],
+                ["Otherwise, remove the old field with Table.migrate."],
+            ],
+        )
     return Finding(
         "warning",
         "state-model-misfit",

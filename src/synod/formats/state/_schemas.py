@@ -16,17 +16,19 @@ SCHEMAS: Final = "schemas"
 
 
 class RecordMisfit(NamedTuple):
-    """A stored record that a model rejects.
+    """A stored record that a model rejects, or may read wrongly.
 
     Attributes:
         key: of the record.
         reason: the field, and what is wrong with it.
         checksum: the CRC-32 of its state.
+        is_rename: the record loads, but a field may show its default because it was renamed.
     """
 
     key: str
     reason: str
     checksum: int
+    is_rename: bool = False
 
 
 class ModelSchema(NamedTuple):
@@ -142,7 +144,8 @@ def _objects_in(value: object) -> dict[str, dict[str, Any]]:
 def _model_of(fields: dict[str, Any]) -> ModelSchema:
     objects, misfit = _objects_in(fields), None
     if found := objects.get("misfit"):
-        misfit = RecordMisfit(str(found.get("key")), text_of(found, "reason"), int(number_of(found.get("checksum"), 0)))
+        checksum, is_rename = int(number_of(found.get("checksum"), 0)), found.get("is_rename") is True
+        misfit = RecordMisfit(str(found.get("key")), text_of(found, "reason"), checksum, is_rename)
     return ModelSchema(
         text_of(fields, "template"),
         text_of(fields, "shape"),

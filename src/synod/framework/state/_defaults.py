@@ -55,26 +55,36 @@ class Defaults:
                     self.assignments.watch(inner.source, [names[-1] for names in inner.spellings.values()])
 
 
+def possible_renames(form: object, stored: object) -> Iterator[tuple[Record, dict[str, Any], list[str]]]:
+    """Yield each object that has both stored members which it does not read, and fields that show their defaults."""
+    for record, raw in origins(form, stored):
+        if missing := _missing(record, raw):
+            declared = {name for names in record.spellings.values() for name in names} | record.keys()
+            unread = {name: raw[name] for name in sorted(raw.keys() - declared - record.detail_names().keys())}
+            given = getattr(record.source, "model_fields_set", ())  # a validator may have read the old member
+            missing = [key for key in missing if record.spellings[key][-1] not in given]
+            if unread and (defaults := [key for key in missing if not _is_computed(record, key)]):
+                yield record, unread, defaults
+
+
 def warn_of_renames(form: object, stored: object) -> None:
     """Warn if a field shows its default, while the stored object has an undeclared field that could be its value."""
-    for record, raw in origins(form, stored):
-        for key in _missing(record, raw):
-            declared = {name for names in record.spellings.values() for name in names} | record.keys()
-            declared.update(record.detail_names())
-            candidates = [old for old in raw if old not in declared and _could_be(raw[old], record[key])]
-            if candidates and not _is_computed(record, key):
-                _warn_of_rename(type(record.source), key, candidates[0])
+    for record, unread, defaults in possible_renames(form, stored):
+        for key in defaults:
+            if candidates := [old for old, value in unread.items() if _could_be(value, record[key])]:
+                _warn_of_rename(type(record.source), key, candidates, is_evident=len(unread) == len(defaults) == 1)
 
 
-def _warn_of_rename(kind: type, new: str, old: str) -> None:
+def _warn_of_rename(kind: type, new: str, candidates: list[str], *, is_evident: bool) -> None:
     warned = _renames(kind)
     if new not in warned:
         warned.add(new)
         _log.warning(
-            "%s.%s shows its default, and the stored state has the undeclared field %.60r. If you renamed that field, "
-            "restore its name, or use pydantic's Field(validation_alias=AliasChoices(%.60r, %r)). The stored field is "
+            "%s.%s shows its default, and the stored state has the undeclared field %.200s. If you renamed a field, "
+            "restore its name, or use pydantic's Field(validation_alias=AliasChoices(%.60s, %r)). The stored field is "
             "kept.",
-            *(kind.__name__, new, old, old, new),
+            *(kind.__name__, new, " and ".join(map(repr, candidates))),
+            *(repr(candidates[0]) if is_evident else "OLD_NAME", new),
         )
 
 

@@ -29,6 +29,7 @@ from synod.framework.state import (
     check_model,
     decode,
     guard_of,
+    possible_renames,
     to_text,
 )
 from synod.framework.state.location import TTL_S_MAX, TTL_S_MIN
@@ -175,6 +176,21 @@ class Schema:
                 "such as with a default, or repair the records with Table.migrate."
             )
         return error
+
+    def renamed(self, key: str, state: bytes) -> str | None:
+        """Describe the fields of a record that may have been renamed. None also for a record that cannot be loaded."""
+        try:
+            if self.load_exact(key, state) is not None:
+                return None
+            data = decode(self.with_ids(key, state))
+            found = [
+                f"{type(record.source).__name__} does not read the stored {', '.join(unread)}, and shows the default of "
+                + ", ".join(defaults)
+                for record, unread, defaults in possible_renames(dump(load(data, self.model)), data)
+            ]
+        except ValueError:
+            return None
+        return "; ".join(dict.fromkeys(found)) or None
 
     def fingerprint(self, value: object) -> object:
         """Return something that differs after a change to the fields of a record."""

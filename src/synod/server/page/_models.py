@@ -38,6 +38,7 @@ async def model_misfits(view: AuthorizedView, time_slice: TimeSlice, chroots: It
                 "is_refused": is_refused,
                 "key": model.misfit.key,
                 "reason": model.misfit.reason,
+                "is_rename": model.misfit.is_rename,
             }
             for is_refused, models in ((True, schemas.refused * is_recent), (False, schemas.models * is_followed))
             for model in models

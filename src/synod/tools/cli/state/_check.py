@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import UserError, printable, shortened
-from synod.formats.state import ModelSchema, pattern_of
-from synod.framework.service.owned_keys import models_of
+from synod.formats.state import pattern_of
+from synod.framework.service.owned_keys import RENAME_CURE, Model, models_of
 from synod.framework.state import KEYS
-from synod.framework.state.location import Checker, accept_release, checker_of, read_schemas
+from synod.framework.state.location import accept_release, checker_of, read_schemas
 from synod.tools.cli._output import print_error
 
 from ._import import load_service
@@ -24,14 +24,14 @@ _EXAMPLES_MAX: Final = 1000
 _EXAMPLES_SHOWN: Final = 10
 
 
-def load_models(app: str, name: str) -> Sequence[tuple[ModelSchema, Checker]]:
+def load_models(app: str, name: str) -> Sequence[Model]:
     """Import an application, and return its tables and views."""
     if not (models := models_of(load_service(app, name))):
         raise UserError(f"{app} has no table and no view, so there is nothing to check.")
     return models
 
 
-async def check(models: Sequence[tuple[ModelSchema, Checker]] | None, admin: StateAdmin) -> tuple[dict[str, Any], str]:
+async def check(models: Sequence[Model] | None, admin: StateAdmin) -> tuple[dict[str, Any], str]:
     """Try every record with the models of an application, or else with the published schemas."""
     location = await admin.locate()
     admin.locator.check_finished(location)
@@ -40,24 +40,31 @@ async def check(models: Sequence[tuple[ModelSchema, Checker]] | None, admin: Sta
         models = await _published(admin)
     results: list[dict[str, Any]] = [
         {"template": model.template, "kind": "table" if model.is_table else "view", "model": model.model}
-        | {"checked": 0, "misfits": 0, "examples": []}
-        for model, _ in models
+        | {"checked": 0, "misfits": 0, "examples": [], "renamed": None}
+        for model, _, _ in models
     ]
-    patterns = [pattern_of([model.shape]) for model, _ in models]
+    patterns = [pattern_of([model.shape]) for model, _, _ in models]
+    for (model, _, _), result in zip(models, results, strict=True):
+        if model.misfit and model.misfit.is_rename:  # only code can tell, so this is what an instance has found
+            result["renamed"] = {"key": model.misfit.key, "reason": model.misfit.reason}
     async for page in admin.pages(rows, KEYS, "checking"):
-        for (_, reason_of), pattern, result in zip(models, patterns, results, strict=True):
+        for (_, reason_of, renamed), pattern, result in zip(models, patterns, results, strict=True):
             for row in (row for row in page if pattern.fullmatch(row.key)):
                 result["checked"] += 1
                 if reason := reason_of(row.key, row.value):
                     result["misfits"] += 1
                     if result["misfits"] <= _EXAMPLES_MAX:
                         result["examples"].append({"key": row.key, "reason": shortened(reason, 300)})
+                elif renamed and not result["renamed"] and (reason := renamed(row.key, row.value)):
+                    result["renamed"] = {"key": row.key, "reason": shortened(reason, 300)}
     misfits, lines = sum(result["misfits"] for result in results), []
     for result in results:
         verdict = f"{result['misfits']:,} of {result['checked']:,} records do not" if result["misfits"] else ""
         verdict = verdict or f"all {result['checked']:,} records"
         lines.append(f"{result['kind']} {result['template']}: {verdict} fit {result['model']}")
         lines += [f"  {example['key']}: {example['reason']}" for example in result["examples"][:_EXAMPLES_SHOWN]]
+        if example := result["renamed"]:
+            lines.append(f"  warning: in records such as {example['key']}, {example['reason']}. {RENAME_CURE}")
     if misfits:
         lines.append(
             "Give a new field a default, or keep the old name or type. Or repair the records, with Table.migrate or "
@@ -68,7 +75,7 @@ async def check(models: Sequence[tuple[ModelSchema, Checker]] | None, admin: Sta
     return {"name": admin.name, "misfits": misfits, "models": results}, "\n".join(map(printable, lines))
 
 
-async def _published(admin: StateAdmin) -> list[tuple[ModelSchema, Checker]]:
+async def _published(admin: StateAdmin) -> list[Model]:
     schemas, _ = await read_schemas(admin.locator.cell, admin.name)
     if not schemas.models:
         raise UserError(
@@ -77,7 +84,7 @@ async def _published(admin: StateAdmin) -> list[tuple[ModelSchema, Checker]]:
         )
     if schemas.refused:
         print_error("the latest release was refused, so this checks the one before it. Use --app for the refused one")
-    return [(model, checker_of(model, trusts_code=True)) for model in schemas.models]
+    return [Model(model, checker_of(model, trusts_code=True)) for model in schemas.models]
 
 
 async def accept(admin: StateAdmin) -> tuple[object, str]:

@@ -6,8 +6,11 @@
     is new, of a view                       the same                  is a warning, because 0.5.0 started such releases
     has started lately, or was accepted     the recorded example      is a warning
 
-So a restart or a rollback is never refused. Clients are not checked, and `Jobs.once` runs before its instance starts, so both
-can migrate records for a release that would be refused.
+So a restart with an unchanged model is never refused, nor is a rollback. Clients are not checked, and `Jobs.once` runs before
+its instance starts, so both can migrate records for a release that would be refused.
+
+A field that may have been renamed is only a warning, because a release may also drop one field and add another. Such a record
+is the example only while no record is known that fails to load.
 
 The newest instance keeps the znode current. It publishes its own models again if a later release has left, and it tries a
 small sample whenever an instance has left, which may have written old records until then. It follows each example until that
@@ -35,7 +38,7 @@ from synod.framework.service.owned_keys.hosting import supervisor
 from synod.framework.shards import Ownership
 from synod.framework.state.location import Checker, LocatedStore, checker_of, read_schemas, write_schemas
 
-from ._models import Model
+from ._models import RENAME_CURE, Model
 
 _log = logging.getLogger("synod.state")
 
@@ -76,7 +79,7 @@ class ModelCheck:
         try:
             new = [_blaming(model, old) for model in models if model.published.digest not in old.accepted]
             blamed = await self._search(new, RECORDS_MAX)
-            if not (refused := [model for model in blamed if model.is_table and model.misfit]):
+            if not (refused := [model for model in blamed if model.is_table and _fails(model.misfit)]):
                 if self._sample_size is not None:
                     _warn(
                         f"{self._service}: this release was checked against a sample of {self._sample_size:,} records. To "
@@ -114,7 +117,10 @@ class ModelCheck:
     def _note(self, checked: Sequence[ModelSchema]) -> None:
         """Keep the results for this instance's models, and warn about those that had no example before."""
         for number, model in enumerate(checked):
-            if model.misfit and not self._models[number].published.misfit:
+            known = self._models[number].published.misfit
+            if model.misfit and model.misfit.is_rename and (not known or _fails(known)):
+                _warn(f"{self._service}: {self._describe(model)} {RENAME_CURE}")
+            elif _fails(model.misfit) and not _fails(known):
                 _warn(
                     f"{self._service}: {self._describe(model)} "
                     f"{'Loading them fails' if model.is_table else 'Lists omit them'}. Give a new field a default, or "
@@ -188,11 +194,15 @@ class ModelCheck:
         """Return each model with a record that does not fit, out of its last example and `count` others."""
         found: dict[int, RecordMisfit] = {}
         counts: dict[int, int] = {}
-        for number, (published, check) in enumerate(models):
-            if (example := published.misfit) and (misfit := await self._first(check, [example.key])):
+
+        def is_settled(number: int) -> bool:
+            return _fails(found.get(number)) if count else number in found
+
+        for number, model in enumerate(models):
+            if (example := model.published.misfit) and (misfit := await self._first(model, [example.key])):
                 found[number] = misfit
-            elif count or example:  # a repaired example may have had relatives
-                counts[number] = RECORDS_MAX if example else count
+            if (count or example) and not is_settled(number):  # a repaired example may have had relatives
+                counts[number] = RECORDS_MAX if example and number not in found else count
         self._sample_size = 0
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CHECK_S):
@@ -200,17 +210,20 @@ class ModelCheck:
                 pages = [[some[at : at + _PAGE] for at in range(0, len(some), _PAGE)] for some in keys]
                 for turn in zip_longest(*pages):  # a large table must not use up the time of a small one
                     for number, page in zip(counts, turn, strict=True):
-                        if page and number not in found:
-                            if misfit := await self._first(models[number].check, page):
+                        if page and not is_settled(number):
+                            model = models[number]._replace(renamed=None) if number in found else models[number]
+                            if misfit := await self._first(model, page):
                                 found[number] = misfit
                             self._sample_size += len(page)
                 self._sample_size = None if is_all else self._sample_size
         return [model.published._replace(misfit=found.get(number)) for number, model in enumerate(models)]
 
-    async def _first(self, check: Checker, keys: list[str]) -> RecordMisfit | None:
-        for key, state in await self._store.store.read_many(keys):
-            if reason := check(key, state):
-                return RecordMisfit(key, shortened(reason, 300), zlib.crc32(state))
+    async def _first(self, model: Model, keys: list[str]) -> RecordMisfit | None:
+        records = await self._store.store.read_many(keys)
+        for check, is_rename in (model.check, False), (model.renamed, True):
+            for key, state in records:
+                if check and (reason := check(key, state)):
+                    return RecordMisfit(key, shortened(reason, 300), zlib.crc32(state), is_rename)
         return None
 
     async def _sample(self, wanted: list[tuple[str, int]]) -> tuple[list[list[str]], bool]:
@@ -234,7 +247,11 @@ class ModelCheck:
 
 
 def _with(model: Model, misfit: RecordMisfit | None) -> Model:
-    return Model(model.published._replace(misfit=misfit), model.check)
+    return model._replace(published=model.published._replace(misfit=misfit))
+
+
+def _fails(misfit: RecordMisfit | None) -> bool:
+    return misfit is not None and not misfit.is_rename
 
 
 def _by_schema(published: ModelSchema) -> Checker:
@@ -264,8 +281,8 @@ def _blaming(model: Model, old: Schemas) -> Model:
     if not before:
         return model
     check_before = _by_schema(before[0])
-    return Model(
-        own, lambda key, state: None if not (why := model.check(key, state)) or check_before(key, state) else why
+    return model._replace(
+        check=lambda key, state: None if not (why := model.check(key, state)) or check_before(key, state) else why
     )
 
 

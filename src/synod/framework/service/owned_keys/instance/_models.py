@@ -17,12 +17,21 @@ from synod.framework.tables import Schema
 _BYTES_MAX: Final = 400_000
 """Of all schemas. A znode holds 1 MB, and may have those of a refused release too."""
 
+RENAME_CURE: Final = (
+    "If you renamed a field, give it its old name with Field(validation_alias=AliasChoices(OLD, NEW)), or move the values "
+    "with Table.migrate. Otherwise, remove the old field with Table.migrate, which ends this warning."
+)
+
 
 class Model(NamedTuple):
-    """A table or a view, with what checks its records."""
+    """A table or a view, with what checks its records.
+
+    Only a table looks for `renamed` fields. A view may cover a part of a state, so members that it does not read are normal.
+    """
 
     published: ModelSchema
     check: Checker
+    renamed: Checker | None = None
 
 
 def declared_models(tables: Sequence[Schema], specs: Sequence[ViewSpec]) -> list[Model]:
@@ -59,7 +68,7 @@ def _model(spec: ViewSpec, table: Schema | None, describe: Callable[[type], dict
                 return str(error)
         return None
 
-    return Model(published._replace(digest=_digest(published, kind)), check)
+    return Model(published._replace(digest=_digest(published, kind)), check, table.renamed if table else None)
 
 
 def _digest(published: ModelSchema, kind: type) -> str:
