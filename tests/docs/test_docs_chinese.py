@@ -28,7 +28,6 @@ TRANSLATED = [
             "machines",
             "containers",
             "security",
-            "sizing",
             "grow",
             "edge-sites",
             "backup",

@@ -59,6 +59,6 @@ def test_names_of_sites_may_contain_dashes():
 
 def test_the_guide_shows_what_the_command_prints():
     """The example of the guide, as it stands."""
-    guide = (Path(__file__).parents[3] / "docs" / "operations" / "sizing.md").read_text()
+    guide = (Path(__file__).parents[3] / "docs" / "operations" / "grow.md").read_text()
     typed, printed = re.findall(r"```sh\n(synod plan .*?)\n```\n\n```text\n(.*?)```", guide, re.DOTALL)[0]
-    assert synod(*shlex.split(typed)[1:]).stdout == printed
+    assert synod(*shlex.split(typed)[1:]).stdout.startswith(printed.removesuffix("...\n"))
