@@ -101,7 +101,10 @@ class Refusal(NamedTuple):
 
 
 class BusyKey(NamedTuple):
-    """A key with requests in flight. `method`, `since` and `age` describe the oldest request; times are in seconds."""
+    """A key with requests in flight. `method`, `since` and `age` describe the oldest request; times are in seconds.
+
+    `path` is that of the request if its key is a generated one, which means nothing to an operator.
+    """
 
     key: str
     method: str
@@ -109,6 +112,7 @@ class BusyKey(NamedTuple):
     age: float
     running: float
     waiting: float
+    path: str = ""
 
 
 class InstanceReport(NamedTuple):
@@ -127,6 +131,9 @@ class InstanceReport(NamedTuple):
     def encode(self) -> bytes:
         """Return the value of the znode."""
         fields = self._asdict() | {"requests": [request._asdict() for request in self.requests]}
+        for request in fields["requests"]:
+            if not request["path"]:
+                del request["path"]
         for name in ("routes", "contended"):
             if rows := fields.pop(name):
                 fields[name] = [row._asdict() for row in rows]
@@ -143,7 +150,8 @@ class InstanceReport(NamedTuple):
             BusyKey(
                 text_of(request, "key"),
                 text_of(request, "method"),
-                *(number_of(request.get(key), 0) for key in ("since", "age", "running", "waiting")),
+                **{key: number_of(request.get(key), 0) for key in ("since", "age", "running", "waiting")},
+                path=text_of(request, "path"),
             )
             for request in objects_of(fields, "requests")[:REQUESTS_MAX]
         ]

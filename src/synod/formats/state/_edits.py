@@ -14,7 +14,7 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from synod.formats import compact_json, number_of, objects_of, read_object, text_of
+from synod.formats import compact_json, list_of, number_of, objects_of, read_object, text_of
 
 EDIT_PREFIX: Final = "edit-"
 
@@ -49,11 +49,15 @@ class EditRequest(NamedTuple):
     Attributes:
         by: who asks, for the log.
         is_check: whether to check the changes without applying them.
+        is_import: whether the states come from a file, which may have the fields of another release.
+        is_comparison: whether only to find the keys that already have what would be stored.
     """
 
     edits: Sequence[KeyEdit]
     by: str
     is_check: bool = False
+    is_import: bool = False
+    is_comparison: bool = False
 
     def encode(self) -> bytes:
         """Return the value of the znode."""
@@ -68,7 +72,7 @@ class EditRequest(NamedTuple):
             if not isinstance(key, str) or not isinstance(state, str | None):
                 raise ValueError("an edit needs a key and a state")  # noqa: TRY004 -- what every decoder raises
             edits.append(KeyEdit(key, text_of(edit, "seen"), state, number_of(edit.get("expires_at"), 0) or None))
-        return cls(edits, text_of(fields, "by"), bool(fields.get("is_check")))
+        return cls(edits, text_of(fields, "by"), *(bool(fields.get(name)) for name in cls._fields[2:]))
 
 
 class EditOutcome(NamedTuple):
@@ -77,14 +81,16 @@ class EditOutcome(NamedTuple):
     Attributes:
         result: `done`; `changed`, `invalid` or `failed` if nothing was changed; or `unknown`.
         error: explains any result but `done`.
-        warning: is for the operator.
+        warning: lines for the operator.
         claims: of a check: the keys that would take unique values, by the fields' names, a colon and a digest of the value.
+        same: of a comparison: the keys that would not change.
     """
 
     result: str = "done"
     error: str = ""
     warning: str = ""
     claims: Mapping[str, str] = {}
+    same: Sequence[str] = ()
 
     def encode(self) -> bytes:
         """Return the value of the znode."""
@@ -95,4 +101,5 @@ class EditOutcome(NamedTuple):
         """Read an outcome. Raise `ValueError` if it is not a JSON object."""
         fields = read_object(data)
         result, error, warning = (str(fields.get(name, "")) for name in cls._fields[:3])
-        return cls(result, error, warning, claims if isinstance(claims := fields.get("claims"), dict) else {})
+        claims = found if isinstance(found := fields.get("claims"), dict) else {}
+        return cls(result, error, warning, claims, [*map(str, list_of(fields, "same"))])

@@ -27,7 +27,7 @@ from ._blocking import BlockingTable
 from ._catalog import Catalog
 from ._contention import Contention
 from ._duplicates import report_duplicates
-from ._edits import commit_edit, edited_record, unknown_fields
+from ._edits import commit_edit, edited_record
 from ._engine import Engine, Writer
 from ._entry import CheckedEntry, CheckedStore
 from ._functions import forced_restarts, run_transaction, run_transaction_blocking
@@ -63,5 +63,4 @@ __all__ = [
     "report_lifetimes",
     "run_transaction",
     "run_transaction_blocking",
-    "unknown_fields",
 ]

@@ -6,8 +6,8 @@ import hashlib
 from typing import Any
 
 from synod.base import UserError
-from synod.framework.conversion import DETAILS_SUFFIX, class_fields, load
-from synod.framework.state import EMPTY, Commit, Seen, decode, encode
+from synod.framework.conversion import DETAILS_SUFFIX, dump, load
+from synod.framework.state import EMPTY, Commit, Seen, decode, encode, origins
 
 from ._engine import Engine
 from ._record import Record
@@ -24,15 +24,14 @@ def edited_record(schema: Schema, key: str, data: dict[str, Any]) -> bytes:
         raise UserError(f"the field {other[0]} of {key} must be the ID in that key. Correct it, or leave it out.")
     record = Record(schema, key, Seen(EMPTY))
     record.put(load(filled, schema.model))
-    state = record.change() or EMPTY
-    others = {name: data[name] for name in unknown_fields(schema, data)}  # another release may need them
-    return encode(key, others | decode(state)) if others else state
-
-
-def unknown_fields(schema: Schema, data: dict[str, Any]) -> list[str]:
-    """Return the members of a state that are not fields of its table's model."""
-    known = {name for field in class_fields(schema.model) for name in (field.name, *field.keys)}
-    return [name for name in data if name.removesuffix(DETAILS_SUFFIX) not in known]
+    saved, form = decode(state := record.change() or EMPTY), dump(record.value)
+    objects, has_others = {id(part): raw for part, raw in origins(form, saved)}, False
+    for part, raw in origins(form, filled):  # another release may need the members that this one lacks
+        known = {*part, *(name for names in part.spellings.values() for name in names)}
+        if others := {name: item for name, item in raw.items() if name.removesuffix(DETAILS_SUFFIX) not in known}:
+            objects.get(id(part), {}).update(others)
+            has_others = True
+    return encode(key, saved) if has_others else state
 
 
 async def commit_edit(engine: Engine, commit: Commit, *, is_check: bool) -> dict[str, str]:

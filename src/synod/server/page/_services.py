@@ -176,6 +176,7 @@ def _add_report(service: Document, instance: Document, report: InstanceReport) -
         {
             "key": request.key,
             "method": request.method,
+            **({"path": request.path} if request.path else {}),
             "since_ms": round(1_000 * request.since),
             "age_ms": round(1_000 * request.age),
             "running": request.running,

@@ -131,7 +131,7 @@ def services_text(found: dict[str, Any], name: str) -> str:
     requests = [
         (
             service["name"],
-            one["key"],
+            one.get("path") or one["key"],
             one["method"],
             f"{one['age_ms'] / 1_000:.1f} s" if one["age_ms"] < 10_000 else _age(one["age_ms"]),
             str(one["waiting"]),

@@ -209,9 +209,8 @@ async def test_a_record_passes_its_model_and_is_stored_in_the_form_of_the_model(
         return submit_edit(cell, "library", [KeyEdit(key, digest_of(b"{}"), text)], by="ann")
 
     async with library.app:
-        outcome = await create("/users/1", '{"email": "Ann@example.com", "emial": 1}')
-        assert outcome.warning == "/users/1 now has the field 'emial', which User lacks"
-        assert await library.app.state_of("/users/1") == {"id": 1, "email": "ann@example.com", "emial": 1}
+        assert not (await create("/users/1", '{"email": "Ann@example.com"}')).warning
+        assert await library.app.state_of("/users/1") == {"id": 1, "email": "ann@example.com"}
         for key, text, why in (
             ("/users/2", '{"email": "ANN@example.com"}', "email must be unique"),
             ("/users/2", '{"email": 5}', "does not fit User: .*email"),
@@ -220,6 +219,8 @@ async def test_a_record_passes_its_model_and_is_stored_in_the_form_of_the_model(
             ("/users/x", '{"email": "b"}', "does not fit User: .*id"),
             ("/users/2", '{"email": ', "not valid JSON"),
             ("/users/2", '{"email": "b", "n": NaN}', "is nan"),
+            ("/users/2", '{"email": "b", "emial": 1}', "User has no field emial .did you mean email"),
+            ("/users/2", '{"email": "b", "n": 0.12345678901234567891}', "To keep all digits"),
             ("/users/2", "[1]", "must be a JSON object"),
             ("/users/2", "{}", "is empty"),
         ):

@@ -335,7 +335,7 @@ def test_a_backup_is_chosen_by_time_and_a_bad_one_changes_nothing(hosts, tmp_pat
             ("/users/1", (directory, "--at", "2020-01-01 11:59 UTC"), 2, "the first backup"),
             ("/users/1", (first, "--at", "2h"), 2, "needs a directory"),
             ("/users/1", (cut,), 1, str(cut)),
-            ("/users/1", (without_service,), 1, "has no state at /state/shop"),
+            ("/users/1", (without_service,), 1, "has no state at /state/shop. It was taken at 20"),
             ("/users/1", (foreign,), 2, "is a backup of the cell"),
             ("/user", (first,), 1, "has no key at or below"),
         ):

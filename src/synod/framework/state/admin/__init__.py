@@ -5,6 +5,7 @@ subject                                     module
 import, move and deletion of a whole state  `_admin`
 changes of some keys, live or not           `_changes`
 their checks without an instance            `_offline_checks`
+misspelled and omitted fields               `_members`
 an edit's way to a running instance         `_handoff`
 the format of an export                     `_lines`
 a state's restore from a backup             `_restore`
@@ -18,6 +19,7 @@ from ._call_admin import all_calls, drop_call, retry_call
 from ._changes import change_keys, import_live, is_live
 from ._handoff import APPLY_S, EditTaker, submit_edit
 from ._lines import line_of, line_of_call, parse_lines, parse_state
+from ._members import distinct_warnings, review_members
 from ._offline_checks import KeyChange
 from ._restore import StateRestore, is_state_root
 
@@ -29,6 +31,7 @@ __all__ = [
     "StateRestore",
     "all_calls",
     "change_keys",
+    "distinct_warnings",
     "drop_call",
     "import_live",
     "is_live",
@@ -38,6 +41,7 @@ __all__ = [
     "parse_lines",
     "parse_state",
     "retry_call",
+    "review_members",
     "state_names",
     "submit_edit",
 ]

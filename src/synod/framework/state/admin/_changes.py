@@ -12,19 +12,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
 from synod.base import BadVersion, NoNode, NotApplied, OutcomeUnknown, UserError, counted
-from synod.formats.state import KeyEdit, Schemas, StoredCall, digest_of
-from synod.framework.state import EMPTY, KEYS, PAGE_ROWS, UNCHANGED, Row, Rows, decode
-from synod.framework.state.location import pattern_of, read_schemas
+from synod.formats.state import KeyEdit, StoredCall, digest_of
+from synod.framework.state import EMPTY, KEYS, PAGE_ROWS, UNCHANGED, Row, Rows
+from synod.framework.state.location import pattern_of
 
 from ._admin import Imported, StateAdmin, refuse_overwrite
 from ._handoff import submit_edit
+from ._members import distinct_warnings
 from ._offline_checks import KeyChange, check_offline
 
 _BATCH_BYTES: Final = 128 << 10
@@ -38,7 +38,9 @@ async def is_live(admin: StateAdmin) -> bool:
     return not admin.name.startswith("system:") and await admin.locator.instances() > 0
 
 
-async def change_keys(admin: StateAdmin, changes: Sequence[KeyChange], by: str, warn: Warn) -> None:
+async def change_keys(
+    admin: StateAdmin, changes: Sequence[KeyChange], by: str, warn: Warn, *, is_restore: bool = False
+) -> None:
     """Apply changes.
 
     Raises:
@@ -47,7 +49,7 @@ async def change_keys(admin: StateAdmin, changes: Sequence[KeyChange], by: str, 
     """
     changes = sorted(changes, key=lambda change: change.new != EMPTY)  # deletions free space and unique values
     if await is_live(admin):
-        await _change_live(admin, changes, by, warn)
+        await _change_live(admin, changes, by, warn, is_import=is_restore)
         return
     async with admin.locator.exclusive():
         admin.locator.check_finished(location := await admin.locate())
@@ -55,7 +57,7 @@ async def change_keys(admin: StateAdmin, changes: Sequence[KeyChange], by: str, 
         for change, now in zip(changes, await _states_of(admin, rows, [one.key for one in changes]), strict=True):
             if digest_of(now) != digest_of(change.old):
                 raise BadVersion(f"{change.key} has changed since it was read. {UNCHANGED}")
-        await check_offline(admin.locator, rows, changes, admin.progress, warn)
+        await check_offline(admin.locator, rows, changes, admin.progress, warn, is_restore=is_restore)
         await _check_fits(admin, rows, changes)
         lifetime_of = await _lifetimes(admin)
         with contextlib.suppress(NoNode):  # the next start searches for the duplicates that only validators reveal
@@ -90,31 +92,33 @@ async def import_live(
             "pending. Nothing was imported. Stop the instances, or pass `--missing-calls skip`."
         )
     pairs = zip(wanted, await _states_of(admin, rows, [row.key for row in wanted]), strict=True)
-    schemas, _ = await read_schemas(admin.locator.cell, admin.name)
     changes = [
         KeyChange(row.key, old, row.value, row.expires_at)
         async for row, old in admin.progress.each("comparing keys", [*pairs])
-        if old == EMPTY or not _is_same(schemas, row, old) or (overwrite and row.expires_at)
+        if old == EMPTY or digest_of(row.value) != digest_of(old) or (overwrite and row.expires_at)
     ]
+    same: set[str] = (
+        set()
+    )  # an instance completes and normalizes a record, which must not keep an import from being repeated
+    for batch in _batches([one for one in changes if one.old != EMPTY and not (overwrite and one.expires_at)]):
+        edits = [*map(_edit_of, batch)]
+        same.update((await submit_edit(admin.locator.cell, admin.name, edits, by=by, is_comparison=True)).same)
+    changes = [change for change in changes if change.key not in same]
     if (replaced := [change.key for change in changes if change.old != EMPTY]) and not overwrite:
         refuse_overwrite(admin.name, len(replaced), replaced[0])
-    await _change_live(admin, changes, by, warn)
+    await _change_live(admin, changes, by, warn, is_import=True)
     created, unchanged = len(changes) - len(replaced), len(wanted) - len(changes)
     return Imported(created, len(replaced), unchanged, len(given) - len(wanted), call_counts)
 
 
-def _is_same(schemas: Schemas, row: Row, stored: bytes) -> bool:
-    """An instance adds the ID and the defaults to a record, which must not keep an import from being repeated."""
-    states = [decode(row.value), decode(stored)]
-    for table in (model for model in schemas.of_key(row.key) if model.is_table):
-        ids = {name: states[1][name] for name in table.ids if name in states[1]}
-        states = [ids | table.with_defaults(state) for state in states]
-    return json.dumps(states[0], sort_keys=True) == json.dumps(states[1], sort_keys=True)
-
-
-async def _change_live(admin: StateAdmin, changes: Sequence[KeyChange], by: str, warn: Warn) -> None:
+async def _change_live(
+    admin: StateAdmin, changes: Sequence[KeyChange], by: str, warn: Warn, *, is_import: bool
+) -> None:
     await _check_fits(admin, await admin.rows(await admin.locate()), changes)
-    submit, batches = partial(submit_edit, admin.locator.cell, admin.name, by=by), [*_batches(changes)]
+    submit, batches = (
+        partial(submit_edit, admin.locator.cell, admin.name, by=by, is_import=is_import),
+        [*_batches(changes)],
+    )
     holders: dict[str, str] = {}
     advance = admin.progress.step("checking changes", len(changes))
     for batch in batches if len(batches) > 1 else ():
@@ -125,14 +129,16 @@ async def _change_live(admin: StateAdmin, changes: Sequence[KeyChange], by: str,
                     f"the {fields} must be unique. {holder} and {key} would have the same value. {UNCHANGED}"
                 )
         advance(len(batch))
-    done, warning, advance = 0, "", admin.progress.step("changing keys", len(changes))
-    for batch in batches:
-        with _after(done, len(changes)):
-            outcome = await submit([*map(_edit_of, batch)])
-        done, warning = done + len(batch), warning or outcome.warning
-        advance(len(batch))
-    if warning:
-        warn(warning)
+    done, warnings, advance = 0, list[str](), admin.progress.step("changing keys", len(changes))
+    try:
+        for batch in batches:
+            with _after(done, len(changes)):
+                warnings += (await submit([*map(_edit_of, batch)])).warning.splitlines()
+            done += len(batch)
+            advance(len(batch))
+    finally:
+        for warning in distinct_warnings(warnings):
+            warn(warning)
 
 
 @contextlib.contextmanager

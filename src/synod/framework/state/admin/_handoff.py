@@ -36,7 +36,15 @@ _UNKNOWN: Final = "It is not known whether the change was saved. Read the keys t
 
 
 async def submit_edit(
-    cell: Cell, name: str, edits: Sequence[KeyEdit], *, by: str, chroot: str = "", is_check: bool = False
+    cell: Cell,
+    name: str,
+    edits: Sequence[KeyEdit],
+    *,
+    by: str,
+    chroot: str = "",
+    is_check: bool = False,
+    is_import: bool = False,
+    is_comparison: bool = False,
 ) -> EditOutcome:
     """Have an instance apply edits in one commit.
 
@@ -57,7 +65,9 @@ async def submit_edit(
     path = f"{locator.layout.root}/{EDIT_PREFIX}{cell.draw_name()}"
     acl, _ = await cell.get_acl(locator.layout.root)
     try:
-        await cell.create(path, EditRequest(edits, by, is_check).encode(), ephemeral=True, acl=acl)
+        await cell.create(
+            path, EditRequest(edits, by, is_check, is_import, is_comparison).encode(), ephemeral=True, acl=acl
+        )
         outcome = await _outcome_at(cell, path)
     except (OutcomeUnknown, TimeoutError) as error:
         outcome = EditOutcome("unknown", str(error) or f"the instance of {name} that took the edit did not respond.")
@@ -70,7 +80,7 @@ async def submit_edit(
         )
     if outcome.result == "done":
         return outcome
-    if outcome.result in _ERRORS or is_check:
+    if outcome.result in _ERRORS or is_check or is_comparison:
         raise _ERRORS.get(outcome.result, Unavailable)(f"{outcome.error} {UNCHANGED}")
     raise OutcomeUnknown(f"{outcome.error} {_UNKNOWN}")
 

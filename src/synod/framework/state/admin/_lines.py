@@ -9,10 +9,15 @@ order mark, UTF-16, Windows line endings and blank lines.
 
 from __future__ import annotations
 
+import contextlib
 import json
+import math
 import re
 import time
+from collections.abc import Callable
 from datetime import UTC, datetime
+from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 
 from synod.base import UserError, counted
@@ -60,7 +65,13 @@ def _moment(seconds: float) -> bytes:
 
 
 def parse_lines(
-    data: bytes, source: str, ttl_s: float | None = None, *, has_paths: bool = False, progress: Progress | None = None
+    data: bytes,
+    source: str,
+    ttl_s: float | None = None,
+    *,
+    has_paths: bool = False,
+    progress: Progress | None = None,
+    warn: Callable[[str], None] = lambda _: None,
 ) -> list[Row | StoredCall]:
     """Return the keys and calls of a whole file.
 
@@ -70,6 +81,7 @@ def parse_lines(
         ttl_s: after how long a key without `expires_at` expires; None keeps it.
         has_paths: whether the keys must be paths, as those of a service are. Only a service has calls.
         progress: counts the lines.
+        warn: is told of numbers that lose digits, which 0.5.0 accepted.
 
     Raises:
         UserError: a line is invalid, or a key or call occurs twice. The message lists the first such lines.
@@ -77,6 +89,7 @@ def parse_lines(
     rows: list[Row | StoredCall] = []
     problems: list[str] = []
     numbers: dict[str, int] = {}
+    rounded: list[str] = []
     expiry = None if ttl_s is None else time.time() + ttl_s
     advance = (progress or Progress()).step("reading lines")
     for number, found in enumerate(_LINE.finditer(_decoded(data, source)), start=1):
@@ -91,7 +104,7 @@ def parse_lines(
                 f"indented JSON with: jq -c '{'.' if line == '{' else '.[]'}'"
             )
         try:
-            row = _row_of(line, expiry)
+            row = _row_of(line, expiry, rounded)
         except (ValueError, RecursionError, UserError) as error:
             problems.append(f"line {number}: {cause_of(error, with_advice=False).rstrip('.')}")
             continue
@@ -113,15 +126,20 @@ def parse_lines(
         more = "\n  ..." if len(problems) > _PROBLEMS_SHOWN else ""
         count = ("at least " if len(problems) == _PROBLEMS_MAX else "") + counted(len(problems), "invalid line")
         raise UserError(f"{source} has {count}. Nothing was imported.{listed}{more}")
+    if rounded:
+        warn(f"rounding {counted(len(rounded), 'number')} of {source}: {rounded[0]}")
     return rows
 
 
 def parse_state(text: str | bytes, called: str, *, may_be_empty: bool = False) -> bytes:
     """Return the state that an operator has typed, as it is stored. Raise `UserError`, whose text states no outcome."""
+    rounded: list[str] = []
     try:
-        state = json.loads(text, object_pairs_hook=_without_duplicates)
+        state = json.loads(text, object_pairs_hook=_without_duplicates, parse_float=partial(_float_of, rounded))
     except (ValueError, RecursionError) as error:
         raise UserError(f"{called} is not valid JSON: {error}.") from None
+    if rounded:
+        raise UserError(f"in {called}, {rounded[0]}.")
     if not isinstance(state, dict):
         raise UserError(f'{called} must be a JSON object such as {{"stock": 3}}, got {json.dumps(state):.60}.')
     if not state and not may_be_empty:
@@ -130,6 +148,15 @@ def parse_state(text: str | bytes, called: str, *, may_be_empty: bool = False) -
         return encode("the key", state)
     except UserError as error:
         raise UserError(cause_of(error, with_advice=False)) from None
+
+
+def _float_of(rounded: list[str], text: str) -> float:
+    """Return a number of JSON, and describe it in `rounded` if it loses digits."""
+    number = float(text)
+    with contextlib.suppress(ArithmeticError):  # an absurd exponent
+        if text != repr(number) and math.isfinite(number) and Decimal(text) != Decimal(repr(number)):
+            rounded.append(f'{text:.60} would become {number!r}. To keep all digits of a Decimal, write "{text:.60}"')
+    return number
 
 
 def _opens_indented_json(line: str) -> bool:
@@ -147,12 +174,12 @@ def _decoded(data: bytes, source: str) -> str:
         raise UserError(f"{source} {problem}. Nothing was imported. Save it as UTF-8 text.") from None
 
 
-def _row_of(line: str, default_expiry: float | None) -> Row | StoredCall:
+def _row_of(line: str, default_expiry: float | None, rounded: list[str]) -> Row | StoredCall:
     if len(line) > _LINE_CHARACTERS_MAX:
         cure = "convert an array with: jq -c '.[]'" if line.startswith("[") else _SHAPE
         raise ValueError(f"it has {len(line):,} characters, and the limit is {_LINE_CHARACTERS_MAX:,}; {cure}")
     try:
-        fields = json.loads(line, object_pairs_hook=_without_duplicates)
+        fields = json.loads(line, object_pairs_hook=_without_duplicates, parse_float=partial(_float_of, rounded))
     except json.JSONDecodeError as error:
         raise ValueError(f"not JSON at column {error.colno} ({error.msg}); {_SHAPE}") from None
     if isinstance(fields, list):

@@ -11,6 +11,8 @@ from synod.formats.state import ModelSchema
 from synod.framework.state import EMPTY, KEYS, UNCHANGED, Progress, Rows, decode
 from synod.framework.state.location import Locator, checker_of, pattern_of, read_schemas
 
+from ._members import distinct_warnings, review_members
+
 _Claim = tuple[tuple[str, ...], tuple[str, ...]]
 
 
@@ -35,14 +37,15 @@ async def check_offline(
     warn: Callable[[str], None],
     *,
     is_import: bool = False,
+    is_restore: bool = False,
 ) -> None:
     """Raise `UserError` if a new state does not fit its table or view, or repeats a unique value.
 
     An import may hold forms that validators convert. It only warns for a view, because 0.5.0 accepted such states.
     """
     schemas, _ = await read_schemas(locator.cell, locator.name)
-    for model in schemas.models:
-        matches = pattern_of([model.shape]).fullmatch
+    matchers, warnings = [(model, pattern_of([model.shape]).fullmatch) for model in schemas.models], []
+    for model, matches in matchers:
         own = [change async for change in progress.each("matching tables", changes) if matches(change.key)]
         try:
             check = checker_of(model, trusts_code=is_import) if own else None
@@ -56,6 +59,14 @@ async def check_offline(
             warn(f"lists of {model} may omit imported keys: {str(error).replace(f' {UNCHANGED}', '')}")
         if model.unique:
             await _check_unique(model, rows, own, progress)
+    try:
+        async for key, old, new, _ in progress.each("checking field names", changes):
+            models = [model for model, matches in matchers if matches(key)]
+            warnings += review_members(models, key, old, new, is_import=is_import or is_restore)
+    except UserError as error:
+        raise UserError(f"{error} {UNCHANGED}") from None
+    for warning in distinct_warnings(warnings):
+        warn(warning)
 
 
 def _other_id(model: ModelSchema, key: str, state: bytes) -> str | None:

@@ -129,7 +129,7 @@ const request = (r) =>
   h(
     ".row.request.small",
     {},
-    h("code.cut", { title: r.key }, r.key),
+    h("code.cut", { title: r.key }, r.path ?? r.key),
     h("span", {}, r.method, !r.running && h("span.look", {}, " · ", t("waiting"))),
     h("span.right", {}, r.age_ms < 10_000 ? t("{0} s", (r.age_ms / 1000).toFixed(1)) : span(r.age_ms)),
     h("span.right", {}, r.waiting ? String(r.waiting) : "–"),

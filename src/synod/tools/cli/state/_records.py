@@ -57,10 +57,12 @@ class Operator(NamedTuple):
             raise UserError(f"the change was not confirmed. {UNCHANGED}")
         return True
 
-    def apply(self, changes: Sequence[KeyChange]) -> tuple[object, str]:
+    def apply(self, changes: Sequence[KeyChange], *, is_restore: bool = False) -> tuple[object, str]:
         """Change the keys, and return what to print."""
         if changes:
-            self.with_admin(lambda admin: change_keys(admin, changes, operator_name(), print_error))
+            self.with_admin(
+                lambda admin: change_keys(admin, changes, operator_name(), print_error, is_restore=is_restore)
+            )
         kinds = [*map(kind_of, changes)]
         counts = {kind: kinds.count(kind) for kind in ("created", "replaced", "deleted")}
         listed = [
@@ -103,7 +105,9 @@ def set_key(operator: Operator, key: str, given: str | None, expected: str | Non
     changes = [KeyChange(key, old, new)] if digest_of(old) != digest_of(new) else []
     operator.show(changes)
     if changes and not yes and seen is None:
-        operator.ask("Apply this change?")
+        operator.ask(
+            "Apply this change?" if given is None else "Replace the whole record? Omitted fields get their defaults."
+        )
     return operator.apply(changes)
 
 

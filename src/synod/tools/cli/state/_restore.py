@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import shlex
 import time
 from collections.abc import Callable
 from datetime import datetime
@@ -76,7 +77,16 @@ def restore(
     operator.show(changes)
     if changes:
         _confirm(operator, changes, expected, yes=yes)
-    return operator.apply(changes)
+    try:
+        return operator.apply(changes, is_restore=True)
+    except UserError as error:
+        if " does not fit " not in str(error):
+            raise
+        export = shlex.join(("synod", "state", operator.name, "--export", "--from", file))
+        raise UserError(
+            f"{error} If the model has changed since the backup, run `{export}`, adapt the lines that you need, and "
+            "--import them with --overwrite."
+        ) from None
 
 
 async def _prepare(key: str, admin: StateAdmin) -> tuple[bool, str, Progress]:

@@ -17,6 +17,7 @@ import contextlib
 import re
 import sqlite3
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import STATE_PATH, NoNode, SynodError, UserError, printable
@@ -197,7 +198,9 @@ def _read(snapshot: Snapshot, reader: BackupReader, called: str, layout: Layout,
     if not about:
         roots = {found[1] for path, *_ in live_znodes(reader.chunks(), "/") if (found := _OF_STATE.fullmatch(path))}
         raise NoNode(
-            f"{called} has no state at {layout.root}. Check the name, and the chroot in --cell. Its states are at: "
+            f"{called} has no state at {layout.root}. It was taken at "
+            f"{datetime.fromtimestamp(taken_at).astimezone():%Y-%m-%d %H:%M:%S %Z}, which may be before the service's "
+            "first start. Use a later backup, or check the name, and the chroot in --cell. Its states are at: "
             f"{printable(', '.join(sorted(roots))) or 'none'}."
         )
     location = Location.of(about[location_path]) if location_path in about else Location(CELL)

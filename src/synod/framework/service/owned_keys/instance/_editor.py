@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import logging
 import time
 from collections.abc import Callable, Sequence
@@ -15,17 +16,18 @@ from contextvars import Context
 from typing import Final
 
 from synod.base import BadVersion, NotApplied, UserError, counted, printable
-from synod.formats.state import EditOutcome, EditRequest, KeyEdit, digest_of
+from synod.formats.state import EditOutcome, EditRequest, KeyEdit, ModelSchema, digest_of
 from synod.framework.conversion import Mismatch, load
 from synod.framework.service.owned_keys.transactions import Borrower, HeldKeys
 from synod.framework.service.routes import Keyed, spell_key
 from synod.framework.state import EMPTY, Collision, Commit, Seen, StoredEntry, decode
-from synod.framework.state.admin import APPLY_S, EditTaker, parse_state
+from synod.framework.state.admin import APPLY_S, EditTaker, distinct_warnings, parse_state, review_members
 from synod.framework.state.location import LocatedStore
 from synod.framework.state.views import TableSpec, ViewSpec
-from synod.framework.tables import Schema, commit_edit, edited_record, unknown_fields
+from synod.framework.tables import Schema, commit_edit, edited_record
 
 from ._instance_tables import InstanceTables
+from ._models import declared_models
 
 _log = logging.getLogger("synod.state")
 
@@ -44,6 +46,7 @@ class Editor:
         tables: Callable[[], InstanceTables | None],
     ) -> None:
         self._store, self._borrower, self._views, self._tables = store, borrower, views, tables
+        self._published: dict[str, list[ModelSchema]] = {}
         self._taker = EditTaker(store.locator, self._is_suited, self._apply)
         self._task = Context().run(store.locator.cell.run_in_background, self._taker.run())
 
@@ -64,9 +67,16 @@ class Editor:
     async def _apply(self, request: EditRequest) -> EditOutcome:
         edits = {edit.key: edit for edit in sorted(request.edits, key=lambda edit: edit.key)}  # the order of loans
         states = {key: self._checked_state(edit) for key, edit in edits.items()}
+        if request.is_comparison:
+            found = zip(
+                edits.values(), await self._store.committer.backend.read([*edits], is_current=True), strict=True
+            )
+            return EditOutcome(
+                same=[edit.key for edit, now in found if self._is_same(edit, states[edit.key], now.state)]
+            )
         for _ in range(_ATTEMPTS):
             with contextlib.suppress(Collision):
-                commit, claims = await self._attempt(edits, states, is_check=request.is_check)
+                outcome = await self._attempt(request, edits, states)
                 break
         else:
             raise NotApplied("other writes keep preceding the commit. Try again later.")
@@ -77,7 +87,7 @@ class Editor:
                     _log.warning(
                         "%s: %s %s %s: %s", name, printable(request.by), verb, count, printable(" ".join(keys))
                     )
-        return EditOutcome(warning=self._unknown_fields(commit), claims=claims)
+        return outcome
 
     def _checked_state(self, edit: KeyEdit) -> bytes:
         """Return what to store, or raise `UserError`."""
@@ -102,9 +112,8 @@ class Editor:
             raise UserError(f"the state of {key} does not fit {model}: {cause}.") from None
         return state
 
-    async def _attempt(
-        self, edits: dict[str, KeyEdit], states: dict[str, bytes], *, is_check: bool
-    ) -> tuple[Commit, dict[str, str]]:
+    async def _attempt(self, request: EditRequest, edits: dict[str, KeyEdit], states: dict[str, bytes]) -> EditOutcome:
+        is_check, warnings = request.is_check, []
         held, is_settled, committer = HeldKeys(self._borrower, "", (), APPLY_S, {}), True, self._store.committer
         try:
             await self._store.join()
@@ -117,6 +126,8 @@ class Editor:
             for key, edit in edits.items():
                 if digest_of(commit.reads[key].state) != edit.seen:
                     raise BadVersion(f"{key} has changed since it was read.")
+                old, given = commit.reads[key].state, EMPTY if edit.state is None else parse_state(edit.state, key)
+                warnings += review_members(self._models_of(key), key, old, given, is_import=request.is_import)
                 if edit.expires_at is not None and key in commit.writes:
                     commit.writes[key].ttl_s = max(edit.expires_at - time.time(), 0.001)
             is_settled, claims = False, {}
@@ -129,18 +140,31 @@ class Editor:
             raise
         else:
             is_settled = True
-            return commit, claims
+            return EditOutcome(warning="\n".join(distinct_warnings(warnings)), claims=claims)
         finally:
             held.release(is_settled=is_settled)
 
-    def _unknown_fields(self, commit: Commit) -> str:
-        """Describe the first new field that its table's model lacks, which is most likely a typing error."""
-        for key, new in commit.writes.items():
-            if (schema := self._schema_of(key)) is not None:
-                for name in unknown_fields(schema, decode(new.state)):
-                    if name not in decode(commit.reads[key].state):
-                        return f"{key} now has the field {name!r:.60}, which {schema.name} lacks"
-        return ""
+    def _is_same(self, edit: KeyEdit, state: bytes, stored: bytes) -> bool:
+        """A generated default, such as the present time, differs at each import, so it is not compared."""
+        if self._schema_of(edit.key) is None or digest_of(stored) != edit.seen:
+            return False
+        [table] = self._models_of(edit.key)
+        given = json.loads(edit.state or "{}").keys()
+        generated = [
+            name
+            for name, field in table.fields().items()
+            if ("default" not in field or "x-varies" in field) and given.isdisjoint((name, *field.get("x-names", ())))
+        ]
+        new, old = ({**table.with_defaults(decode(one)), **dict.fromkeys(generated)} for one in (state, stored))
+        return json.dumps(new, sort_keys=True) == json.dumps(old, sort_keys=True)
+
+    def _models_of(self, key: str) -> list[ModelSchema]:
+        """Return the table of a key, or else its views."""
+        schema = self._schema_of(key)
+        if (name := schema.template if schema else "") not in self._published:
+            declared = declared_models([schema], []) if schema else declared_models([], self._views)
+            self._published[name] = [model.published for model in declared]
+        return [model for model in self._published[name] if schema or model.matches(key)]
 
     def _schema_of(self, key: str) -> Schema | None:
         return None if (tables := self._tables()) is None else tables.engine.catalog.schema_of(key)

@@ -26,7 +26,7 @@ from synod.formats.services import (
     RouteCounts,
 )
 from synod.framework.service.transport import Reports
-from synod.framework.shards import ContendedKeys, Ownership, Stalls
+from synod.framework.shards import ContendedKeys, Ownership, Stalls, is_creation_key
 from synod.wire import PERM_READ
 
 from ._traffic import Traffic
@@ -137,6 +137,7 @@ class InstanceReports(Reports):
                     age=round(max(0.0, now - busy.oldest.since), 3),
                     running=busy.running,
                     waiting=busy.waiting,
+                    path=busy.oldest.what.partition(" ")[2][:KEY_CHARS_MAX] if is_creation_key(busy.oldest.key) else "",
                 )
                 for busy in oldest
             ],

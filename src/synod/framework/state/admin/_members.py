@@ -1,0 +1,126 @@
+"""Finds what a model would accept without a word: members that it lacks, and fields that fall back to their defaults.
+
+a change                                 correction of a table   correction of a view   import or restore
+---------------------------------------  ----------------------  ---------------------  -----------------
+introduces a member that no model has    is refused              warns                  warns
+leaves out a field that had a value      warns                   warns                  is as intended
+"""
+
+# ruff: noqa: ANN401 -- any JSON
+
+from __future__ import annotations
+
+import contextlib
+import difflib
+import json
+from collections.abc import Iterable, Iterator, Sequence
+from functools import reduce
+from operator import getitem
+from typing import Any, Final, NamedTuple
+
+from synod.base import UserError, printable
+from synod.formats.state import ModelSchema
+from synod.framework.conversion import DETAILS_SUFFIX
+from synod.framework.state import EMPTY, decode
+
+_SHOWN_MAX: Final = 50
+
+_Path = tuple[str | int, ...]
+
+
+class _Odd(NamedTuple):
+    """A member that its class lacks, with the names that the class has. Or a field that the state lacks, with its schema."""
+
+    path: _Path
+    names: Sequence[str] = ()
+    field: dict[str, Any] | None = None
+
+
+def review_members(models: Sequence[ModelSchema], key: str, old: bytes, new: bytes, *, is_import: bool) -> list[str]:
+    """Return the warnings for a change of a key that has these models, or raise `UserError`, whose text states no outcome."""
+    models = [model for model in models if model.is_table] or models
+    if not models or new == EMPTY:
+        return []
+    before, after, warnings = {}, decode(new), []
+    with contextlib.suppress(ValueError):  # a damaged state can be replaced
+        before = decode(old)
+    found = [[*_walk(model.schema, after, (), model.schema)] for model in models]
+    unknown = [{_named(odd.path): odd for odd in odds if odd.field is None} for odds in found]
+    had = {_named(odd.path) for odd in _walk(models[0].schema, before, (), models[0].schema)} if unknown[0] else ()
+    if added := [
+        odd for name, odd in sorted(unknown[0].items()) if name not in had and all(name in one for one in unknown)
+    ]:
+        text = f"{key}: {models[0].model} has no field {', '.join(map(_with_nearest, added[:_SHOWN_MAX]))}"
+        if models[0].is_table and not is_import:
+            raise UserError(f"{text}. Correct the spelling, or use --import for a field of another release.")
+        warnings.append(text)
+    reset = {}
+    for path, _, field in () if is_import else (odd for odds in found for odd in odds):
+        with contextlib.suppress(LookupError, TypeError):  # the old state lacks it too
+            value: Any = reduce(getitem, path, before)  # type: ignore[arg-type]  # lists take the numbers
+            if field is not None and value != field.get("default", ...) and path[0] not in models[0].ids:
+                reset[f"{_named(path)} (was {json.dumps(value):.200})"] = None
+    if reset:
+        warnings.append(f"{key}: fields that were left out now have their defaults: {', '.join([*reset][:_SHOWN_MAX])}")
+    return warnings
+
+
+def distinct_warnings(warnings: Iterable[str]) -> list[str]:
+    """Return a bounded number of warnings, each for the first key that has it."""
+    first: dict[str, str] = {}
+    for warning in warnings:
+        first.setdefault(warning.partition(": ")[2], warning)
+    shown = [printable(warning) for warning in [*first.values()][:_SHOWN_MAX]]
+    return shown + ["further keys have other fields that their models lack"] * (len(first) > _SHOWN_MAX)
+
+
+def _named(path: _Path) -> str:
+    """An index is no part of the name, because items move."""
+    return "".join("[]" if isinstance(part, int) else f".{part:.60}" for part in path)[1:]
+
+
+def _with_nearest(odd: _Odd) -> str:
+    nearest = difflib.get_close_matches(str(odd.path[-1])[:60].lower(), odd.names, n=1)
+    return _named(odd.path) + (f" (did you mean {nearest[0]}?)" if nearest else "")
+
+
+def _walk(schema: Any, value: Any, path: _Path, root: dict[str, Any]) -> Iterator[_Odd]:
+    if not isinstance(value, dict | list):
+        return
+    if len(options := [*_options(schema, value, root)]) != 1:
+        complete = [option for option in options if all(name in value for name in option.get("required", ()))]
+        results = ([*_walk(option, value, path, root)] for option in complete or options)
+        yield from min(results, key=lambda odds: sum(odd.field is None for odd in odds), default=[])
+        return
+    [schema] = options
+    if isinstance(value, list):
+        first = schema.get("prefixItems", [])
+        for index, item in enumerate(value):
+            yield from _walk(first[index] if index < len(first) else schema.get("items"), item, (*path, index), root)
+        return
+    fields = schema.get("properties", {})
+    known = {other: field for name, field in fields.items() for other in (name, *field.get("x-names", ()))}
+    others = next(iter(schema.get("patternProperties", {}).values()), schema.get("additionalProperties"))
+    for name, item in value.items():
+        if name in known or others not in (None, False) or "properties" not in schema:
+            yield from _walk(known.get(name, others), item, (*path, name), root)
+        elif name.removesuffix(DETAILS_SUFFIX) not in known:
+            yield _Odd((*path, name), [*fields])
+    for name, field in fields.items():
+        if value.keys().isdisjoint(names := (name, *field.get("x-names", ()))):
+            yield from (_Odd((*path, other), field=field) for other in names)
+
+
+def _options(schema: Any, value: dict[str, Any] | list[Any], root: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Yield the members of a union that can hold a value, by its type and its tags."""
+    if not isinstance(schema, dict):
+        return
+    if "$ref" in schema:
+        yield from _options(root.get("$defs", {}).get(schema["$ref"].rpartition("/")[2]), value, root)
+    elif options := schema.get("anyOf") or schema.get("oneOf") or schema.get("allOf"):
+        for option in options:
+            yield from _options(option, value, root)
+    elif schema.get("type") in (None, "array" if isinstance(value, list) else "object"):
+        tags = {name: field["const"] for name, field in schema.get("properties", {}).items() if "const" in field}
+        if isinstance(value, list) or all(value.get(name, tag) == tag for name, tag in tags.items()):
+            yield schema
