@@ -168,7 +168,7 @@ def test_a_renamed_field_is_reported_once(define, caplog):
 
 
 def test_no_pair_is_guessed_among_two_renamed_fields(define, caplog):
-    as_model("/k", {"credit": "-0.10", "note": "hi"}, define(balance=(str, "0"), memo=(str, "")))
+    as_model("/k", {"credit": "-0.10", "note": ""}, define(balance=(str, "0"), memo=(str, "")))
     assert caplog.text.count("'credit' and 'note'") == caplog.text.count("AliasChoices(OLD_NAME, ") == 2
 
 

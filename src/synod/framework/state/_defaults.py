@@ -71,8 +71,8 @@ def warn_of_renames(form: object, stored: object) -> None:
     """Warn if a field shows its default, while the stored object has an undeclared field that could be its value."""
     for record, unread, defaults in possible_renames(form, stored):
         for key in defaults:
-            if candidates := [old for old, value in unread.items() if _could_be(value, record[key])]:
-                _warn_of_rename(type(record.source), key, candidates, is_evident=len(unread) == len(defaults) == 1)
+            if any(_could_be(value, record[key]) for value in unread.values()):
+                _warn_of_rename(type(record.source), key, list(unread), is_evident=len(unread) == len(defaults) == 1)
 
 
 def _warn_of_rename(kind: type, new: str, candidates: list[str], *, is_evident: bool) -> None:
