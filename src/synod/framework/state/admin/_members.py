@@ -54,7 +54,7 @@ def review_members(models: Sequence[ModelSchema], key: str, old: bytes, new: byt
         if models[0].is_table and not is_import:
             raise UserError(f"{text}. Correct the spelling, or use --import for a field of another release.")
         warnings.append(text)
-    reset = {}
+    reset: dict[str, None] = {}
     for path, _, field in () if is_import else (odd for odds in found for odd in odds):
         with contextlib.suppress(LookupError, TypeError):  # the old state lacks it too
             value: Any = reduce(getitem, path, before)  # type: ignore[arg-type]  # lists take the numbers
