@@ -32,7 +32,7 @@ bootstrap:
     # and then loses acknowledged writes.
     synchronous_mode: true
     # With two servers, keep false: true would stop all writes while either server is down, also after a failover.
-    # With three servers, set true: every acknowledged write is then on two disks.
+    # With three servers, set true: every acknowledged write is then on two disks, but a failover takes longer.
     synchronous_mode_strict: false
     # A silent primary is replaced after ttl seconds. Patroni's minimum is 20. The cell's session.timeout_ms_max, which
     # is 60 s by default, must not be lower, or a standby could be promoted before the primary has stepped down.
