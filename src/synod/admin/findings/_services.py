@@ -53,10 +53,10 @@ def _of_health(name: str, instances: Sequence[Document]) -> Iterator[Finding]:
             name,
             ["Instances of {0} cannot use their database", name],
             [
-                ["Requests with a key fail in these processes: {0}.", _processes(failing)],
+                ["Requests that change state fail in these processes: {0}.", _processes(failing)],
                 quoted(failing[0]["store_failure"]),
             ],
-            [["Check the database, and the network and the credentials on those machines."]],
+            [["Check the database and its standbys, and the network and the credentials on those machines."]],
             _TAB,
         )
     if warnings := [one["store_warning"] for one in instances if one.get("store_warning")]:
