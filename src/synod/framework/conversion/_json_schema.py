@@ -7,6 +7,7 @@
     a default                                            its stored form, also from a factory that is constant
     a field that is read under further names             `x-names`, and its own name as `x-attribute`
     a value that the application's code sees first       `x-converted`
+    a dict with `int` keys                               `x-keys`
     options that JSON Schema has no keyword for          `x-options`
     a plain dataclass, which `_load` builds itself       strict numbers and booleans, and no constraints
     a type that has no schema                            any value
@@ -22,6 +23,7 @@ import contextlib
 import datetime as dt
 import functools
 import json
+import re
 import warnings
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
@@ -100,9 +102,10 @@ def _default(make: Callable[[], object], *, may_vary: bool = False) -> dict[str,
 
 
 def _has_generated_text(form: object) -> bool:
-    """A date is the same in two calls, but not tomorrow."""
+    """A date is the same in two calls, but not tomorrow. A decimal is as constant as any other number."""
     parts = form.values() if isinstance(form, dict) else form if isinstance(form, list) else ()
-    return isinstance(form, Text) or any(map(_has_generated_text, parts))
+    is_generated = isinstance(form, Text) and not re.fullmatch(r"-?[0-9.]+(E[+-][0-9]+)?", form)
+    return is_generated or any(map(_has_generated_text, parts))
 
 
 @functools.cache
@@ -140,6 +143,10 @@ def _generator() -> Any:
 
         def dataclass_schema(self, schema: Any) -> Any:
             return _of_class(super().dataclass_schema(schema), schema)
+
+        def dict_schema(self, schema: Any) -> Any:
+            has_integers = schema.get("keys_schema", {}).get("type") == "int"
+            return super().dict_schema(schema) | ({"x-keys": "integer"} if has_integers else {})
 
         def decimal_schema(self, schema: Any) -> Any:
             return _SIMPLE[Decimal] | {word: float(schema[key]) for key, word in CONSTRAINTS.items() if key in schema}

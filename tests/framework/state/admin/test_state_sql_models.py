@@ -206,15 +206,90 @@ def test_the_queries_of_0_5_0_keep_their_results_with_a_schema(cell):
         ("2026-05-04", Decimal("9.90"), 2, 8)
     ]
     for query, result in {
-        "SELECT substr(placed_at, 1, 7), price FROM orders WHERE placed_at LIKE '2026-05-04T%'": ("2026-05", "9.90"),
+        "SELECT substr(placed_at, 1, 7), price FROM orders WHERE placed_at LIKE '2026-05-04T%'": (
+            "2026-05",
+            Decimal("9.90"),
+        ),
         "SELECT count(*) FROM orders WHERE placed_at >= '2026-05'": (1,),
         "SELECT items.* FROM orders": (2,),
+        "SELECT items.*, placed_at[:4], price[:1] FROM orders": (2, "2026", "9"),
         "CREATE TABLE a AS SELECT placed_at[:4] FROM orders; SELECT a.*, year(placed_at) FROM a, orders": (
             "2026",
             2026,
         ),
     }.items():
-        assert (values(query), "as text" in warnings(query)) == ([result], True)
+        assert (values(query), "a statement ran with" in warnings(query)) == ([result], True)
+
+
+def test_a_statement_gets_only_the_text_that_it_needs(cell):
+    prices = enumerate(["99.49", "477.48"])
+    load({f"/orders/{n}": {"placed_at": "2026-11-04T10:00:00Z", "price": price} for n, price in prices})
+    publish(Order)
+    query = "SELECT max(price) FROM orders WHERE placed_at LIKE '2026-11%'"
+    assert values(query) == [(Decimal("477.48"),)]
+    assert "with dates and times as text, so they compare as text. Cast" in warnings(query)
+    assert values("SELECT year(placed_at) FROM orders WHERE price LIKE '99%'") == [(2026,)]
+
+
+def test_numbers_without_an_exact_type_stay_numbers(cell):
+    class Measured(BaseModel):
+        fine: Decimal
+        huge: int
+        mixed: int | float
+        ratio: float
+        limit: Decimal = Field(allow_inf_nan=True)
+        nested: dict[str, list[Decimal]]
+
+    small = {"fine": "9.5", "huge": 9, "mixed": 9.5, "ratio": 9, "limit": "9", "nested": {"a": ["9", "1E-40"]}}
+    large = {"fine": "12000000", "huge": 10**40, "mixed": 2**60, "ratio": "inf", "limit": "Infinity"}
+    third = {"fine": str(Decimal(1) / 3000), "ratio": "NaN"}
+    load({"/orders/1": small, "/orders/2": large | {"nested": {"a": ["10"]}}, "/orders/3": small | third})
+    publish(Measured)
+    query = """SELECT max(fine), max(huge) > 1e39, max(mixed) > 1e18, count(*) FILTER (isinf(ratio) OR isnan(ratio)),
+        isinf(max("limit")), max(nested['a'][1]) FROM orders"""
+    assert values(query) == [(12000000, True, True, 2, True, 10)]
+    lines = warnings(query).splitlines()
+    assert [line.partition("orders: ")[2].split()[0] for line in lines] == [
+        "fine",
+        "huge",
+        "mixed",
+        "limit",
+        "nested[][]",
+    ]
+    assert all("rounded to DOUBLE" in line for line in lines)
+
+
+def test_a_number_or_a_time_beside_text_gets_a_warning_with_a_cure(cell):
+    load({"/orders/1": {"price": "9.5", "code": 9, "day": "2026-05-04"}, "/orders/2": {"price": "12"}})
+    load({"/orders/3": {"price": "free", "code": "a", "day": "10000-01-01"}})
+    publish(Order)
+    for name in ("price", "code", "day"):
+        text = warnings(f"SELECT max({name}) FROM orders")
+        assert f"{name} has values of several types, so it compares as text. Use TRY_CAST" in text
+        assert text.count("compares as text") == 1
+    assert values("SELECT max(TRY_CAST(price AS DECIMAL)) FROM orders") == [(12,)]
+
+
+def test_factories_with_decimals_and_dicts_with_integer_keys(cell):
+    class Fee(BaseModel):
+        amount: Decimal = Decimal("1.25")
+
+    class Stock(BaseModel):
+        fees: dict[str, Decimal] = Field(default_factory=lambda: {"pack": Decimal("0.50")})
+        fee: Fee = Field(default_factory=Fee)
+        days: list[dt.date] = Field(default_factory=lambda: [dt.datetime.now(dt.UTC).date()])
+        by_size: dict[int, int] = {}
+        odd: dict[int, int] = {}
+
+    load({"/orders/1": {"by_size": {"38": 2, "9": 1}, "odd": {"1": 1, "x": 2}}})
+    publish(Stock)
+    query = """SELECT fees['pack'] + fee.amount, days, by_size[38], by_size['38'], by_size->>'38',
+        list_max(map_keys(by_size)), odd['x'] FROM orders"""
+    assert values(query) == [(Decimal("1.75"), None, 2, 2, "2", 38, 2)]
+    [warning] = warnings(query).splitlines()
+    assert "days is missing" in warning
+    assert "Table.migrate" in warning
+    assert values("SELECT by_size.* FROM orders") == [(2, 1)]
 
 
 def test_the_commands_of_the_guide_with_a_schema(cell, replica):

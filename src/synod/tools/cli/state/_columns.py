@@ -8,6 +8,7 @@
     integers                                        BIGINT, or else DECIMAL(38,0)
     floats, also with integers up to 2**53          DOUBLE
     a model's decimals, with up to 38 digits        DECIMAL
+    a model's other numbers                         DOUBLE, with a warning
     a model's dates and times                       DATE, TIME, TIMESTAMP(TZ)
     lists                                           a list of their items' type
     a model's dicts                                 a MAP
@@ -38,20 +39,32 @@ _FIELDS_MAX: Final = 100
 _DEPTH_MAX: Final = 8
 _DIGITS_MAX: Final = 38
 
+TIMES: Final = "dates and times as text"
+DECIMALS: Final = "decimals as text"
+DICTS: Final = "dicts as STRUCTs that have the names of all rows"
+NULLS: Final = "columns without values as VARCHAR"
+"""What a statement may need as it was in 0.5.0."""
+
+_TIMES: Final[set[type]] = {dt.date, dt.time, dt.datetime}
+_NUMBERS: Final[set[type]] = {int, float, Decimal}
 _OBJECTS: Final[set[type]] = {dict, Fields, Entries}
 _SIMPLE: Final[dict[type, str]] = {bool: "BOOLEAN", dt.date: "DATE", dt.time: "TIME", dt.datetime: "TIMESTAMP"}
 _MEMBER: Final = re.compile(r"""\.\s*(?:(\w+)|"([^"]*)")|\[\s*'([^']*)'|'[^']*'|"[^"]*"|--.*|(?s:/\*.*?\*/)""")
 
 
 class Usage:
-    """What a query does with objects.
+    """What a query does with objects, and what it must be told.
 
     Attributes:
         members: the names that it may select, as in `address.city` or `address['city']`.
         has_padded: whether objects with different members have therefore become a STRUCT.
+        old: what has the types of 0.5.0.
+        warnings: about the columns of models.
     """
 
-    def __init__(self, sql: str) -> None:
+    def __init__(self, sql: str, old: tuple[str, ...] = ()) -> None:
+        self.sql, self.old = sql.lower(), old
+        self.warnings: list[str] = []
         self.members = {"".join(groups).lower() for groups in _MEMBER.findall(sql)}
         self.has_padded = False
 
@@ -69,7 +82,7 @@ class Column:
         self._depth = depth
         self._kinds: set[type] = set()
         self._magnitude = self._scale = self.count = self._objects = 0
-        self._has_zone = False
+        self._has_zone = self._has_text_keys = False
         self._items: Column | None = None
 
     def add(self, value: Any, *, is_example: bool = False) -> None:  # noqa: ANN401 -- JSON, or from `ModelReader`
@@ -81,6 +94,8 @@ class Column:
         self.count += 1
         if kind is int:
             self._magnitude |= ~value if value < 0 else value
+        elif kind is Decimal and not (value.is_finite() and abs(value.adjusted()) <= _DIGITS_MAX):
+            self._magnitude |= 10**_DIGITS_MAX
         elif kind is Decimal:
             self._magnitude |= abs(int(value))
             self._scale = max(self._scale, -value.as_tuple().exponent)
@@ -89,44 +104,58 @@ class Column:
         elif self._depth == _DEPTH_MAX:
             return
         if kind is list or kind is Entries:
+            self._has_text_keys |= kind is Entries and str in map(type, value)
             self._items = self._items or Column(self._depth + 1)
             for item in value if kind is list else value.values():
                 self._items.add(item, is_example=is_example)
         if isinstance(value, dict) and (fields := self.fields) is not None and not (is_example and kind is Entries):
             self._objects += 1
-            for name, item in value.items():
+            for name, item in zip(map(str, value), value.values(), strict=True):
                 if name not in fields:
                     fields[name] = Column(self._depth + 1)
                 fields[name].add(item, is_example=is_example)
             if len(fields) > (_FIELDS_MAX if self._depth and kind is not Fields else _COLUMNS_MAX):
                 self.fields = None
 
-    def sql_type(self, usage: Usage | None) -> str:
-        """Return the type for a query. Without `usage`, return the type of 0.5.0."""
+    def sql_type(self, usage: Usage, place: str, *, has_model: bool) -> str:
+        """Return the type for a query. `place` is the name in a warning, such as `lines[].price`."""
         kinds, bits = self._kinds - {type(None)}, self._magnitude.bit_length()
         if not kinds:
-            return '"NULL"' if usage else "VARCHAR"
-        if usage and kinds - {int} == {Decimal} and self._magnitude < 10**_DIGITS_MAX // 10**self._scale:
+            return "VARCHAR" if NULLS in usage.old else '"NULL"'
+        has_decimals = has_model and DECIMALS not in usage.old
+        if has_decimals and kinds - {int} == {Decimal} and self._magnitude < 10**_DIGITS_MAX // 10**self._scale:
             return f"DECIMAL({_DIGITS_MAX},{self._scale})"
-        if len(kinds) == 1 and (simple := _SIMPLE.get(next(iter(kinds)))) and (usage or bool in kinds):
+        if len(kinds) == 1 and (simple := _SIMPLE.get(next(iter(kinds)))) and (TIMES not in usage.old or bool in kinds):
             return simple + "TZ" * self._has_zone
-        if kinds <= {str, Decimal, dt.date, dt.time, dt.datetime}:
-            return "VARCHAR"
         if kinds == {int} and bits <= 126:  # below 10**38
             return "BIGINT" if bits <= 63 else "DECIMAL(38,0)"
         if kinds <= {int, float} and bits <= 53:
             return "DOUBLE"
-        if kinds == {list} and self._items is not None:
-            return f"{self._items.sql_type(usage)}[]"
-        if kinds == {Entries} and usage and self._items and (item := self._items.sql_type(usage)) != "JSON":
-            return f"MAP(VARCHAR, {item})"
+        if has_decimals and kinds <= _NUMBERS:
+            usage.warnings.append(
+                f"{place} fits no exact type, and is rounded to DOUBLE. The table state has all digits"
+            )
+            return "DOUBLE"
+        if has_model and kinds & (_NUMBERS | _TIMES) and re.split(r"[.\[]", place)[0].lower() in usage.sql:
+            usage.warnings.append(f"{place} has values of several types, so it compares as text. Use TRY_CAST")
+        if kinds <= {str, Decimal, *_TIMES}:
+            return "VARCHAR"
+        if self._items and (kinds == {list} or (kinds == {Entries} and DICTS not in usage.old)):
+            item = self._items.sql_type(usage, f"{place}[]", has_model=has_model)
+            if list in kinds:
+                return f"{item}[]"
+            if item != "JSON":
+                return f"MAP({'VARCHAR' if self._has_text_keys else 'BIGINT'}, {item})"
         if kinds <= _OBJECTS and self.fields:
             names = {name.lower() for name in self.fields if name and name.isprintable()}  # SQL ignores case
             differ = kinds != {Fields} and any(field.count < self._objects for field in self.fields.values())
-            if len(names) == len(self.fields) and not (usage and differ and usage.members.isdisjoint(names)):
-                if usage and differ:
-                    usage.has_padded = True
-                return f"STRUCT({', '.join(f'{identifier(name)} {one.sql_type(usage)}' for name, one in self.fields.items())})"
+            if len(names) == len(self.fields) and (DICTS in usage.old or not differ or usage.members & names):
+                usage.has_padded |= differ
+                members = (
+                    f"{identifier(name)} {field.sql_type(usage, f'{place}.{name}', has_model=has_model)}"
+                    for name, field in self.fields.items()
+                )
+                return f"STRUCT({', '.join(members)})"
         return "JSON"
 
 

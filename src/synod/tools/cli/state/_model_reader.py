@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import datetime as dt
-import math
+import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal
@@ -26,7 +26,7 @@ _WARNINGS_MAX: Final = 10
 
 _MISFIT: Final = "does not fit the model, and is shown as it is stored"
 _MISSING: Final = "is required but missing, and is shown as NULL"
-_GENERATED: Final = "is missing and has no constant default, and is shown as NULL"
+_GENERATED: Final = "is missing, and is shown as NULL. Give it a constant default, or set it with Table.migrate"
 _UNCERTAIN: Final = "is missing, and its default may differ between starts or be replaced by a validator"
 _DISPUTED: Final = "has different values in the models of these keys, and is shown as in the first one"
 
@@ -51,8 +51,8 @@ class Fields(dict[str, Any]):
     """An object whose names a model declares."""
 
 
-class Entries(dict[str, Any]):
-    """An object whose names are data."""
+class Entries(dict[Any, Any]):
+    """An object whose names are data: strings, or integers if the model declares them."""
 
 
 class ModelReader:
@@ -78,7 +78,8 @@ class ModelReader:
                 fields = schema.fields(model.schema, stored, "", notes)
             else:  # a root model
                 fields = schema.read(model.schema, stored, "", notes)
-            notes += [(name, _DISPUTED) for name, value in fields.items() if declared.setdefault(name, value) != value]
+            notes += [(name, _DISPUTED) for name in declared if name in fields and declared[name] != fields[name]]
+            declared = {**declared, **fields, **declared}  # the first model also decides the order
         for note in dict.fromkeys(notes):
             self._counts[note] += 1
             self._first_keys.setdefault(note, key)
@@ -118,7 +119,9 @@ class _Schema:
                 return Fields(kept | self.fields(part, value, place and f"{place}.", notes))
             if not isinstance(items := _values_of(part), dict):
                 return value
-            return Entries({name: self.read(items, item, f"{place}[]", notes) for name, item in value.items()})
+            return Entries(
+                {_key(part, name): self.read(items, item, f"{place}[]", notes) for name, item in value.items()}
+            )
         if kind == "array" and isinstance(value, list):
             parts = [*part.get("prefixItems", ()), *[part.get("items")] * len(value)]
             return [self.read(one, item, f"{place}[]", notes) for one, item in zip(parts, value, strict=False)]
@@ -170,7 +173,8 @@ class _Schema:
             examples = {name: self.example(field, outer) for name, field in part["properties"].items()}
             return Fields({column: value for name, value in examples.items() for column in _columns_of(name, part)})
         if (kind := part.get("type")) == "object":
-            return Entries({"": self.example(items, outer)}) if isinstance(items := _values_of(part), dict) else None
+            items = _values_of(part)
+            return Entries({_key(part, "0"): self.example(items, outer)}) if isinstance(items, dict) else None
         if kind == "array":
             return [self.example(part.get("items"), outer)]
         scalar = _SCALARS.get(part.get("format")) or _SCALARS.get(str(kind))
@@ -180,6 +184,10 @@ class _Schema:
 def _values_of(part: dict[str, Any]) -> object:
     """Return the schema of a dict's values, if it has one."""
     return part.get("additionalProperties") or next(iter(part.get("patternProperties", {}).values()), None)
+
+
+def _key(part: dict[str, Any], name: str) -> str | int:
+    return int(name) if part.get("x-keys") == "integer" and re.fullmatch("0|-?[1-9][0-9]{0,17}", name) else name
 
 
 def _columns_of(name: str, owner: dict[str, Any]) -> tuple[str, ...]:
@@ -196,7 +204,7 @@ def _scalar(part: dict[str, Any], value: Any) -> object:
     elif kind == "string" and type(value) in (int, float):
         value = str(value) if part.get("x-options", {}).get("coerce_numbers_to_str") else None
     if (kind and not scalar and not (kind == "string" and isinstance(value, str))) or (
-        isinstance(value, float | Decimal) and not math.isfinite(value)
+        isinstance(value, Decimal) and value.is_snan()
     ):
         raise ValueError
     if value not in part.get("enum", [part.get("const", value)]):

@@ -9,7 +9,7 @@
 A table is a view of JSON Lines in a private temporary directory, so a query needs memory only for what it computes.
 
 In 0.5.0, dates and decimals were text, and small dicts were STRUCTs. A statement that fails with today's types, such as one
-with `placed_at LIKE '2026-05%'`, runs again with those.
+with `placed_at LIKE '2026-05%'`, runs again with as few of those as it needs.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from synod.tools.cli._output import print_error
 from synod.tools.cli._text import format_table
 from synod.tools.common import raise_on_signals
 
-from ._columns import Column, Usage, identifier
+from ._columns import DECIMALS, DICTS, NULLS, TIMES, Column, Usage, identifier
 from ._model_reader import ModelReader
 from ._snapshot import Snapshot
 
@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection, DuckDBPyRelation, Statement
 
 _T = TypeVar("_T")
+_Views = dict[str, str]
 
 _INTERRUPT_AGAIN_S: Final = 0.05
 
@@ -54,6 +55,12 @@ _CALL_COLUMNS: Final = (
     "{call: 'VARCHAR', due_at: 'TIMESTAMPTZ', \"to\": 'VARCHAR', arguments: 'JSON', failures: 'BIGINT', "
     "error: 'VARCHAR'}"
 )
+
+_FALLBACKS: Final = [
+    tuple(filter(None, reversed(choice)))
+    for choice in itertools.product(("", DECIMALS), ("", TIMES), ("", DICTS), ("", NULLS))
+]
+"""In the order of their harm. Decimals come last, because as text, 99 is more than 477."""
 
 _PRINTED_ROWS: Final = 10_000
 """Rows of a result that are formatted together, so that their columns are aligned."""
@@ -81,7 +88,7 @@ def query(fill: Callable[[Snapshot], None], sql: str, *, as_json: bool) -> None:
             fill(snapshot)
             try:
                 directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="synod-"))
-                views, old_views = _write_tables(snapshot, Path(directory), sql)
+                views, views_with = _write_tables(snapshot, Path(directory), sql)
             except OSError as error:
                 raise UserError(
                     f"cannot hold the tables in temporary files: {error.strerror}. Set TMPDIR to a directory with "
@@ -101,17 +108,21 @@ def query(fill: Callable[[Snapshot], None], sql: str, *, as_json: bool) -> None:
                 try:
                     text, texts = _begin(database, statement, show)
                 except (duckdb.BinderException, duckdb.ConversionException) as error:
-                    if old_views == views:
+                    tried = [views]
+                    for old in _FALLBACKS:
+                        if (old_views := views_with(old)) not in tried:
+                            tried.append(old_views)
+                            with contextlib.suppress(duckdb.Error):
+                                _define(database, old_views)
+                                text, texts = _begin(database, statement, show)
+                                break
+                    else:
                         raise
-                    try:
-                        _define(database, old_views)
-                        text, texts = _begin(database, statement, show)
-                        _define(database, {} if show else views)
-                    except duckdb.Error:
-                        raise error from None
+                    _define(database, {} if show else views)
+                    effect = ", so they compare as text" if {TIMES, DECIMALS} & {*old} else ""
                     print_error(
-                        "a statement ran with dates and decimals as text, and with dicts as STRUCTs that have the "
-                        f"names of all rows. Add a cast to avoid that: {_reason(error)}"
+                        f"a statement ran with {' and '.join(old)}{effect}. Cast the column that needs another type, "
+                        f"as in day::VARCHAR LIKE '2026%': {_reason(error)}"
                     )
                 while text:
                     sys.stdout.buffer.write(text.encode())
@@ -189,8 +200,8 @@ def _as_json(result: DuckDBPyRelation) -> Iterator[str]:
     yield "]}\n" if has_begun else '{"rows": []}\n'
 
 
-def _write_tables(snapshot: Snapshot, directory: Path, sql: str) -> tuple[dict[str, str], dict[str, str]]:
-    """Write the rows to files. Return the query that defines each table, and the same with the types of 0.5.0."""
+def _write_tables(snapshot: Snapshot, directory: Path, sql: str) -> tuple[_Views, Callable[[tuple[str, ...]], _Views]]:
+    """Write the rows to files. Return the query that defines each table, and what returns them for a fallback."""
     # A key belongs to the most specific shape: literal text comes before `{}`, and that before `{path}`.
     shapes = sorted(
         snapshot.shapes, key=lambda shape: shape.replace("{}", "\U0010fffe").replace("{path}", "\U0010ffff")
@@ -228,20 +239,21 @@ def _write_tables(snapshot: Snapshot, directory: Path, sql: str) -> tuple[dict[s
     names = _distinct(["state", "calls", *("_".join(each).lower() or "keys" for each in words)])
     stored = [path for path, reader in zip(paths, readers, strict=False) if not reader.models]
     common = [_scan([*stored, paths[-2]], _STATE_COLUMNS), _scan(paths[-1:], _CALL_COLUMNS)]
-    usage = Usage(sql)
-    views, old_views = (
-        dict(zip(names, [*common, *map(partial(_typed, usage=one), paths, columns)], strict=True))
-        for one in (usage, None)
-    )
-    for name, reader in zip(names[2:], readers, strict=True):
-        for warning in reader.warnings() if name in sql.lower() else ():
+    usages = [Usage(sql) for _ in shapes]
+
+    def views_for(usages: Iterable[Usage]) -> _Views:
+        return dict(zip(names, [*common, *map(_typed, paths, columns, readers, usages)], strict=True))
+
+    views = views_for(usages)
+    for name, reader, usage in zip(names[2:], readers, usages, strict=True):
+        for warning in (*reader.warnings(), *usage.warnings) if name in sql.lower() else ():
             print_error(printable(f"{name}: {warning}"))
-    if usage.has_padded and re.search("json", sql, re.IGNORECASE):
+    if any(usage.has_padded for usage in usages) and re.search("json", sql, re.IGNORECASE):
         print_error(
             "this query selects a member with a dot, so JSON functions see the members of all rows in each such object. "
             "Select the member with ->> instead"
         )
-    return views, old_views
+    return views, lambda old: views_for(itertools.repeat(Usage(sql, old)))
 
 
 def _write(file: IO[bytes], line: bytes) -> None:
@@ -255,7 +267,7 @@ def _scan(paths: Iterable[Path], columns: str) -> str:
     return f"FROM read_json([{files}], format='newline_delimited', hive_partitioning=false, columns={columns})"
 
 
-def _typed(path: Path, states: Column, usage: Usage | None) -> str:
+def _typed(path: Path, states: Column, reader: ModelReader, usage: Usage) -> str:
     """Return the query for the keys of a shape. The details of a model's fields are left out, as a model does."""
     scan = _scan([path], _STATE_COLUMNS)
     if not states.fields:  # no keys, or too many fields
@@ -268,10 +280,8 @@ def _typed(path: Path, states: Column, usage: Usage | None) -> str:
     }
     names = _distinct(["key", *(printable(name) or "_" for name in fields)])
     pointers = ", ".join(_literal("/" + name.replace("~", "~0").replace("/", "~1")) for name in fields)
-    values = (
-        f"from_json(fields[{number}], {_literal(json.dumps(column.sql_type(usage)))})"
-        for number, column in enumerate(fields.values(), start=1)
-    )
+    types = (column.sql_type(usage, name, has_model=bool(reader.models)) for name, column in fields.items())
+    values = (f"from_json(fields[{number}], {_literal(json.dumps(kind))})" for number, kind in enumerate(types, 1))
     listed = ", ".join(f"{value} AS {identifier(name)}" for value, name in zip(["key", *values], names, strict=True))
     return f"FROM ({scan} SELECT key, json_extract(state, [{pointers}]::VARCHAR[]) AS fields) SELECT {listed}"
 
