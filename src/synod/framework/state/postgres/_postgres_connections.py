@@ -69,7 +69,7 @@ class Connections:
             self.losses += 1
             self.give_back(connection)
 
-    def give_back(self, connection: Any) -> None:  # noqa: ANN401
+    def give_back(self, connection: Any) -> None:  # noqa: ANN401 -- asyncpg has no types
         """Take back a connection, which may have been terminated."""
         self._busy.discard(connection)
         if connection.is_closed():
@@ -108,7 +108,7 @@ class Connections:
             self._opener.cancel()
             self._opener = None
 
-    async def _wait(self) -> Any:  # noqa: ANN401
+    async def _wait(self) -> Any:  # noqa: ANN401 -- asyncpg has no types
         waiter = asyncio.get_running_loop().create_future()
         self._waiters[waiter] = None
         self._grow()

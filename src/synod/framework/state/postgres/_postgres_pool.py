@@ -247,7 +247,7 @@ class Database:
             connection.terminate()
             self._connections.give_back(connection)
 
-    async def _run_uncommitted(self, connection: Any, sql: str, values: tuple[object, ...]) -> list[Any]:  # noqa: ANN401
+    async def _run_uncommitted(self, connection: Any, sql: str, values: tuple[object, ...]) -> list[Any]:  # noqa: ANN401 -- asyncpg has no types
         try:
             if await connection.execute(self._begin) != IS_WRITABLE:
                 raise _Interrupted(self._read_only())
@@ -276,7 +276,7 @@ class Database:
             self._count(str(failure))
         raise failure from None
 
-    async def _add(self, count: int) -> Any:  # noqa: ANN401
+    async def _add(self, count: int) -> Any:  # noqa: ANN401 -- asyncpg has no types
         """Open a connection to the primary, for a pool that has so many."""
         connection: Any = None
         try:
@@ -298,16 +298,16 @@ class Database:
         connection.add_log_listener(self._on_notice)
         return connection
 
-    def _on_notice(self, connection: Any, notice: Any) -> None:  # noqa: ANN401
+    def _on_notice(self, connection: Any, notice: Any) -> None:  # noqa: ANN401 -- asyncpg has no types
         """After `pg_cancel_backend`, a commit that the standby lacks succeeds with a mere warning."""
         if notice.server_source_function == "SyncRepWaitForLSN":
             self._unreplicated.add(connection)
 
-    async def _connect_to_any(self, address: Address) -> Any:  # noqa: ANN401
+    async def _connect_to_any(self, address: Address) -> Any:  # noqa: ANN401 -- asyncpg has no types
         async with asyncio.timeout(self._connect_s):
             return await self._connect(target_session_attrs="any", **address._asdict())
 
-    async def _connect(self, **options: object) -> Any:  # noqa: ANN401
+    async def _connect(self, **options: object) -> Any:  # noqa: ANN401 -- asyncpg has no types
         """Open a connection. Some poolers reject its settings, and others accept them and do not apply them."""
         if not self._is_pooled:
             connection: Any = None
@@ -326,7 +326,7 @@ class Database:
             self._is_pooled = True
         return await self._open(statement_cache_size=0, **options)
 
-    async def _open(self, **options: object) -> Any:  # noqa: ANN401
+    async def _open(self, **options: object) -> Any:  # noqa: ANN401 -- asyncpg has no types
         """Log in. If the password has two readings, remember the one that the server accepts."""
         password = self._password
         try:
@@ -339,7 +339,7 @@ class Database:
         self._password = self._url.libpq_password
         return connection
 
-    async def _log_in(self, **options: object) -> Any:  # noqa: ANN401
+    async def _log_in(self, **options: object) -> Any:  # noqa: ANN401 -- asyncpg has no types
         try:
             return await self._driver.connect(self._url.for_driver(), **options)
         except self._driver.PostgresError as error:
@@ -389,7 +389,7 @@ class Database:
         return f"PostgreSQL at {self.address} {what}: {reason}"
 
 
-async def _run(connection: Any, sql: str, values: tuple[object, ...]) -> list[Any]:  # noqa: ANN401
+async def _run(connection: Any, sql: str, values: tuple[object, ...]) -> list[Any]:  # noqa: ANN401 -- asyncpg has no types
     rows: list[Any] = []
     if values:
         rows = await connection.fetch(sql, *values)
