@@ -22,7 +22,7 @@ ROOT: Final = Path(__file__).parents[2]
 sys.path.insert(0, str(ROOT))
 
 import flink_managers  # noqa: E402 -- all need the path above
-import patroni_failover  # noqa: E402 -- these need the path above
+import patroni_failover  # noqa: E402
 import spark_masters  # noqa: E402
 import spark_parquet  # noqa: E402
 from bench.peers import SynodCell  # noqa: E402
