@@ -113,6 +113,7 @@ def test_a_slow_writer_blocks_no_reader_even_in_its_turn():
     async def script(bank):
         bank.keep_calling("reader", checking("a", 0), every_s=0.25, at=[0])
         bank.keep_calling("writer", deposit("a", seconds=8), at=[0])
+        await asyncio.sleep(1)  # simulated: the writer has read, and is far from its commit
         await bank.once("rival", deposit("a"), at=1)
         await bank.stop()
         bank.keep_calling("reader", checking("a", 0), every_s=0.25, at=[0])

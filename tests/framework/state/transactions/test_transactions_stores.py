@@ -226,7 +226,7 @@ async def test_a_validation_never_has_an_unknown_outcome(store, monkeypatch):
     await commit(None, None, EMPTY)
     with monkeypatch.context() as patch:
         inner = store.store
-        patch.setattr(*(inner.cell, "submit") if isinstance(inner, CellStore) else (inner.rows.database, "write"), fail)
+        patch.setattr(*(inner.cell, "submit") if isinstance(inner, CellStore) else (inner.rows.database, "_send"), fail)
         with pytest.raises(NotApplied, match="could not be read") as raised:
             await commit(None, None, EMPTY)
     assert not isinstance(raised.value, Conflict)
