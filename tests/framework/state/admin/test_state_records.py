@@ -212,6 +212,7 @@ def test_an_import_is_checked_as_a_whole_before_its_first_commit(options, is_liv
             (user(2, id=6), "/users/2 and /users/6 would have the same value"),
             (user(1, id=6), "/users/1 and /users/6 would have the same value"),
             (user(6, plan=None), "/users/6 does not fit User"),
+            (user(6, plan=None), "Nothing was changed." if is_live else "Correct that line."),
             (user(1, plan="pro"), "add --overwrite"),
         ):
             assert why in state("--import", "-", stdin=lines(*new, last), code=2).stderr

@@ -97,9 +97,8 @@ async def import_live(
         async for row, old in admin.progress.each("comparing keys", [*pairs])
         if old == EMPTY or digest_of(row.value) != digest_of(old) or (overwrite and row.expires_at)
     ]
-    same: set[str] = (
-        set()
-    )  # an instance completes and normalizes a record, which must not keep an import from being repeated
+    # An instance completes and normalizes a record, which must not keep an import from being repeated.
+    same: set[str] = set()
     for batch in _batches([one for one in changes if one.old != EMPTY and not (overwrite and one.expires_at)]):
         edits = [*map(_edit_of, batch)]
         same.update((await submit_edit(admin.locator.cell, admin.name, edits, by=by, is_comparison=True)).same)

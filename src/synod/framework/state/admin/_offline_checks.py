@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from synod.base import UserError
 from synod.formats.state import ModelSchema
@@ -14,6 +14,11 @@ from synod.framework.state.location import Locator, checker_of, pattern_of, read
 from ._members import distinct_warnings, review_members
 
 _Claim = tuple[tuple[str, ...], tuple[str, ...]]
+
+_IMPORT_CURE: Final = (
+    " Correct that line. Only if the file is a complete export for the model of a new release, run --delete first, which "
+    "deletes all keys of the service."
+)
 
 
 class KeyChange(NamedTuple):
@@ -51,7 +56,7 @@ async def check_offline(
             check = checker_of(model, trusts_code=is_import) if own else None
             async for key, _old, new, _ in progress.each("checking records", own):
                 if check and new != EMPTY and (reason := check(key, new) or _other_id(model, key, new)):
-                    cure = " For the model of a new release, --delete the state first." * (is_import and model.is_table)
+                    cure = _IMPORT_CURE if is_import and model.is_table else ""
                     raise UserError(f"the state of {key} does not fit {model.model}: {reason}. {UNCHANGED}{cure}")
         except UserError as error:
             if model.is_table or not is_import:

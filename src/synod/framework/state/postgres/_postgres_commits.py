@@ -162,9 +162,8 @@ class PostgresCommits:
         """Raise `Unavailable` unless the responses in these slots would survive a failover."""
         if found := {id_of(slot.path): slot.version for slot in slots if slot.version is not None}:
             try:
-                if len(await self._database.write(_HAS_RESPONSES, self._name, [*found], [*found.values()])) == len(
-                    found
-                ):
+                locked = await self._database.write(_HAS_RESPONSES, self._name, [*found], [*found.values()])
+                if len(locked) == len(found):
                     return
                 reason = "its response has just changed"
             except SynodError as error:

@@ -171,7 +171,7 @@ def state(
     run it again. A long export, import or move reports its progress on standard error.
 
     --set, --edit, --restore and --delete with KEY print the difference, and change nothing if the key has changed since
-      they read it. On a terminal, they ask first. Otherwise, only --restore needs --yes or --expect.
+      they read it. On a terminal, all but --edit ask first. Otherwise, only --restore needs --yes or --expect.
 
     --calls lists the earliest 20 calls of each status. A call is failing if an attempt has failed, and overdue if it
       was due more than 60 seconds ago.
