@@ -265,8 +265,8 @@ class Item(BaseModel):
 
 
 @pytest.mark.parametrize("kind", ["quick", "slow", "giving up"])
-async def test_a_popular_record_is_overloaded_only_if_its_transactions_suffer(tmp_path, monkeypatch, caplog, kind):
-    monkeypatch.setattr(_contention, "_SUFFERING_S", 0.0 if kind == "slow" else 600.0)
+async def test_a_popular_record_is_overloaded_only_if_its_transactions_are_delayed(tmp_path, monkeypatch, caplog, kind):
+    monkeypatch.setattr(_contention, "_DELAYED_S", 0.0 if kind == "slow" else 600.0)
     monkeypatch.setattr(_contention, "_SLOW_S", 0.0 if kind == "slow" else 600.0)
     monkeypatch.setattr(_contended_keys, "DELAYS_APART", 0)
     monkeypatch.setattr(_contention, "LOSSES_MAX", 0 if kind == "giving up" else 100)

@@ -1,7 +1,7 @@
 """Counts contention by key, and notices the keys that are overloaded. Writes that meet no contention never get here.
 
-A popular key whose writes wait briefly or restart now and then is only *contended*. A key is *overloaded* once five writes
-have *suffered* from it within a minute: they were refused, or have lost seconds to restarts. That is logged once, and
+A popular key whose writes wait briefly or restart now and then is only *contended*. A key is *overloaded* after five
+*incidents* within a minute: writes that were refused, or have lost seconds to restarts. That is logged once, and
 remembered until it has not happened again for ten minutes, so that an operator who arrives after the rush still finds it.
 
 One pause of the database delays all transactions of a healthy key, too. So delays that come together count as one, and
@@ -26,13 +26,13 @@ KEYS_MAX: Final = 1_000
 PERIOD: Final = 300 * SECOND
 """The counts cover the current period and the one before."""
 
-SUFFERERS: Final = 5
-SUFFERING_WINDOW: Final = 60 * SECOND
+INCIDENTS: Final = 5
+INCIDENT_WINDOW: Final = 60 * SECOND
 OVERLOAD_KEPT: Final = 600 * SECOND
 
 DELAYS_APART: Final = 2 * SECOND
 PROGRESS_WAITS: Final = 50
-"""A key makes progress if so many writes have had their turn between the first and the last of five sufferers."""
+"""A key makes progress if so many writes have had their turn between the first and the last of five incidents."""
 
 WARNINGS_MAX: Final = 20
 """The overloaded keys that are remembered. This also limits the log while all keys are slow."""
@@ -43,7 +43,7 @@ class _Counts:
     waits: int = 0
     restarts: int = 0
     refusals: int = 0
-    sufferers: tuple[tuple[Micros, int], ...] = ()  # when, and `waits` at that time
+    incidents: tuple[tuple[Micros, int], ...] = ()  # when, and `waits` at that time
 
 
 class ContendedKeys:
@@ -67,11 +67,11 @@ class ContendedKeys:
         counts.waits += waits
         counts.restarts += restarts
         counts.refusals += refusals
-        if refusals or (is_delayed and (not counts.sufferers or now - counts.sufferers[-1][0] >= DELAYS_APART)):
-            counts.sufferers = (*counts.sufferers[1 - SUFFERERS :], (now, counts.waits))
-            then, waits_then = counts.sufferers[0]
+        if refusals or (is_delayed and (not counts.incidents or now - counts.incidents[-1][0] >= DELAYS_APART)):
+            counts.incidents = (*counts.incidents[1 - INCIDENTS :], (now, counts.waits))
+            then, waits_then = counts.incidents[0]
             is_stuck = refusals or counts.waits - waits_then < PROGRESS_WAITS
-            if len(counts.sufferers) == SUFFERERS and now - then <= SUFFERING_WINDOW and is_stuck:
+            if len(counts.incidents) == INCIDENTS and now - then <= INCIDENT_WINDOW and is_stuck:
                 self._note_overload(key, now)
 
     def _advance(self) -> Micros:

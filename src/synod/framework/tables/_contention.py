@@ -38,8 +38,8 @@ _SLOW_S: Final = 0.25
 _SETTLING: Final = 0.1
 """A slow handler begins its turn this share of its duration late, so that the commits in flight have arrived."""
 
-_SUFFERING_S: Final = 2.0
-"""A transaction that has lost this much time suffers from its key (see `ContendedKeys`), unless it has only stood in a line of
+_DELAYED_S: Final = 2.0
+"""A transaction that has lost this much time is delayed by its key (see `ContendedKeys`), unless it has only stood in a line of
 quick handlers, which moves."""
 
 _GROUP_MAX: Final = 8
@@ -99,8 +99,8 @@ class Contention:
     _items: Items = frozenset()
     _writes: Collection[str] = ()
     _give_up_at = _settle_s = 0.0
-    _lost_to = ""  # the key of the latest loss, if the transaction may suffer from it
-    _has_suffered = False
+    _lost_to = ""  # the key of the latest loss, if that key may be delaying the transaction
+    _is_delayed = False
 
     def __init__(self, popularity: Popularity) -> None:
         self._popularity, self._turns = popularity, popularity.turns
@@ -118,8 +118,8 @@ class Contention:
             if self._settle_s:
                 await asyncio.sleep(self._settle_s)
         self._began = self._popularity.now()
-        if self._lost_to and not self._has_suffered and self._began - self._first_began >= _SUFFERING_S:
-            self._has_suffered = True
+        if self._lost_to and not self._is_delayed and self._began - self._first_began >= _DELAYED_S:
+            self._is_delayed = True
             self._popularity.contended.note(self._lost_to, is_delayed=True)
 
     async def before_read(self, key: str) -> None:
