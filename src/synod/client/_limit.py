@@ -132,6 +132,10 @@ class Limit:
     In any T seconds, the processes together take at most `rate * T + burst` permits. Each process serves its callers in
     order of arrival, usually without a round trip to the cell.
 
+    A process that wants less than an equal share gets all that it wants, and the other processes divide the rest
+    equally. Permits that were given back do not count toward the bound. The total can exceed the bound while a process
+    continues without the cell, as `without_cell` allows by default.
+
     The processes may use less than the limit. A killed process keeps its share for ten seconds, while a process that
     closes its client releases its share immediately. Calls with `timeout=0` use less of the limit than calls that wait.
 

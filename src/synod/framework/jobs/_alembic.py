@@ -46,6 +46,9 @@ def migrate_once(
     a revision that this release does not know, the function logs a warning and migrates nothing. Calls to
     `fileConfig` in `env.py` are ignored, so your logging configuration stays as it is.
 
+    The database decides what is missing, so a database that was recreated or restored is migrated again. A process that
+    loses the lock starts no further migration, but a statement that is already running is not interrupted.
+
     Example:
         ```python
         @contextlib.asynccontextmanager

@@ -102,6 +102,14 @@ def cron(
     and Quartz's `?`. An expression is rejected if it is ambiguous or would differ between processes, and the error
     says what to write instead.
 
+    When daylight saving time starts, a run in the skipped hour starts right after that hour. When it ends, a run in the
+    repeated hour executes once. An expression with `*` or `*/n` in the minute or hour field follows elapsed time
+    instead, as it does in cron.
+
+    A new job, or a job whose schedule you changed, first runs at its next scheduled time. A run that becomes due while
+    the previous run is in progress is skipped, except that `missed="all"` executes it afterward. A run fails if the
+    function raises an exception, or calls `sys.exit` with an error.
+
     The function may be sync or async. If it takes an argument, it receives a `JobRun`.
 
     Example:
@@ -152,6 +160,9 @@ def every(
 
     The scheduled times are the multiples of the period since 1970, shifted by an amount derived from the job's name.
     All processes therefore agree on the times, regardless of when they started.
+
+    A new job, or a job whose period you changed, first runs at its next scheduled time. A run that becomes due while
+    the previous run is in progress is skipped, except that `missed="all"` executes it afterward.
 
     The function may be sync or async. If it takes an argument, it receives a `JobRun`.
 

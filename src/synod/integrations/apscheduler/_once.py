@@ -82,6 +82,13 @@ class Once(BaseExecutor):
     10 s of adding the job, every process is assumed to make the same request at startup, and the interval still
     applies. A run that is skipped for that reason also logs a warning.
 
+    Use `synod.once` for startup work. With `next_run_time=now` in `add_job`, a `cron` job runs in every process that
+    starts.
+
+    A run that becomes due during a run in any process is skipped, regardless of `max_instances`. For async jobs, use
+    `AsyncIOScheduler` with `Once(AsyncIOExecutor())`. A process that is disconnected from the cell cancels an async job
+    before it loses its claim on the run. A sync job cannot be canceled, so it can overlap with the next run.
+
     Each job needs an `id` in `add_job`, or a function that no other job uses, so that the processes can identify it.
     Otherwise the job does not run, and an error is logged when you add it. An `id` of 32 hex digits may be mistaken for
     one that APScheduler generated, so give it a prefix.

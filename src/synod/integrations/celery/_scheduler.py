@@ -58,6 +58,9 @@ class Scheduler(beat.Scheduler):
     A new `timezone` does not count as a new schedule. If an entry's time has already passed in the new zone, the
     entry may be sent immediately.
 
+    The leader logs `beat is now the leader`. It lets another beat lead if it cannot reach the broker, or if its clock is
+    more than a minute ahead of the cell's clock.
+
     Instead of `-S synod`, you can set `beat_scheduler = "synod"`, which also applies to `celery worker -B`. Beat
     exits if no cell is configured.
 

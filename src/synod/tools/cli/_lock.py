@@ -60,6 +60,13 @@ def lock(
     daemon that clears its environment is not found, and keeps running. To start a service that should outlive the
     lock, run `env -u SYNOD_LOCK_RUNS setsid -f COMMAND`.
 
+    The command is also stopped if synod itself is killed. synod cannot stop work that the command hands to `docker run`,
+    `ssh`, `systemd-run` or `at`. It cannot stop a command under sudo either, so put sudo before synod.
+
+    With --try and --at-least, a short command that all hosts start at the same time runs only once, provided that their
+    clocks differ by less than --at-least. The lock also excludes `cell.lock` and kazoo's lock on the same path, but not
+    Curator's lock.
+
     Example: synod lock --timeout 30 /locks/backup -- ./backup.sh
     """
     words = words_of(command, "synod lock", "PATH")

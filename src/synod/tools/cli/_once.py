@@ -86,6 +86,12 @@ def once(
     With --within, this host runs nothing and exits with code 3 if its clock differs from the cell's by more than the
     period, or by more than 60 s if the period is shorter.
 
+    If the command is not installed on this host, the exit code is 127, and another host may run it. If a host crashes
+    during the run, a waiting host runs the command with --revision. With --within, the run is not repeated.
+
+    The job's name is the command line, and every client that can read the cell sees it. Pass --name if the command
+    contains a secret, or contains the revision.
+
     Example: synod once --revision "$(git rev-parse HEAD)" -- ./migrate.sh
     """
     words = words_of(command, "synod once", "COMMAND")
