@@ -61,6 +61,7 @@ class CellClock:
 
         Jobs that become due start immediately. A run that is now later than its job's `late` limit (one hour by
         default) is skipped.
+        Timers become due too. If a due timer sends another timer, that timer's delay starts at the new time.
 
         Args:
             days: Days to add.
@@ -73,6 +74,8 @@ class CellClock:
 
     def move_to(self, at: datetime | time) -> None:
         """Set the clock. Jobs that are due at that time start immediately.
+
+        A job never runs for a time before it was created. To test a date in the past, move the clock first.
 
         Args:
             at: A `datetime` with a time zone, or a `time`. A `time` means its next occurrence, in UTC unless it has a
