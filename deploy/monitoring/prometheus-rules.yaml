@@ -53,7 +53,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The last backup of the cell is {{ $value | humanizeDuration }} old.
-          description: Check the log of the scheduled `synod backup`.
+          description: Check the logs of the machines that run with `--backups`, or of the scheduled `synod backup`.
       - alert: SynodNoBackup
         expr: max by (job, cell) (synod_backup_last_timestamp_seconds) == 0
         for: 26h

@@ -66,7 +66,8 @@ def test_a_lock_shows_its_holder_and_waiters_and_can_be_broken(cell):
         )
         assert f"holds  <b>import</b> {socket.gethostname().partition('.')[0]}:{os.getpid()}" in shown
         done = typed("locks", "/locks/a", "--break", "--why", "hangs\nforged", cell=cell.hosts)
-        assert (done.returncode, done.stdout.splitlines()[0]) == (0, "no client holds this lock"), done
+        assert done.returncode == 0, done
+        assert done.stdout.startswith("broke the lock at /locks/a. Its state is now:\nno client holds this lock\n")
         wait_for(lambda: not lock.is_valid, "the holder hears of it")
         with pytest.raises(synod.LockLost):
             lock.check()

@@ -94,7 +94,7 @@ async def test_locks_are_shown_to_every_login_and_broken_by_operators(tmp_path) 
                 assert done.returncode == 1
                 assert "nothing was changed" in sentence(done.stderr).lower()
             said = (await machine.types("admin", "locks", "/locks/own", "--break")).stdout
-            assert said.startswith("no client holds this lock\npreviously: ")
+            assert said.partition("\n")[2].startswith("no client holds this lock\npreviously: ")
 
 
 async def test_a_login_that_does_not_fit_is_named(tmp_path) -> None:

@@ -112,7 +112,16 @@ def test_a_backup_is_taken_and_recorded_with_the_secret(login: dict[str, str], t
 def test_another_secret_is_refused_with_the_cure(login: dict[str, str]) -> None:
     done = synod("status", environment={**login, "SYNOD_SECRET": Secret.new(0).reveal()})
     assert done.returncode != 0
-    assert "the same SYNOD_SECRET. Otherwise, copy" in done.stdout + done.stderr
+    assert done.stdout.count("does not use your secret. Set SYNOD_SECRET") == 1
+    assert "ca.pem" not in done.stdout + done.stderr
+
+
+def test_a_user_for_prometheus_gets_advice_that_prometheus_can_follow(login: dict[str, str], tmp_path: Path) -> None:
+    for command in (("add", "--metrics-only"), ("renew",)):
+        done = synod("user", *command, "prometheus", "--out", "prometheus.toml", environment=login, cwd=tmp_path)
+        assert done.returncode == 0, done
+        assert "password_file" in done.stderr
+        assert "SYNOD_CONFIG" not in done.stderr
 
 
 @pytest.mark.parametrize(("command", "file"), [("user add shop", "shop.toml"), ("certs user app", "app/client.toml")])

@@ -31,7 +31,7 @@ def machines(cell: CellView, seen: Observations) -> Iterator[Finding]:
             "note",
             "restore-left-over",
             "",
-            ["The machine of replica {0} still runs with --restore", listed(restoring)],
+            ["The machines of these replicas still run with --restore: {0}", listed(restoring)],
             [["If all machines start with empty directories, they roll the cell back to that backup."]],
             [["Remove --restore from the command once the cell runs."]],
         )

@@ -41,6 +41,8 @@ def locks(
         validate_path(path)
     if breaks:
         _break(cell, path or "", why, timeout)
+        if not as_json:
+            print(f"broke the lock at {printable(path or '')}. Its state is now:")
     show(
         partial(fetch_locks, cell, path=path or "", find=find, timeout=timeout),
         lambda found: locks_text(found, path or "", finds=bool(find)),

@@ -21,12 +21,19 @@ def reload_service(pid: int, timeout: float) -> None:
 
     Example: synod reload 4100
     """
+    warnings: list[str] = []
+
+    def warn(text: str) -> None:
+        warnings.append(text)
+        click.echo(f"warning: {text}", err=True)
+
     try:
-        failure = request_reload(pid, timeout, lambda text: click.echo(f"warning: {text}", err=True))
+        failure = request_reload(pid, timeout, warn)
     except TimeoutError:
         print_error(f"the restart has not finished after {timeout:g} s, and continues. See the log of `synod run`.")
         raise SystemExit(1) from None
     if failure is not None:
-        print_error(f"the restart failed: {failure}. See the log of `synod run`.")
+        hint = "The last warning above may give the cause. Otherwise, see" if warnings else "See"
+        print_error(f"the restart failed: {failure}. {hint} the log of `synod run`.")
         raise SystemExit(1)
     click.echo("all instances were restarted")

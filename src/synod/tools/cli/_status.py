@@ -26,6 +26,7 @@ from typing import Final
 import click
 
 from synod.admin import Election, Probe, SiteStatus, silent_members, site_age, site_state, sites_of
+from synod.client import find_credentials
 from synod.tools.common import DONE, UNAVAILABLE, format_duration
 
 from ._options import Command, cell_options, flag
@@ -110,7 +111,8 @@ def show_status(hosts: str, *, timeout: float, as_json: bool, details: bool = Fa
         print_json({"serving": serving, "leader": leader, "replicas": rows, "silent": silent, "sites": sites})
     else:
         width = _width()
-        sys.stdout.write("".join(f"{line}\n" for line in table(rows, width, bold=sys.stdout.isatty())))
+        shown = [_tls_row(one, hosts) if one.failure == "tls" else row for one, row in zip(probes, rows, strict=True)]
+        sys.stdout.write("".join(f"{line}\n" for line in table(shown, width, bold=sys.stdout.isatty())))
         if details:
             sys.stdout.write("".join(f"{line}\n" for line in ("", *details_table(answered))))
         sys.stdout.write(
@@ -121,6 +123,14 @@ def show_status(hosts: str, *, timeout: float, as_json: bool, details: bool = Fa
     if all(row["state"] == UNREACHABLE for row in rows):
         print_error(f"no replica of {hosts} responds. Is the cell running? {CELL_OPTION_HINT}")
     return DONE if serving else UNAVAILABLE
+
+
+def _tls_row(probe: Probe, hosts: str) -> FailedRow:
+    """Return the table's row for a failed handshake, whose reason is too long for a column."""
+    reason = probe.reason
+    if "ca.pem did not sign" in reason and find_credentials(hosts).is_from_secret:
+        reason = "the replica does not use your secret. Set SYNOD_SECRET or SYNOD_SECRET_FILE to the cell's secret"
+    return FailedRow(address=str(probe.address), state="TLS failed", reason=f"TLS failed: {reason}")
 
 
 def _explanations(probes: list[Probe]) -> list[str]:
@@ -164,7 +174,7 @@ def table(rows: list[Row | FailedRow], width: int, *, bold: bool = False, now: f
         lines.append("the certificates never expire")
     elif ends:
         lines.append(f"the earliest certificate expires on {time.strftime('%Y-%m-%d', time.gmtime(min(ends) // 1000))}")
-    lines += [row["reason"] for row in rows if "reason" in row]
+    lines += dict.fromkeys(row["reason"] for row in rows if "reason" in row)
     for member in silent_members(answered):
         heard = ", ".join(map(str, member["connected_to"]))
         noun, verb = ("replicas", "are") if len(member["connected_to"]) > 1 else ("replica", "is")

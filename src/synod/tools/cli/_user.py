@@ -209,6 +209,7 @@ def add(name: str, out: str | None, hosts: str, timeout: float, asked: Asked | N
                 ) from None
 
     _write_login(name, token, authorities, out, hosts, timeout, work)
+    _say_how_to_use(name, rights)
     if before is not None:
         sys.stderr.write(f"before it was removed, {name} had these rights: {before.describe()}\n")
     if rights is not None or before is not None:
@@ -260,9 +261,13 @@ def renew(name: str, out: str | None, hosts: str, timeout: float) -> None:
 
     token = secrets.token_urlsafe(32)
     authorities = _authorities(hosts)
+    rights: Rights | None = None
 
     async def work(cell: Cell) -> None:
+        nonlocal rights
         known, version = await _record(cell, name)
+        with contextlib.suppress(UserError):  # a renewal keeps rights that this version cannot read
+            rights = rights_of(name, known)
         previous = tokens_in(known)
         if token_hash(token.encode()) in previous:
             return  # the answer to the first attempt was lost
@@ -271,6 +276,7 @@ def renew(name: str, out: str | None, hosts: str, timeout: float) -> None:
         await cell.set(f"{USERS_PATH}/{name}", record, version=version)
 
     _write_login(name, token, authorities, out, hosts, timeout, work)
+    _say_how_to_use(name, rights)
 
 
 def remove(name: str, hosts: str, timeout: float) -> None:
@@ -453,4 +459,12 @@ def _write_login(
                 "are using."
             ) from failure
     print(path)
-    sys.stderr.write(f"copy this file to the machine where {name} runs, and point SYNOD_CONFIG to it\n")
+
+
+def _say_how_to_use(name: str, rights: Rights | None) -> None:
+    from synod.core.replica import METRICS
+
+    if rights is not None and rights.kind == METRICS:
+        sys.stderr.write("for Prometheus, save this file's `ca` as its ca_file, and `token` as its password_file\n")
+    else:
+        sys.stderr.write(f"copy this file to the machine where {name} runs, and point SYNOD_CONFIG to it\n")

@@ -181,9 +181,10 @@ class CellStore:
                 elif directory not in full:
                     full.add(directory)
                     _log.warning(
-                        "the state of %s is almost full: it has %s. At the limit, writes fail%s. Raise the limit: see "
+                        "the state of %s is %s: it has %s. At the limit, writes fail%s. Raise the limit: see "
                         "`synod state --help`.",
                         self.layout.name,
+                        "almost full" if percent < 100 else "full",
                         used,
                         " if ZooKeeper has enforceQuota=true" if self.cell.is_apache_zookeeper else "",
                     )

@@ -200,8 +200,8 @@ def _read(snapshot: Snapshot, reader: BackupReader, called: str, layout: Layout,
         raise NoNode(
             f"{called} has no state at {layout.root}. It was taken at "
             f"{datetime.fromtimestamp(taken_at).astimezone():%Y-%m-%d %H:%M:%S %Z}, which may be before the service's "
-            "first start. Use a later backup, or check the name, and the chroot in --cell. Its states are at: "
-            f"{printable(', '.join(sorted(roots))) or 'none'}."
+            "first start. Use a later backup, or check the name, and the chroot in --cell. "
+            + (f"Its states are at: {printable(', '.join(sorted(roots)))}." if roots else "It has no other state.")
         )
     location = Location.of(about[location_path]) if location_path in about else Location(CELL)
     if location is None:
