@@ -24,28 +24,34 @@ _CURE: Final = (
 )
 
 
-def must_await(function: Callable[P, Coroutine[Any, Any, R]]) -> Callable[P, Coroutine[Any, Any, R]]:
+def must_await(
+    function: Callable[P, Coroutine[Any, Any, R]], *, on_call: Callable[..., None] | None = None
+) -> Callable[P, Coroutine[Any, Any, R]]:
     """Make an `async def` function or method raise `UserError` when the truth of a call is tested before it is awaited.
 
-    The error names the function. For a `__call__` method, it uses the `__name__` of the object.
+    The error names the function. For a `__call__` method, it uses the `__name__` of the object. `on_call` gets each
+    `UnawaitedCall` with its positional arguments, so that a transaction can ask later whether the call was forgotten.
     """
-    return _CoroutineFunction(function)
+    return _CoroutineFunction(function, on_call)
 
 
 class _CoroutineFunction:
     """An `async def` function that returns an `UnawaitedCall`."""
 
-    __slots__ = ("__dict__", "__weakref__", "_function", "_is_call_method", "_name")
+    __slots__ = ("__dict__", "__weakref__", "_function", "_is_call_method", "_name", "_on_call")
 
-    def __init__(self, function: Callable[..., Any]) -> None:
-        self._function, self._name = function, function.__qualname__
+    def __init__(self, function: Callable[..., Any], on_call: Callable[..., None] | None) -> None:
+        self._function, self._name, self._on_call = function, function.__qualname__, on_call
         self._is_call_method = function.__name__ == "__call__"
         functools.update_wrapper(self, function)
 
     def __call__(self, /, *args: object, **kwargs: object) -> Any:  # noqa: ANN401 -- `must_await` restores the signature
         coroutine = self._function(*args, **kwargs)
         name = getattr(args[0], "__name__", self._name) if self._is_call_method else self._name
-        return UnawaitedCall(coroutine, name)
+        call = UnawaitedCall(coroutine, name)
+        if self._on_call is not None:
+            self._on_call(call, *args)
+        return call
 
     def __get__(self, instance: object, owner: type | None = None) -> Callable[..., Any]:
         return self if instance is None else MethodType(self, instance)
@@ -98,6 +104,10 @@ class UnawaitedCall:
         self._is_refused = True
         self._coroutine.close()  # which prevents Python's warning about the same mistake
         raise UserError(f"{self._name}() was tested for truth without being awaited, and did not run. {_CURE}")
+
+    def mistake(self) -> tuple[str, str] | None:
+        """Return the cause and the cure, unless the call has been awaited, scheduled or closed."""
+        return None if self._is_awaited() else (f"{self._name}() was never awaited, and did not run", _CURE)
 
     def _is_awaited(self) -> bool:
         """Return whether the call has started, or has a task in the running loop. Tasks of other loops are unknown."""

@@ -25,6 +25,8 @@ from ._schema import Schema
 from ._work import Level, Work
 
 if TYPE_CHECKING:
+    from synod.framework._must_await import UnawaitedCall
+
     from ._engine import Engine
 
 
@@ -87,6 +89,11 @@ class Catalog:
         """Return the transaction of the calling code, unless it has none or that has ended."""
         level = self.current.get()
         return level.enter() if isinstance(level, Level) and level.work.is_open else None
+
+    def expect(self, call: UnawaitedCall, *_arguments: object) -> None:
+        """Keep the transaction of the calling code from committing without this call."""
+        if isinstance(level := self.current.get(), Level) and level.work.is_open:
+            level.work.expected.append(call)
 
     def session(self) -> Work | Reading | None:
         """Return the transaction or the read request of the calling code."""

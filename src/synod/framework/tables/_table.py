@@ -6,7 +6,7 @@ import re
 from asyncio import get_running_loop
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar
 
 from synod.base import NotApplied, UserError
 from synod.framework._loops import on_loop
@@ -26,6 +26,7 @@ from ._work import Work
 if TYPE_CHECKING:
     from ._blocking import BlockingTable
 
+P = ParamSpec("P")
 T = TypeVar("T")
 R = TypeVar("R")
 
@@ -52,6 +53,11 @@ class RecordPage(Generic[T]):
 
     def __len__(self) -> int:
         return len(self.items)
+
+
+def _change(method: Callable[P, Coroutine[Any, Any, R]]) -> Callable[P, Coroutine[Any, Any, R]]:
+    """Like `must_await`, and the transaction fails if a call is never awaited."""
+    return must_await(method, on_call=lambda call, table, *_: table._catalog.expect(call))  # noqa: SLF001 -- a `Table`
 
 
 class Table(Generic[T]):
@@ -129,7 +135,7 @@ class Table(Generic[T]):
 
         return await self._run(get)
 
-    @must_await
+    @_change
     async def add(self, record: T, /) -> T:
         """Create a record. Later changes to the object in this transaction are saved too.
 
@@ -145,7 +151,7 @@ class Table(Generic[T]):
         """
         return await self._put(record, is_new=True)
 
-    @must_await
+    @_change
     async def put(self, record: T, /) -> T:
         """Create or replace a record. This also restarts its lifetime.
 
@@ -171,7 +177,7 @@ class Table(Generic[T]):
 
         return await self._run(put)
 
-    @must_await
+    @_change
     async def delete(self, /, *record_or_id: object) -> bool:
         """Delete a record, even if it no longer fits the model.
 

@@ -44,10 +44,15 @@ from ._test_clock import fixture_lifetimes
 from ._unique import Claim, claims_of, stored_claims, taken
 
 if TYPE_CHECKING:
+    from synod.framework._must_await import UnawaitedCall
+
     from ._engine import Engine, Writer
 
 _HOLDERS_MAX: Final = 1000
 """How many records that already share a unique value are considered."""
+
+_START_TURNS: Final = 5
+"""A call that was passed to a new task starts within so many turns of the event loop, even inside `wait_for` or `shield`."""
 
 
 class Level:
@@ -82,6 +87,7 @@ class Work:
     Attributes:
         refusal: the latest error of a table. Frameworks respond to it with a bare 500.
         failure: why the attempt must not commit, although its code may have caught an error.
+        expected: the calls of `add`, `put`, `delete` and declared functions. Without one of them, a commit would save a half.
         own: the key that the request holds, with its state. A record of that key is that state.
         other_changes: returns something that differs after a change through `synod.state()` or a keyed function.
     """
@@ -104,6 +110,7 @@ class Work:
         self.root = Level(self)
         writer.attempts += 1
         self.calls: list[StoredCall] = []
+        self.expected: list[UnawaitedCall] = []
         self._records: dict[str, Record] = {}
         self._searches: list[TableSearch] = []
         self._claimed: set[tuple[Schema, Claim]] = set()
@@ -295,7 +302,10 @@ class Work:
         """Whether a commit has anything to check or to send."""
         if self.is_committed is not None:
             return False
-        return bool(self._searches or self.calls or self.failure or self._records)
+        return bool(self._searches or self.calls or self.failure or self._records or self._forgotten())
+
+    def _forgotten(self) -> tuple[str, str] | None:
+        return next(filter(None, (call.mistake() for call in self.expected)), None)
 
     @property
     def has_changes(self) -> bool:
@@ -318,6 +328,7 @@ class Work:
     def discard(self) -> None:
         """Forget all changes. A commit then only checks what was read."""
         self.is_open, self._is_discarded, self.calls, self.failure = False, True, [], None
+        self.expected = []
 
     async def commit(self, commit: Commit | None = None) -> None:
         """Save the changes. `commit` has what the request saves apart from tables, and gets the rest.
@@ -337,6 +348,7 @@ class Work:
         for key, state in changes.items():
             reads.setdefault(key, self._records[key].seen)
             writes.setdefault(key, Seen(state))
+        await self._check_awaited()
         await self.check_unique(reads, writes)
         for key, record in self._records.items():
             if record.is_checked:
@@ -358,6 +370,13 @@ class Work:
                 record.note_saved(writes[key])
         if sent:
             await self.writer.note_sent(sent)
+
+    async def _check_awaited(self) -> None:
+        turns = 0
+        while (mistake := self._forgotten()) is not None:
+            if (turns := turns + 1) > _START_TURNS:
+                raise unsaved(UserError, *mistake)
+            await asyncio.sleep(0)
 
     def _check_one_use(self, commit: Commit, changes: Mapping[str, bytes]) -> None:
         """A borrowed key has a state of its own in the transaction, which its table does not see."""
@@ -402,7 +421,7 @@ class Work:
         for record in self._records.values() if is_committed else ():
             if record.value is not None and not (self.own and record.key == self.own[1].key):
                 (self.engine.unsaved.add if outer is None else outer.keep)(record.schema, record.value)
-        self._records, self._searches, self.calls, self.failure = {}, [], [], None
+        self._records, self._searches, self.calls, self.expected, self.failure = {}, [], [], [], None
         self.own = self.other_changes = None
         if self._ended is not None:
             self._ended.set()

@@ -140,7 +140,7 @@ def as_transaction(catalog: Catalog, function: Callable[..., Any]) -> Callable[.
         with _counted(catalog, name):
             return run_transaction_blocking(catalog, name, functools.partial(run_blocking, *args, **kwargs))
 
-    return must_await(call) if inspect.iscoroutinefunction(function) else call_blocking
+    return must_await(call, on_call=catalog.expect) if inspect.iscoroutinefunction(function) else call_blocking
 
 
 @contextlib.contextmanager
@@ -177,7 +177,7 @@ def as_task(catalog: Catalog, function: Callable[..., Any]) -> Callable[..., Any
         check()
         return function(*args, **kwargs)
 
-    return must_await(call) if inspect.iscoroutinefunction(function) else call_blocking
+    return must_await(call, on_call=catalog.expect) if inspect.iscoroutinefunction(function) else call_blocking
 
 
 def body_of(function: Callable[..., Any], app: object) -> Callable[..., Any]:
