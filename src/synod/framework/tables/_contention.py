@@ -162,7 +162,10 @@ class Contention:
         self._lost_to = collision.key if is_slow or self.losses > 2 else ""
         needs_turn = self.losses > 1 or self.ticket is not None
         if needs_turn and attempt_s > ATTEMPT_S_MAX:
-            advice = f"Others wait for a transaction only if it takes less than {ATTEMPT_S_MAX:g} s. Move slow work to a task."
+            advice = (
+                f"Others wait for a transaction only if it takes less than {ATTEMPT_S_MAX:g} s. Move slow work to a task, "
+                "and read whole tables outside a transaction."
+            )
             self._note(collision, refusals=1)
             raise unsaved(Unavailable, f"{collision.cause} while this transaction ran for {attempt_s:.1f} s", advice)
         self._note(collision, restarts=1)

@@ -65,7 +65,9 @@ class CallCodec:
         try:
             return _encode(arguments, self._argument)
         except Mismatch as error:
-            raise UserError(f"the arguments of {self._name} {_RULE}: {error}. The function was not called.") from None
+            raise UserError(
+                f"an argument does not fit {self._name}: {error}. The function was not called. Arguments {_RULE}."
+            ) from None
 
     def check_sent(self, members: Mapping[str, Any], key_names: Collection[str]) -> None:
         """Check the unconverted arguments of a stored call, which would fail only after its sender has saved.

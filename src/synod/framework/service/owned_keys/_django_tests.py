@@ -26,7 +26,7 @@ def django_test_keys(get_response: Callable[[Any], Any]) -> Callable[[Any], Any]
     middleware disables itself outside of tests.
 
     Requests also have their `Idempotency-Key`, but the middleware does not detect one that is reused for a different
-    request. It applies no time limits.
+    request. It applies no time limits. A view that uses `synod.state()` needs an ASGI test client instead.
 
     Example:
         ```python
