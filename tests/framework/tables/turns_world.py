@@ -55,7 +55,13 @@ class Instance:
             CALL.get().runs += 1
             return await handler(self)
 
-        self.transact = transact
+        @self.app.task
+        async def fail(name: str, seconds: float):
+            self.failures.append(name)
+            await asyncio.sleep(seconds)
+            raise ConnectionError("the provider is down")
+
+        self.transact, self.fail, self.failures = transact, fail, []
 
     async def account(self, name):
         return await self.accounts.get(name) or await self.accounts.add(Account(name))

@@ -66,7 +66,7 @@ class CallCodec:
             return _encode(arguments, self._argument)
         except Mismatch as error:
             raise UserError(
-                f"an argument does not fit {self._name}: {error}. The function was not called. Arguments {_RULE}."
+                f"the arguments of {self._name} are invalid: {error}. The function was not called. They {_RULE}."
             ) from None
 
     def check_sent(self, members: Mapping[str, Any], key_names: Collection[str]) -> None:

@@ -12,7 +12,8 @@ due before this instance last acquired keys.
 
 A thread cannot be cancelled, so a call stops excluding the others when it outlives its time limit.
 
-The counts change under the record's name, so that the deliverer can still postpone the call. Two processes may overwrite
+The counts change under the record's name, so that the deliverer can still postpone the call. A second deliverer has to wait
+for that, or the postponed call would keep the count of an attempt that is merely running. Two owners may still overwrite
 each other's count, which changes the number of attempts but never applies a call twice. Start with `Attempt.serve`.
 """
 
@@ -23,6 +24,7 @@ import contextlib
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
+from contextvars import Context
 from functools import partial
 from typing import Final
 
@@ -48,6 +50,9 @@ _SLOT_WAIT_S: Final = 2.0
 
 _RECORD_S: Final = 5.0
 """Maximum delay of a failure's response by its record."""
+
+_POSTPONE_S: Final = 5.0
+"""The time that a deliverer gets to postpone a failed call, which gives the call a new name."""
 
 _OVERRUN_CHECK_S: Final = 1.0
 """The time between two checks whether an isolated call has outlived its cancellation."""
@@ -79,6 +84,8 @@ class Attempts:
         self.isolation = Slots(1)
         self.survived: deque[str] = deque(maxlen=4 * CONCURRENCY)
         """The IDs of calls whose count of unfinished attempts could not be cleared, because of an outage."""
+        self.claims: dict[str, Attempt | None] = {}
+        """The running attempts by the name of their call. One that has just failed is None."""
         self._limits = limits
         self._slots: dict[str, Slots] = {}
         self._clock = clock_here()
@@ -150,8 +157,10 @@ class Attempt:
             else:
                 await send(message)
 
+        has_failed = True
         try:
             await self._write_with_slot(with_key, hold_failure)
+            has_failed = bool(failure)
             if failure:
                 await self._record_failure(failure[0]["status"], "the function has failed")
         except Problem as problem:
@@ -162,6 +171,7 @@ class Attempt:
             raise
         finally:
             self._end_isolation()  # only now, or the next call could end the process before this one has saved
+            self._release_claim(has_failed=has_failed)
         for message in failure:
             await send(message)
 
@@ -185,6 +195,8 @@ class Attempt:
 
     async def _admit(self) -> None:
         shared = self._shared
+        if shared.claims.setdefault(self._name, self) is not self:
+            raise Problem(423, "another instance is delivering this call")
         self._has_slot = self._slots.take()
         if not self._has_slot:
             raise _NoSlot(self._slots)
@@ -238,6 +250,16 @@ class Attempt:
         if self._is_isolated:
             self._is_isolated = False
             self._shared.isolation.release()
+
+    def _release_claim(self, *, has_failed: bool) -> None:
+        claims = self._shared.claims
+        if claims.get(self._name) is not self:
+            return
+        if has_failed and self._started_at is not None:
+            claims[self._name] = None  # which frees the arguments
+            asyncio.get_running_loop().call_later(_POSTPONE_S, claims.pop, self._name, context=Context())
+        else:
+            del claims[self._name]
 
     def _release_slot(self, run: Run) -> None:
         if self._has_slot:

@@ -75,7 +75,9 @@ async def _attempt(outbox: Outbox, call: StoredCall) -> SynodError | None:
     """Deliver a call, and return the last error if every attempt has failed."""
     fields = call.fields()
     attempts = (outbox.attempts.limits_of(fields.function).attempts if fields else None) or ATTEMPTS
-    for _ in range(attempts):
+    for number in range(attempts):
+        if number:
+            call = await _renamed(outbox, call)
         try:
             await outbox.deliver(call)
         except SynodError as error:
@@ -90,3 +92,11 @@ async def _attempt(outbox: Outbox, call: StoredCall) -> SynodError | None:
     if fields:
         failure.add_note(f"The stored call to {fields.to} failed {attempts} times, and remains stored.")
     return failure
+
+
+async def _renamed(outbox: Outbox, call: StoredCall) -> StoredCall:
+    """The owner of the key admits no second attempt under the same name right after a failure."""
+    for current in await outbox.calls.read([call.name]):
+        if await outbox.calls.replace(call.name, renamed := current.due_at(current.due_ms)):
+            return renamed
+    return call
