@@ -13,7 +13,6 @@ import contextlib
 import json
 import os
 import time
-from collections.abc import Sequence
 from typing import Any, Final
 
 from synod.base import NodeExists, NoNode
@@ -22,7 +21,7 @@ from synod.formats.state import Layout
 from synod.framework.service import Service
 from synod.framework.shards import ROOT, Run
 from synod.framework.state import state
-from synod.wire import Change, Check, SetData
+from synod.wire import Check, Multi, SetData
 
 from ._app import SERVICE, make_app
 
@@ -39,18 +38,17 @@ PAUSE_S_MAX: Final = 30.0
 def remove_guard() -> None:
     """Strip the conditions from every transaction that saves state: the key's owner, and the version that was loaded.
 
-    The framework has no option for this, so the client is patched. A save that its conditions reject is sent again
-    through `Cell.multi`.
+    The framework has no option for this, so the client is patched.
     """
-    multi, keys = Cell.multi, Layout(SERVICE).keys
+    submit, keys = Cell.submit, f"{Layout(SERVICE).keys}/"
 
-    async def unguarded(cell: Cell, changes: Sequence[Change], **options: Any) -> Any:  # noqa: ANN401 - passed on
-        if any(change.path.startswith(f"{keys}/") for change in changes):
-            writes = [change for change in changes if not isinstance(change, Check)]
-            changes = [SetData(one.path, one.data) if isinstance(one, SetData) else one for one in writes]
-        return await multi(cell, changes, **options)
+    def unguarded(cell: Cell, request: Any, *args: Any, **options: Any) -> Any:  # noqa: ANN401 - passed on
+        if isinstance(request, Multi) and any(change.path.startswith(keys) for change in request.changes):
+            writes = [change for change in request.changes if not isinstance(change, Check)]
+            request = Multi(tuple(SetData(one.path, one.data) if isinstance(one, SetData) else one for one in writes))
+        return submit(cell, request, *args, **options)
 
-    Cell.multi = unguarded  # type: ignore[method-assign, assignment]
+    Cell.submit = unguarded  # type: ignore[method-assign, assignment]
 
 
 async def pause(run: Run) -> None:
