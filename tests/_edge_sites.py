@@ -184,10 +184,23 @@ class Place:
         assert self.process.wait(PATIENCE_S) == 0, self.log.read_text()
 
     def kill(self) -> None:
-        """The kernel then ends its children."""
-        if self.process is not None:
-            self.process.kill()
-            self.process.wait()
+        """The kernel then ends its children. Wait for them, because a replica would rescue its data if that were deleted."""
+        if self.process is None or self.process.poll() is not None:
+            return
+        lists = Path(f"/proc/{self.process.pid}/task").glob("*/children")
+        children = [pid for path in lists for pid in _read(path).split()]
+        self.process.kill()
+        self.process.wait()
+        for pid in children:
+            wait_for(lambda pid=pid: not _read(Path(f"/proc/{pid}/cmdline")), f"the end of {pid}", PATIENCE_S)
+
+
+def _read(path: Path) -> str:
+    """Return a file of a process, which is empty once the process has ended."""
+    try:
+        return path.read_text()
+    except OSError:
+        return ""
 
 
 class Site(Place):

@@ -142,6 +142,7 @@ def test_a_write_at_any_moment_of_a_cut_fails_in_time_and_tells_the_truth(body: 
             await asyncio.sleep(max(-cut_after_s, 0))
             response = await edge.ask("/items/tea/brief", body=body)
             assert response.took_s - max(cut_after_s, 0) < LIMIT_S
+            await asyncio.sleep(max(cut_after_s + 0.01 - response.took_s, 0))  # the response may precede the cut
             edge.mend()
             await asyncio.sleep(16 if body else 4)  # until no connection of before the cut is left
             if response.status != 200:
