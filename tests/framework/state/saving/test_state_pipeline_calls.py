@@ -24,6 +24,7 @@ async def test_calls_share_commits_and_a_duplicate_does_not_run(options, commits
         assert outcomes(await commits.release()) == [200] * 3
         calls = await world.pending()
         await commits.hold(*map(world.outbox.deliver, calls))
+        world.outbox.attempts.claims.clear()  # as if these deliveries had been canceled, while their commit goes on
         commits.start(*map(world.outbox.deliver, calls))
         await world.pending()
         assert await commits.release() == [None] * 6
