@@ -87,6 +87,7 @@ class Bank:
         outbox = self.service._instance.stateful.outbox
         [call] = await outbox.calls.read(await outbox.calls.names())
         try:
+            outbox.attempts.claims.clear()  # the call is not postponed between these attempts
             await outbox.deliver(call)
         except synod.SynodError:
             return False

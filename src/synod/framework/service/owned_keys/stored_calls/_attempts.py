@@ -257,7 +257,7 @@ class Attempt:
             return
         if has_failed and self._started_at is not None:
             claims[self._name] = None  # which frees the arguments
-            asyncio.get_running_loop().call_later(_POSTPONE_S, claims.pop, self._name, context=Context())
+            asyncio.get_running_loop().call_later(_POSTPONE_S, claims.pop, self._name, None, context=Context())
         else:
             del claims[self._name]
 

@@ -77,7 +77,9 @@ async def _attempt(outbox: Outbox, call: StoredCall) -> SynodError | None:
     attempts = (outbox.attempts.limits_of(fields.function).attempts if fields else None) or ATTEMPTS
     for number in range(attempts):
         if number:
-            call = await _renamed(outbox, call)
+            if (renamed := await _renamed(outbox, call)) is None:
+                return None
+            call = renamed
         try:
             await outbox.deliver(call)
         except SynodError as error:
@@ -94,9 +96,9 @@ async def _attempt(outbox: Outbox, call: StoredCall) -> SynodError | None:
     return failure
 
 
-async def _renamed(outbox: Outbox, call: StoredCall) -> StoredCall:
-    """The owner of the key admits no second attempt under the same name right after a failure."""
+async def _renamed(outbox: Outbox, call: StoredCall) -> StoredCall | None:
+    """Return None if the call is gone. Right after a failure, its key's owner admits no attempt under the same name."""
     for current in await outbox.calls.read([call.name]):
         if await outbox.calls.replace(call.name, renamed := current.due_at(current.due_ms)):
             return renamed
-    return call
+    return None
