@@ -125,7 +125,7 @@ def test_a_machine_of_version_0_3_0_holds_back_votes_and_does_not_stop_the_cell(
     def start_old() -> None:
         with monkeypatch.context() as patch:
             old = partial(clean_environment, PYTHONPATH=str(machines.path / "old"))
-            patch.setattr("machine.test_machine_processes.clean_environment", old)
+            patch.setattr("machine.machine_processes.clean_environment", old)
             machines.start(0, listed="0")
         machines.ready(0)
         for number in (1, 2):
