@@ -57,7 +57,7 @@ class RecordPage(Generic[T]):
 
 def _change(method: Callable[P, Coroutine[Any, Any, R]]) -> Callable[P, Coroutine[Any, Any, R]]:
     """Like `must_await`, and the transaction fails if a call is never awaited."""
-    return must_await(method, on_call=lambda call, table, *_: table._catalog.expect(call))  # noqa: SLF001 -- a `Table`
+    return must_await(method, on_call=lambda call, table, *_: table._catalog.expect(call))  # noqa: SLF001 -- it is `self`
 
 
 class Table(Generic[T]):

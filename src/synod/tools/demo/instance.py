@@ -48,7 +48,7 @@ def remove_guard() -> None:
             request = Multi(tuple(SetData(one.path, one.data) if isinstance(one, SetData) else one for one in writes))
         return submit(cell, request, *args, **options)
 
-    Cell.submit = unguarded  # type: ignore[method-assign, assignment]
+    Cell.submit = unguarded  # type: ignore[method-assign, assignment]  # the patch is the purpose
 
 
 async def pause(run: Run) -> None:
