@@ -7,6 +7,7 @@ import random
 import re
 import shutil
 import signal
+import subprocess
 import time
 from pathlib import Path
 
@@ -157,6 +158,32 @@ def test_the_secret_is_rotated_in_three_deploys(machines: Machines) -> None:
     machines.secret = new
     assert machines.members().cell.id == old.cell_id
     assert "value" in machines.command("get", "/kept")
+
+
+@pytest.mark.thorough
+def test_a_token_of_a_leaked_secret_ends_with_the_second_renewal(machines: Machines) -> None:
+    """A new secret revokes no token, and the new CA's certificate is public."""
+    machines.begin()
+    stolen, renewed = machines.path / "stolen.toml", machines.path / "app.toml"
+    machines.command("user", "add", "app", "--out", str(stolen))
+    token = re.search(r"(?m)^token = .*", stolen.read_text())[0]
+    machines.stop(0, 1, 2)
+    leaked = machines.secret
+    machines.secret = Secret.parse(synod("secret", "--new-cell-within", "never").stdout.strip())
+    for number in range(3):
+        machines.start(number)
+    machines.ready(0, 1, 2)
+    assert machines.members().cell.id == leaked.cell_id
+
+    def read(login: Path) -> subprocess.CompletedProcess:
+        return synod("get", "/kept", environment={"SYNOD_CONFIG": str(login)})
+
+    machines.command("user", "renew", "app", "--out", str(renewed))
+    stolen.write_text(re.sub(r"(?m)^token = .*", token, renewed.read_text()))
+    assert read(stolen).stdout == "value\n"
+    machines.command("user", "renew", "app", "--out", str(renewed))
+    wait_for(lambda: "were rejected" in read(stolen).stderr, "the refusal of the stolen token")
+    assert read(renewed).stdout == "value\n"
 
 
 @pytest.mark.thorough
