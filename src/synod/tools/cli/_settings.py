@@ -71,8 +71,8 @@ def get(path: str, cell: str, as_json: bool, timeout: float) -> None:
 
     Also shows when they were published. Settings that are not shown have their default values.
 
-    To copy the settings of staging to its new chroot, pipe the output of --json through
-    `jq '.values + .environments.staging'` into `synod settings set PATH --file - --cell HOSTS/staging`.
+    To copy the settings of staging to its new chroot, pipe the output of --json through `jq .values` into
+    `synod settings set PATH --file - --cell HOSTS/staging`. Then do the same with `jq .environments.staging`.
 
     Example: synod settings get /settings/shop
     """
