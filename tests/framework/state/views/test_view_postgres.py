@@ -102,7 +102,7 @@ def test_the_stored_functions_and_index_names_never_change():
     texts = (" ".join(statements.split()) for statements in CREATE_FUNCTIONS.values())
     assert [hashlib.sha256(text.encode()).hexdigest()[:16] for text in texts] == [
         "6edeaa1533f09a7c",
-        "790ff2bac9da072b",
+        "8261effbbe686ca1",
     ]
     assert hashlib.sha256(" ".join(indexes_of(spec_of(EVERYTHING), "shop")).encode()).hexdigest()[:8] == "273852ad"
     assert list(indexes_of(spec_of(EVERYTHING), "shop", is_v1=True)) == [

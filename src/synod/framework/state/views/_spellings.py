@@ -39,7 +39,9 @@ _TIME: Final = (
     "([0-9]{2})(?::?([0-9]{2})(?::?([0-9]{2})(?:[.,]([0-9]+))?)?)?"
     r"(?:[Zz]|([+\u2212-])([0-9]{2})(?::?([0-9]{2})(:[0-9]{2})?)?)?"
 )
-_STORED_TIME: Final = "[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}(?:[.][0-9]{6})?(?:[+-][0-9]{2}:[0-9]{2})?"
+_DAY: Final = "[0-9]{4}-[0-9]{2}-[0-9]{2}"
+_SECOND: Final = "[0-9]{2}:[0-9]{2}:[0-9]{2}"
+_STORED_TIME: Final = _DAY + "T" + _SECOND + "(?:[.][0-9]{6})?(?:[+-][0-9]{2}:[0-9]{2})?"
 _DURATION: Final = (
     "[+-]?(?:p(?:#y)?(?:#m)?(?:#w)?(?:#d)?(?:t(?:#h)?(?:#m)?(?:#s)?)?"
     "|(?:# ?d(?:ays?)?[.]? ?)?(?:#:#(?::([0-9]{2}(?:[.][0-9]{1,6})?)[0-9]*)?)?)"
@@ -171,7 +173,11 @@ _CLOCK: Final = rf"""m := regexp_match(c, {_whole(_TIME)});
         || coalesce('.' || nullif(rpad(m[4], 6, '0'), '000000'), '')
         || CASE WHEN m[5] IS NOT NULL THEN regexp_replace(CASE m[5] WHEN '+' THEN '+' ELSE '-' END || m[6] || ':'
             || coalesce(m[7], '00') || coalesce(m[8], ''), '^-00:00$', '+00:00') WHEN c ~ '[Zz]$' THEN '+00:00' ELSE '' END;"""
-_DATETIME: Final = f"""IF t ~ {_whole(_STORED_TIME)} THEN r := t; ELSIF t ~ {_whole(_NUMBER)} THEN {_SINCE_1970} r := c;
+# In PostgreSQL, a pattern with groups takes over ten times as long. So the usual spellings come first, and need none.
+_DATETIME: Final = f"""IF t ~ {_whole(_STORED_TIME)} THEN r := t; ELSIF t ~ {_whole(_DAY)} THEN r := t || 'T00:00:00';
+    ELSIF t ~ {_whole(f"{_DAY}T{_SECOND}(?:[.][0-9]+)?Z")} THEN
+        r := left(t, 19) || coalesce('.' || nullif(rpad(rtrim(substr(t, 21), 'Z'), 6, '0'), '000000'), '') || '+00:00';
+    ELSIF t ~ {_whole(_NUMBER)} THEN {_SINCE_1970} r := c;
     ELSE DECLARE d text[] := regexp_match(t, {_whole(_DATE)}); BEGIN c := coalesce(d[4], '00'); {_CLOCK}
         r := d[1] || '-' || d[2] || '-' || d[3] || 'T' || r; END; END IF;"""
 _STATEMENTS: Final = {
@@ -179,7 +185,7 @@ _STATEMENTS: Final = {
     "float": f"r := {_REAL};",
     "datetime": _DATETIME,
     "date": f"{_DATETIME} r := CASE WHEN strpos(r, 'T00:00:00') > 0 THEN left(r, 10) END;",
-    "time": f"""IF t ~ {_whole(_NUMBER)} THEN {_SINCE_1970}
+    "time": f"""IF t ~ {_whole(_SECOND)} THEN RETURN t; END IF; IF t ~ {_whole(_NUMBER)} THEN {_SINCE_1970}
         c := CASE WHEN left(c, 10) = '1970-01-01' THEN substr(c, 12) || 'Z' END; ELSE c := t; END IF; {_CLOCK}""",
     "duration": f"""m := regexp_match(replace({_LOWER}, ',', '.'), {_whole(_DURATION)});
         r := CASE left(t, 1) WHEN '-' THEN '-' ELSE '' END || (SELECT floor(sum(part::numeric * unit) * 1e6 + 0.5)
