@@ -104,6 +104,29 @@ async def test_a_write_that_is_canceled_for_its_lost_fence_saves_neither_state_n
 
 
 @pytest.mark.usefixtures("synod_cell")
+async def test_a_write_survives_a_lost_response_before_its_commit(monkeypatch):
+    """After a lost confirmation, the next commit first advances its receipt. An election can interrupt that too."""
+
+    async def lose_reply(commit):
+        await commit()
+        raise synod.OutcomeUnknown("the connection was lost")
+
+    async def set_and_lose_reply(*arguments, **options):
+        patch.undo()
+        lost.append(arguments)
+        await lose_reply(lambda: service.cell.set(*arguments, **options))
+
+    lost = []
+    async with serving(service := shop()) as client:
+        intercept_next_commit(service.cell, lose_reply)
+        assert (await client.post("/items/a")).status_code == 200
+        with monkeypatch.context() as patch:
+            patch.setattr(service.cell, "set", set_and_lose_reply)
+            assert (await client.post("/items/a")).status_code == 200
+        assert (len(lost), await service.state_of("/items/a")) == (1, {"stock": 2})
+
+
+@pytest.mark.usefixtures("synod_cell")
 @pytest.mark.parametrize("is_resolved", [True, False])
 @pytest.mark.parametrize("is_applied", [True, False])
 async def test_a_lost_confirmation_is_resolved_or_gets_502_and_a_retry_is_applied_once(

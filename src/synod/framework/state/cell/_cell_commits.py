@@ -359,7 +359,11 @@ class CellCommits:
     async def _commit(self, member: Member, write: bytes, changes: list[Change], guards: set[int]) -> None:
         """Send a transaction, and find out its outcome."""
         if (receipt := self._receipt) is None or receipt[0] != member.path or not guards <= self._created:
-            receipt = await self._prepare(member, guards)
+            with _as_unavailable():
+                try:
+                    receipt = await self._prepare(member, guards)
+                except OutcomeUnknown:  # as in an election; these requests are safe to repeat
+                    receipt = await self._prepare(member, guards)
         (path, version), self._receipt = receipt, None
         try:
             request = Multi((SetData(path, write, version), *changes))
@@ -380,14 +384,10 @@ class CellCommits:
 
     async def _prepare(self, member: Member, guards: set[int]) -> tuple[str, int]:
         """Create missing guards, and return the receipt. If its version is unknown, advance it, which voids earlier attempts."""
-        with _as_unavailable():
-            if (receipt := self._receipt) is None or receipt[0] != member.path:
-                self._created.clear()
-                receipt = self._receipt = (
-                    member.path,
-                    (await self._cell.set(member.path, b"", timeout=REQUEST_S)).version,
-                )
-            await self._create_guards(guards)
+        if (receipt := self._receipt) is None or receipt[0] != member.path:
+            self._created.clear()
+            receipt = self._receipt = (member.path, (await self._cell.set(member.path, b"", timeout=REQUEST_S)).version)
+        await self._create_guards(guards)
         return receipt
 
     async def _create_guards(self, guards: set[int]) -> None:
