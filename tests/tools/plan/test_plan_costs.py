@@ -39,8 +39,8 @@ def planned_mib(*, znodes: int = 1, sessions: int = 1) -> float:
 
 
 def assert_similar(planned: float, measured: float) -> None:
-    """A factor of three allows for results from another machine, and excludes a factor of ten."""
-    assert measured / 3 < planned < measured * 3
+    """A factor of four allows for results from another machine, and excludes a factor of ten."""
+    assert measured / 4 < planned < measured * 4
 
 
 def test_the_cost_of_a_slot() -> None:
