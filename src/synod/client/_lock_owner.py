@@ -81,12 +81,13 @@ def this_caller() -> ThreadCaller:
 
 
 _JOBS: Final = (
-    ("concurrent.futures.thread", "_WorkItem", "run", ("self",)),
-    ("anyio._backends._asyncio", "WorkerThread", "run", ("future",)),  # FastAPI and Starlette
-    ("trio._core._thread_cache", "WorkerThread", "_handle_job", ("fn",)),
-    ("multiprocessing.pool", "worker", "", ("job", "i")),
+    ("concurrent.futures.thread", "_WorkItem", ("run",), ("self",)),
+    ("anyio._backends._asyncio", "WorkerThread", ("_run_job", "run"), ("future",)),  # FastAPI and Starlette
+    ("trio._core._thread_cache", "WorkerThread", ("_handle_job",), ("fn",)),
+    ("multiprocessing.pool", "worker", (), ("job", "i")),
 )
-"""Functions in which the threads of a pool run their jobs, and the variables that identify a job there."""
+"""Functions in which the threads of a pool run their jobs, and the variables that identify a job there. Of several
+methods, the first that exists applies: anyio has `_run_job` since 4.17."""
 
 _WSGI: Final = frozenset({"start_response", "get_environment", "make_environ", "wsgi_app", "get_script_name"})
 """Names that a function with the `environ` of a WSGI request uses: in wsgiref, gunicorn and cheroot, in waitress, in
@@ -104,9 +105,9 @@ def _job_of_pool() -> object:
     request.
     """
     codes = {}
-    for module, name, method, variables in _JOBS:
+    for module, name, methods, variables in _JOBS:
         run = getattr(sys.modules.get(module), name, None)
-        run = getattr(run, method, None) if method else run
+        run = next((getattr(run, method) for method in methods if hasattr(run, method)), run)
         if inspect.isfunction(run) and {*variables} <= {*run.__code__.co_varnames, *run.__code__.co_cellvars}:
             codes[id(run.__code__)] = variables
         elif _is_thread_of(module):
