@@ -107,7 +107,8 @@ def _job_of_pool() -> object:
     codes = {}
     for module, name, methods, variables in _JOBS:
         run = getattr(sys.modules.get(module), name, None)
-        run = next((getattr(run, method) for method in methods if hasattr(run, method)), run)
+        if present := [method for method in methods if hasattr(run, method)]:  # a generator could swallow a signal
+            run = getattr(run, present[0])
         if inspect.isfunction(run) and {*variables} <= {*run.__code__.co_varnames, *run.__code__.co_cellvars}:
             codes[id(run.__code__)] = variables
         elif _is_thread_of(module):
