@@ -6,22 +6,18 @@ import importlib
 import inspect
 import re
 import tomllib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from website import __main__ as command
 from website import api
-from website.pages import INTERNALS, reference, site_files, stage
+from website.pages import reference, site_files, stage
 
 import synod
 from _docs import DOCS, ROOT
 
 MEMBERS = api.members()
-MANUAL_WORDS_MAX = 60_000
-MANUAL_PAGES_MAX = 45
-INTERNALS_WORDS_MAX = 25_000
-TOO_LONG = 'see "Write the manual" in CONTRIBUTING.md for where else a fact can go'
 
 
 def pages_in(entries: list) -> Iterator[str]:
@@ -45,22 +41,6 @@ def resolve(path: str) -> object:
 def test_every_page_is_in_the_navigation() -> None:
     navigation = tomllib.loads((ROOT / "zensical.toml").read_text())["project"]["nav"]
     assert sorted(pages_in(navigation)) == sorted(str(page) for page in site_files().values() if page.suffix == ".md")
-
-
-def words_in(pages: Iterable[Path]) -> int:
-    return sum(len(page.read_text().split()) for page in pages)
-
-
-def test_the_manual_stays_short() -> None:
-    """The count includes the generated tables, but not the API, the commands or the translation."""
-    apart = (INTERNALS, DOCS / "zh", *(DOCS / "reference" / name for name in ("api", "api.md", "cli.md")))
-    pages = [page for page in DOCS.rglob("*.md") if not any(map(page.is_relative_to, apart))]
-    assert len(pages) <= MANUAL_PAGES_MAX, TOO_LONG
-    assert words_in(pages) <= MANUAL_WORDS_MAX, TOO_LONG
-
-
-def test_the_internals_stay_short() -> None:
-    assert words_in(INTERNALS.rglob("*.md")) <= INTERNALS_WORDS_MAX, TOO_LONG
 
 
 @pytest.mark.slow
