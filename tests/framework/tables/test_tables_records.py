@@ -238,7 +238,7 @@ async def test_a_change_that_nothing_saves_is_logged(library, monkeypatch, caplo
 
     await {"get": load, "request": lambda: library.request(load)}.get(source, lambda: library.transact(load))()
     if is_late:
-        await wait_until(lambda: id(kept[0]) in engine.unsaved._watches)
+        await wait_until(lambda: engine.catalog.watches.find(kept[0]) in engine.unsaved._older)
     assert "was not saved" not in caplog.text
     kept[0].credit = 1
     await wait_until(lambda: "a record of /members/{name} was changed outside its transaction" in caplog.text)

@@ -11,6 +11,7 @@
     functions that are transactions, also in one another     `_functions`
     the commit of a write that holds a key                   `_entry`
     records that nothing will save                           `_reading`, `_unsaved`
+    those of a task or another sent call                     `_sent_records`
     records that are older than their `unique=` or `ttl_s=`  `_duplicates`, `_lifetime_changes`
     changing all records                                     `_migration`
     an operator's change of records                          `_edits`
@@ -34,6 +35,7 @@ from ._functions import forced_restarts, run_transaction, run_transaction_blocki
 from ._lifetime_changes import report_lifetimes
 from ._reading import Reading
 from ._schema import Fields, Schema
+from ._sent_records import watching_sent_call
 from ._table import RecordPage, Table
 from ._test_clock import fixture_lifetimes
 from ._unique import Taken
@@ -63,4 +65,5 @@ __all__ = [
     "report_lifetimes",
     "run_transaction",
     "run_transaction_blocking",
+    "watching_sent_call",
 ]

@@ -115,7 +115,8 @@ class Table(Generic[T]):
         raise unsaved(
             UserError,
             f"{self._schema.template} cannot be changed outside a transaction",
-            "Put this code into a function with @app.transaction, or into a write request, before its response.",
+            "Put this code into a function with @app.transaction, or into a write request, before its response. "
+            "A threading.Thread does not join the transaction that starts it: use a ThreadPoolExecutor.",
         )
 
     @must_await

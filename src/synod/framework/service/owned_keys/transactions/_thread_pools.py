@@ -1,7 +1,8 @@
 """Keeps the work that a transaction submits to a thread pool inside that transaction.
 
-`run_in_executor` and `ThreadPoolExecutor.submit` pass no context on, so a keyed function would commit alone there. Only
-synod's own context variables are passed on, because those of a framework may stand for a connection of one thread.
+`run_in_executor` and `ThreadPoolExecutor.submit` pass no context on, so a function would commit alone there, and no commit
+would check a read. Only synod's own context variables are passed on, because those of a framework may stand for a connection of
+one thread. A `threading.Thread` stays outside, because it may serve other code long after the transaction.
 """
 
 from __future__ import annotations
@@ -12,9 +13,13 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
 from typing import Any, Final
 
+from synod.framework.tables import Level
+
 from ._savepoint import CURRENT
 
-_VARIABLES: Final = frozenset({"synod_run", "synod_state", "synod_calls", "synod_tables", CURRENT.name})
+_VARIABLES: Final = frozenset(
+    {"synod_run", "synod_state", "synod_calls", "synod_tables", "synod_sent_call", CURRENT.name}
+)
 
 
 @functools.cache
@@ -26,9 +31,10 @@ def adapt_thread_pools() -> None:
     def submit_joined(
         pool: ThreadPoolExecutor, work: Callable[..., Any], /, *args: object, **kwargs: object
     ) -> Future[Any]:
-        if CURRENT.get() is None:
-            return submit(pool, work, *args, **kwargs)
         values = [(variable, value) for variable, value in copy_context().items() if variable.name in _VARIABLES]
+        has_table_transaction = any(isinstance(value, Level) for _, value in values)  # of any service
+        if CURRENT.get() is None and not has_table_transaction:
+            return submit(pool, work, *args, **kwargs)
 
         def joined() -> object:
             tokens = [variable.set(value) for variable, value in values]
