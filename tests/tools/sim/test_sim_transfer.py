@@ -44,9 +44,9 @@ def told(monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, int, SnapshotAsk | 
     return said
 
 
-def far_behind() -> tuple[World, Machine]:
+def far_behind(plan: Plan = PLAN) -> tuple[World, Machine]:
     """A cell in which one replica was away until no log reaches back to its last slot."""
-    world = World(11, PLAN)
+    world = World(11, plan)
     world.begin()
     world.run(world.now + 2 * SECOND)
     away = next(m for m in world.machines.values() if m.replica and m.replica.paxos.role != "leader")
@@ -99,6 +99,26 @@ def test_a_broken_transfer_goes_on_where_it_was(told) -> None:
     assert sent <= total - come + 2 * machine.replica.options.transfer_chunk_bytes
     world.demand_progress()
     world.check_histories()
+
+
+def test_a_transfer_from_a_crowded_disk_names_the_cure_and_ends_with_it(monkeypatch) -> None:
+    """A source without spare space deletes the snapshot during a slow transfer, again and again."""
+    world, machine = far_behind(dataclasses.replace(PLAN, small=True))
+    notes: list[str] = []
+    monkeypatch.setattr(world, "note", lambda _machine, _kind, text: notes.append(text))
+    world.clients[1].ask(Create("/large", random.Random(1).randbytes(10_000)), lambda *_: None)
+    world.run(world.now + 2 * SECOND)
+    world.network.chunk_wait_max = SECOND // 2
+    with monkeypatch.context() as crowded:
+        crowded.setattr(Store, "_has_space_for_peers", lambda _: False)
+        machine.start()
+        slot, patience = machine.replica.snapshot_slot, world.now + 30 * SECOND
+        while sum("free disk space on replica" in text for text in notes) < 2:
+            assert world.now < patience
+            world.run(world.now + 100 * MILLISECOND)
+    while machine.replica.snapshot_slot == slot:
+        assert world.now < patience
+        world.run(world.now + 100 * MILLISECOND)
 
 
 def test_a_source_that_does_not_come_back_is_given_up(told) -> None:

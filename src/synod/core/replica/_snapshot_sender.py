@@ -5,7 +5,8 @@ Under write load, this replica would delete both before the peer had read them, 
 *retention pin* prevents that: a new snapshot does not delete pinned data.
 
 `Store` limits the disk space for pins. Pinned data stays only while the free space is at least what this replica itself
-uses, and is deleted immediately when the disk is full.
+uses, and is deleted immediately when the disk is full. Without that space, a transfer that takes longer than two snapshots
+starts over until the writes slow down, or an operator frees space. The peer logs that.
 
 A snapshot is transferred in chunks of up to 128 KiB, one per round trip. With a round-trip time of 80 ms, that is at
 most 1.6 MB/s.

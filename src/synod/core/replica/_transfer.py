@@ -276,6 +276,13 @@ class StateTransfer:
             self._drop(out)  # this replica may lead by now, and a leader that serves must keep its tree
         elif not download.take(chunk):
             self._drop(out)  # the next fetch tells again where to ask
+            if before and not chunk.total:
+                out.note(
+                    "catch-up",
+                    f"replica {peer} no longer has the snapshot that was being fetched, so the transfer starts over. If "
+                    f"this repeats, free disk space on replica {peer}: it keeps a snapshot for a peer only while its free "
+                    "space is at least the size of its own data",
+                )
             # A later part may be missing because the peer has a newer snapshot. Without the first part it has lost the file.
             if self.bad_sources or not before:
                 self.bad_sources[peer] = None  # this one has none, or no longer

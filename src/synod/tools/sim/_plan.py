@@ -154,7 +154,7 @@ class Plan:
         turns: the maximum pause between two turns of a busy replica, during which messages may arrive.
         bulk: the maximum additional delay of a snapshot chunk.
         crowded_disks: other files fill nearly all of a disk for a while, and then leave only what the replica needs for its
-            own data. The cell's writes can fill the rest.
+            own data. The cell's writes can fill the rest. After healing, a peer whose download starts over gets more space.
         forged_values: the share of client operations whose value looks like records of a replica's log.
         throttled: disks write this many bytes per second until the faults end, so that larger syncs take longer.
         unwritten: a replica stops voting once this many bytes are waiting for its disk.

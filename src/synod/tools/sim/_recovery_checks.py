@@ -1,6 +1,6 @@
 """Checks on a healed cell, each of which simulates one action of an operator or a process supervisor.
 
-These checks advance virtual time themselves.
+Those that wait for an outcome advance virtual time themselves.
 """
 
 from __future__ import annotations
@@ -31,6 +31,24 @@ class RecoveryChecks:
     def __init__(self, world: World) -> None:
         self._world = world
         self._rng = world.stream("trials")
+        self._first_downloads: dict[int, object] = {}  # by machine, since the faults have healed
+
+    def free_space_for_transfers(self) -> None:
+        """Delete the other files on a crowded disk once a peer's download from it has started over.
+
+        A healed disk may have space only for its replica's own data. That replica keeps no snapshot or log for a peer, by
+        design. So a transfer that is slower than two snapshots starts over for as long as clients write, until an operator
+        frees space. The first download gets no help, and the time for catching up stays the same.
+        """
+        machines = self._world.machines
+        for machine in machines.values():
+            download = None if machine.replica is None else machine.replica.transfer.download
+            if download is None or self._first_downloads.setdefault(machine.id, download) is download:
+                continue
+            source = machines[download.peer].fs
+            if source.bytes_max is not None:
+                self._world.count("space freed for a transfer")
+                source.bytes_max = None
 
     def expiry_beside_a_crash_loop(self) -> None:
         """Kill a client and put its replica into a crash loop. The client's session must still expire in time.
