@@ -3,6 +3,7 @@
 # ruff: noqa: F401, F811 -- pytest collects the imported fixtures
 
 import asyncio
+import contextlib
 import threading
 
 import pytest
@@ -196,6 +197,7 @@ async def test_only_an_inherited_call_is_counted_before_it_runs(options, mode):
 
 async def test_suspects_run_one_at_a_time(monkeypatch):
     monkeypatch.setattr(_attempts, "_SLOT_WAIT_S", 0)
+    monkeypatch.setattr(_attempts, "_OVERRUN_CHECK_S", LATER_S)
     world = World()
 
     async def deliver_bystander():
@@ -212,6 +214,39 @@ async def test_suspects_run_one_at_a_time(monkeypatch):
 
 
 @in_each_mode
+@pytest.mark.parametrize(("long", "short", "runs_beside"), [(1, 1, True), (2, 1, False), (1, 2, False)])
+async def test_a_long_suspect_excludes_another_only_in_a_last_attempt(mode, long, short, runs_beside, monkeypatch):
+    """Otherwise one long call starves all that a crash has interrupted. But a last attempt must not die of another call."""
+    monkeypatch.setattr(_attempts, "_OVERRUN_CHECK_S", 0)
+    monkeypatch.setattr(_attempts, "_SLOT_WAIT_S", 0)
+    world, is_healthy, gate = World(**mode), asyncio.Event(), asyncio.Event()
+
+    async def run_long():
+        for _ in range(10 * _attempts._HEALTHY_CHECKS):  # each turn of the event loop is one check
+            await asyncio.sleep(0)
+        is_healthy.set()
+        await gate.wait()
+
+    world.hooks["a"] = run_long
+    async with world.running():
+        first, second = await inherited(world, "a", "b", unfinished=long)
+        second = second.with_counts(AttemptCounts(0, short))
+        await world.outbox.calls.replace(second.name, second)
+        delivery = asyncio.create_task(world.outbox.deliver(first))
+        try:
+            await is_healthy.wait()
+            with contextlib.suppress(KeyBusy):
+                await world.outbox.deliver(second)
+            assert (second not in await world.pending()) == runs_beside
+        finally:
+            gate.set()
+            await delivery
+        if not runs_beside:
+            await world.outbox.deliver(second)
+        assert await world.pending() == []
+
+
+@in_each_mode
 async def test_a_hanging_thread_stops_excluding_other_suspects_at_its_time_limit(mode, monkeypatch):
     monkeypatch.setattr(_attempts, "_OVERRUN_CHECK_S", 0.01)
     world, has_started, gate = World(**mode), threading.Event(), threading.Event()
@@ -223,7 +258,7 @@ async def test_a_hanging_thread_stops_excluding_other_suspects_at_its_time_limit
 
     async with world.running():
         await send(world, hang, "a")
-        bystander, hanging = await inherited(world, "b", unfinished=1)
+        bystander, hanging = await inherited(world, "b", unfinished=2)
         delivery = asyncio.create_task(world.outbox.deliver(hanging))
         try:
             assert await asyncio.to_thread(has_started.wait, 30)

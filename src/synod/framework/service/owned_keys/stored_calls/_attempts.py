@@ -7,10 +7,13 @@ due before this instance last acquired keys.
     unfinished attempts   the next attempt
     --------------------  -----------------------------------------------------------------------------
     0                     runs beside any other call
-    1 or 2                runs beside no other such call, which separates the cause from its bystanders
+    1                     is a *suspect*: no other suspect starts until it has ended, or has run for 3 healthy seconds
+    2                     is a suspect that runs beside no other suspect, however long it takes
     3                     does not run: the call is set aside
 
-A thread cannot be cancelled, so a call stops excluding the others when it outlives its time limit.
+That separates the cause of a crash from its bystanders. A long call delays the other suspects only briefly, unless it or they
+are in the last attempt, where another crash would set a bystander aside. A thread cannot be cancelled, so a call stops
+excluding the others when it outlives its time limit.
 
 The counts change under the record's name, so that the deliverer can still postpone the call. A second deliverer has to wait
 for that, or the postponed call would keep the count of an attempt that is merely running. Two owners may still overwrite
@@ -55,7 +58,10 @@ _POSTPONE_S: Final = 5.0
 """The time that a deliverer gets to postpone a failed call, which gives the call a new name."""
 
 _OVERRUN_CHECK_S: Final = 1.0
-"""The time between two checks whether an isolated call has outlived its cancellation."""
+"""The time between two checks whether a suspect has outlived its cancellation."""
+
+_HEALTHY_CHECKS: Final = 3
+"""After this many checks, the next suspect may start. Unlike elapsed time, they do not add up while the process is blocked."""
 
 _OUTAGE_STATUSES: Final = (421, 423, 502, 503, 507)
 
@@ -82,6 +88,8 @@ class Attempts:
         self.calls = calls
         self.functions = functions
         self.isolation = Slots(1)
+        self.suspects: set[Attempt] = set()
+        """The suspects that are running, including those that have released `isolation`."""
         self.survived: deque[str] = deque(maxlen=4 * CONCURRENCY)
         """The IDs of calls whose count of unfinished attempts could not be cleared, because of an outage."""
         self.claims: dict[str, Attempt | None] = {}
@@ -142,7 +150,7 @@ class Attempt:
         self._slots = shared.slots_of(write.function)
         self._attempts_max = shared.limits_of(write.function).attempts
         self._name = write.delivery.name
-        self._has_slot = self._is_isolated = self._has_lost_key = False
+        self._has_slot = self._is_isolated = self._is_last = self._has_lost_key = False
         self._suspect: StoredCall | None = None  # the record, if this attempt is counted beforehand
         self._started_at: int | None = None
         self._error: BaseException | None = None
@@ -218,19 +226,27 @@ class Attempt:
             if counts.unfinished >= UNFINISHED_MAX:
                 await shared.set_aside(call, UNFINISHED_ERROR)
                 raise Problem(500, UNFINISHED_ERROR)
-            self._is_isolated = shared.isolation.take()
-            if not self._is_isolated:
-                raise _NoSlot(shared.isolation)
+            self._isolate(is_last=counts.unfinished + 1 == UNFINISHED_MAX)
         self._suspect = call.with_counts(counts._replace(unfinished=counts.unfinished + 1))
         with contextlib.suppress(QuotaExceeded):  # a full backlog must still drain
             await shared.calls.replace(call.name, self._suspect)
+
+    def _isolate(self, *, is_last: bool) -> None:
+        shared = self._shared
+        if not shared.isolation.take():
+            raise _NoSlot(shared.isolation)
+        if is_last and shared.suspects:
+            shared.isolation.release()
+            raise Problem(423, "another call that was running during a crash has not ended yet")
+        self._is_isolated, self._is_last = True, is_last
+        shared.suspects.add(self)
 
     async def _run_function(self, send: Send) -> None:
         run, until = current_run(), asyncio.get_running_loop().time() + _SLOT_WAIT_S
         while not (self._has_slot or self._slots.take()):
             await _wait_for(self._slots, until)
         self._has_slot, self._started_at = True, self._shared.cell.now()
-        watcher = asyncio.create_task(self._end_isolation_on_overrun(run)) if self._is_isolated else None
+        watcher = asyncio.create_task(self._watch_suspect(run)) if self in self._shared.suspects else None
         try:
             await self._function(send)
         finally:
@@ -240,13 +256,21 @@ class Attempt:
             self._has_lost_key = run.is_key_lost or (run.lost and not run.loss)
             self._release_slot(run)
 
-    async def _end_isolation_on_overrun(self, run: Run) -> None:
+    async def _watch_suspect(self, run: Run) -> None:
+        checks = 0
         while True:
             await asyncio.sleep(_OVERRUN_CHECK_S)
+            checks += 1
             if run.loss:
                 return self._end_isolation()
+            if checks == _HEALTHY_CHECKS and not self._is_last:
+                self._admit_next_suspect()
 
     def _end_isolation(self) -> None:
+        self._shared.suspects.discard(self)
+        self._admit_next_suspect()
+
+    def _admit_next_suspect(self) -> None:
         if self._is_isolated:
             self._is_isolated = False
             self._shared.isolation.release()
