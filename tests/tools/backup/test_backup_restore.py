@@ -11,6 +11,7 @@ import signal
 import struct
 import subprocess
 import threading
+import time
 import zlib
 from collections.abc import Sequence
 
@@ -537,7 +538,7 @@ async def test_a_time_to_live_is_restored():
     tree = Tree()
     for path, owner in ((b"/short", TTL + 1), (b"/long", TTL + 3_600_000)):
         tree.attach(tree.new_znode(path, b"v", TREE_OPEN_ACL, 1, 1, owner), tree.nodes[b"/"])
-    wanted = persistent_znodes(tree, "/")
+    wanted = persistent_znodes(tree, "/", int(time.time() * 1000))
     with local() as started_here:
         async with synod_connect(started_here.hosts) as cell:
             await OnlineRestore(cell, wanted, "/", force=True, warn=print_error, progress=show_progress).run()

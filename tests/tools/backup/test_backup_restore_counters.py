@@ -44,7 +44,7 @@ async def restore(cell: Cell, tree: Tree, below: str = "/", *, gap_max: int = GA
     counters = sequence_counters(tree, below)
     await OnlineRestore(
         cell,
-        persistent_znodes(tree, below),
+        persistent_znodes(tree, below, 0),
         below,
         force=True,
         counters=counters,

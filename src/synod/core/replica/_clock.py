@@ -6,7 +6,8 @@ end of the previous leadership and the election. No part of a client's silence i
 changes.
 
 Apart from clock drift, cell time never runs ahead of real time. It stops while no client could have been heard: while
-the leader is paused, and during a long time without a leader. Such silence is not the clients' fault.
+the leader is paused, and during a long time without a leader. Such silence is not the clients' fault. A restored cell skips
+the time since its backup, before any session has a deadline (`Leadership.open`).
 
 The log of an idle cell does not grow, so the next leader cannot tell idle time from an outage, and treats both as an
 outage. That does not prolong a dead client's locks. No session was marked silent while the cell was idle, so every

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
-from synod.base import MILLISECOND, SECOND, Ballot, Micros, ReplicaId, Slot
+from synod.base import BALLOT_ZERO, MILLISECOND, SECOND, Ballot, Micros, ReplicaId, Slot
 from synod.core.paxos import SITE_HEARTBEAT, Paxos
 from synod.core.tree import (
     PROPOSER_LEVEL,
@@ -29,6 +29,7 @@ from synod.core.tree import (
     encode_raise,
     encode_silent,
     group_header,
+    restored_time_ms,
 )
 
 from ._backlog import LagTolerance
@@ -178,10 +179,15 @@ class Leadership:
         self.batcher.add_command(encode_expire(session, tree.sessions[session].attach_epoch, self.ballot))
 
     def open(self, tree: Tree, now: Micros, wall_ms: int) -> None:
-        """Propose the first batch of the ballot."""
+        """Propose the first batch of the ballot. In a restored cell, the first such batch ends the TTLs that have passed."""
+        cell_time_ms = tree.cell_time_ms
+        if tree.opening_ballot == BALLOT_ZERO and tree.ttls.count:
+            if tree.slot < self._paxos.chosen_mark or not self._paxos.is_idle:
+                return  # an earlier leader may have opened the cell, and a second jump would cut its sessions short
+            cell_time_ms = restored_time_ms(tree, wall_ms)
         batch = encode_batch(
             feature_level=tree.feature_level,
-            cell_time_ms=tree.cell_time_ms,
+            cell_time_ms=cell_time_ms,
             wall_ms=wall_ms,
             commands=[encode_opening(self.ballot)],
         )

@@ -7,6 +7,9 @@ They cannot read protected data at any point. Versions and timestamps are not re
 cannot read is skipped, and counted in the last line of the output. After an interruption, sequence counters may be too
 low, and some ACLs keep a temporary entry named `synod-restore`, until the restore is repeated with `--force`.
 
+A znode whose time to live has passed since the backup is left out. A state's keys and responses keep only the rest of their
+lifetime. Other znodes get their whole time to live, because a shorter one would apply to their later writes too.
+
 Token users are restored if an operator restores a whole backup into a cell that has no users, and never into Apache
 ZooKeeper. Otherwise, the command lists the users to add.
 """
@@ -16,10 +19,11 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import re
+import time
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Final
 
@@ -69,6 +73,7 @@ class RestorableZnode:
     """The parts of a znode that a client can write, and the `version`, which it cannot.
 
     `stays` marks a container that the cell does not delete when it is empty, because its value or ACL was set.
+    `expires_ms` is the end of the time to live by the wall clock.
     """
 
     data: bytes
@@ -77,6 +82,7 @@ class RestorableZnode:
     ttl_ms: int | None = None
     stays: bool = False
     version: int = field(default=0, compare=False)
+    expires_ms: int | None = field(default=None, compare=False)
 
     @property
     def may_vanish(self) -> bool:
@@ -99,11 +105,15 @@ class RestoreCounts:
     deleted: int = 0
     kept: int = 0
     hidden: int = 0
+    expired: int = 0
 
 
-def persistent_znodes(tree: Tree, below: str) -> dict[str, RestorableZnode]:
-    """Return the persistent znodes of a state at and below a path, parents first. Expired znodes are left out."""
-    from synod.core.tree import is_overdue, ttl_of
+def persistent_znodes(tree: Tree, below: str, taken_ms: int) -> dict[str, RestorableZnode]:
+    """Return the persistent znodes of a state at and below a path, parents first.
+
+    Znodes that had expired at `taken_ms`, the time of the backup, are left out.
+    """
+    from synod.core.tree import TtlZnode, is_overdue, ttl_of
 
     found = {}
     for raw, node in tree.nodes.items():
@@ -115,8 +125,27 @@ def persistent_znodes(tree: Tree, below: str) -> dict[str, RestorableZnode]:
             ttl_ms = ttl_of(node.owner) or None
             container = _is_container(node)
             stays = container and _was_set(node)
-            found[path] = RestorableZnode(node.data or b"", acl, container, ttl_ms, stays, node.version)
+            expires_ms = None
+            if isinstance(node, TtlZnode):
+                # An outage postpones the first end. The second is too early if `taken_ms` is a rescued disk's last write.
+                expires_ms = max(node.mtime + ttl_of(node.owner), taken_ms + node.due_ms - tree.cell_time_ms)
+            found[path] = RestorableZnode(node.data or b"", acl, container, ttl_ms, stays, node.version, expires_ms)
     return dict(sorted(found.items()))
+
+
+def _expired(znodes: Mapping[str, RestorableZnode], now_ms: int) -> set[str]:
+    """Return the paths whose time to live has passed, and that have no remaining child. `znodes` has parents first."""
+    expired, parents = set(), set()
+    for path, entry in reversed(list(znodes.items())):
+        if entry.expires_ms is not None and entry.expires_ms <= now_ms and path not in parents:
+            expired.add(path)
+        else:
+            parents.add(path.rpartition("/")[0])
+    return expired
+
+
+def _now_ms() -> int:
+    return int(time.time() * 1000)
 
 
 def sequence_counters(tree: Tree, below: str, skipped: Sequence[str] = ()) -> dict[str, int]:
@@ -186,7 +215,7 @@ def read_selection(file: str, *, below: str = "/", skipped: Sequence[str] = (), 
         if (root := state_root(below, states)) and below == f"{root}/keys":
             warn(f"restoring all of {root}, because its stored responses must match its keys")
             below = root
-        wanted = persistent_znodes(tree, below)
+        wanted = persistent_znodes(tree, below, reader.header.taken_ms)
         counters = {  # state has no sequential znodes, but every stored response has raised a counter
             path: number
             for path, number in sequence_counters(tree, below, skipped).items()
@@ -196,6 +225,11 @@ def read_selection(file: str, *, below: str = "/", skipped: Sequence[str] = (), 
         slot, zxid = reader.header.slot, reader.header.zxid
     if not wanted:
         raise UserError(f"{name_of(file)} holds nothing at {below}. Nothing was changed.")
+    if len(_expired(wanted, _now_ms())) == len(wanted):
+        raise UserError(
+            f"all that {name_of(file)} holds at {below} has expired since the backup. Nothing was changed. To bring back "
+            "an expired key of a service, name it in `synod state --restore`."
+        )
     return Selection(below=below, slot=slot, zxid=zxid, znodes=wanted, counters=counters, states=states, users=users)
 
 
@@ -337,27 +371,30 @@ class OnlineRestore:
     ) -> None:
         from ._restore_states import RestoredStates
 
-        self._states = RestoredStates(cell, below, states or {}, warn)
+        expired = _expired(wanted, _now_ms())
+        saved = {path: data for path, data in (states or {}).items() if path not in expired}
+        self._states = RestoredStates(cell, below, saved, warn)
         self._cell = cell
-        self._wanted = wanted
+        self._in_backup = wanted
+        self._wanted = {path: entry for path, entry in wanted.items() if path not in expired}
         self._below = below
         self._force = force
         self._warn = warn
         self._progress = progress
-        self._counted = counters or {}
+        self._counted = {path: number for path, number in (counters or {}).items() if path not in expired}
         self._counters = SequenceCounters(cell, self._counted, gap_max, warn=warn, progress=progress)
         self._numbering: set[str] = set()  # directories of the cell that may have issued sequence numbers
         self._asking = asyncio.Semaphore(CONCURRENT_READS_MAX)
         self._hidden: set[str] = set()
         self._unfinished: list[str] = []  # new znodes whose ACLs still name the identity of this restore
-        self.outcome = RestoreCounts()
+        self.outcome = RestoreCounts(expired=len(expired))
 
     async def _prove_identity(self) -> ACL:
         """Log in with the identity of this restore as well, and return an entry that permits everything to it."""
         from synod.core.replica import digest_identity
 
         contents = hashlib.sha256()
-        for path, entry in self._wanted.items():
+        for path, entry in self._in_backup.items():  # a repeated restore has the same, whatever has expired since
             contents.update(repr((path, entry.acl, len(entry.data))).encode(errors="surrogatepass") + entry.data)
         credentials = f"synod-restore:{contents.hexdigest()}"
         identity = digest_identity(credentials.encode())
@@ -444,9 +481,18 @@ class OnlineRestore:
         unfinished = {
             path: _with_entry(entry.acl, own) for path, entry in missing if path in above and entry.acl != OPEN_ACL
         }
-        await self._write(entry.create(path, unfinished.get(path, entry.acl)) for path, entry in missing)
+        await self._write(self._aged(path).create(path, unfinished.get(path, entry.acl)) for path, entry in missing)
         await self._write(SetData(path, entry.data) for path, entry in staying)
         self._unfinished += unfinished
+
+    def _aged(self, path: str) -> RestorableZnode:
+        """Shorten the time to live of a state's row to what is left now, and return the znode to create."""
+        entry = self._wanted[path]
+        if entry.ttl_ms is not None and entry.expires_ms is not None and self._states.is_row(path):
+            left_ms = min(max(entry.expires_ms - _now_ms(), 1), entry.ttl_ms)
+            data = self._states.with_lifetime(path, entry.data, left_ms)
+            entry = self._wanted[path] = replace(entry, data=data, ttl_ms=left_ms)
+        return entry
 
     async def _set_acls(self, paths: Iterable[str]) -> None:
         for path in paths:

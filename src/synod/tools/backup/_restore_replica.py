@@ -3,6 +3,7 @@
 `synod serve --format` may import this module, so it must not import click.
 
 Replicas that were restored from different backups reject each other. No client can resume a session of the old cell.
+The state does not depend on the time of the restore. The first leader ends the TTLs that have passed since the backup.
 """
 
 from __future__ import annotations

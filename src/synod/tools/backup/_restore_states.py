@@ -111,6 +111,11 @@ class RestoredStates:
         """Whether `begin` deletes a znode."""
         return any(state.rows.is_row(path) for state in self._states_of([path]))
 
+    def with_lifetime(self, path: str, data: bytes, ttl_ms: int) -> bytes:
+        """Return the value of a row whose znode gets another time to live."""
+        [state] = [state for state in self._states_of([path]) if state.rows.is_row(path)]
+        return state.with_lifetime(path, data, ttl_ms)
+
     def is_managed(self, path: str) -> bool:
         """Whether a znode coordinates the users of a state, so that it must not be copied or compared."""
         return any(

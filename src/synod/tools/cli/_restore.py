@@ -215,11 +215,14 @@ def restore_into_cell(
         restore_online, selected=selected, force=force, gap_max=gap_max, warn=print_error, progress=show_progress
     )
     done = with_cell(hosts, timeout, work)
+    restored = len(selected.znodes) - done.expired
+    if done.expired:
+        print_error(f"skipped {counted(done.expired, 'znode')} of the backup whose lifetime has ended")
     if as_json:
         print_json(
             {
                 "slot": selected.slot,
-                "znodes": len(selected.znodes),
+                "znodes": restored,
                 "created": done.created,
                 "changed": done.changed,
                 "deleted": done.deleted,
@@ -229,7 +232,7 @@ def restore_into_cell(
         )
     else:
         print(
-            f"restored {counted(len(selected.znodes), 'znode')} from slot {selected.slot}: {done.created:,} created, {done.changed:,} "
+            f"restored {counted(restored, 'znode')} from slot {selected.slot}: {done.created:,} created, {done.changed:,} "
             f"changed, {done.deleted:,} deleted, {counted(done.kept, 'ephemeral')} kept; all were read back and "
             "compared" + (f", except {done.hidden:,} that your credentials cannot read" if done.hidden else "")
         )

@@ -173,7 +173,7 @@ def test_a_znode_that_waits_for_its_deletion_is_left_out(monkeypatch):
     nodes = [TtlZnode(b"/%d" % ttl_ms, b"", acl, 1, 7, TTL + ttl_ms, 0, 0, 3_000) for ttl_ms in (1_000, 4_000)]
     records = [(_snapshot.KIND_HEAD, head.encode()), *((_snapshot.KIND_ZNODE, node.record()) for node in nodes)]
     monkeypatch.setattr(_snapshot, "read_records", lambda *_: records)
-    assert list(live_znodes([], "/")) == [("/4000", b"", 7)]
+    assert list(live_znodes([], "/")) == [("/4000", b"", 7, 2_000)]
 
 
 @with_postgres

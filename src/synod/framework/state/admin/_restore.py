@@ -13,8 +13,8 @@ Rows are never updated in place, because a znode keeps the time to live that it 
 znodes between `clear` and `finish`, since it also restores their ACLs, which the rows of an import lack. Like
 `synod state --import`, a restore excludes instances, checks the limits, and marks the state as unfinished until it ends.
 
-Keys, stored responses and calls are replaced together, even with `--below /state/NAME/keys`, and their time to live
-starts again. Responses or calls alone are refused. One key or bucket is refused until the responses that were stored
+Keys, stored responses and calls are replaced together, even with `--below /state/NAME/keys`, and keep only the rest
+of their lifetime. Responses or calls alone are refused. One key or bucket is refused until the responses that were stored
 after the backup have expired, and unless the same calls are pending as in the backup. What calls have done to other
 keys is not undone. A refusal also stops a larger restore that includes the state.
 
@@ -30,7 +30,7 @@ from typing import Final
 
 from synod.base import STATE_PATH, NoAuth, UserError
 from synod.client import Cell
-from synod.formats.state import BUCKETS, CELL, ID_DIGITS, RESTORE, Location, StoredCall
+from synod.formats.state import BUCKETS, CELL, ID_DIGITS, RESTORE, Location, StateValue, StoredCall
 from synod.framework.state import CALLS, KEYS, KINDS, RESPONSE_KEPT_S, RESPONSES, Kind
 from synod.framework.state.cell import Quotas
 from synod.wire import ACL
@@ -168,6 +168,16 @@ class StateRestore:
                         entries_max=max(limits.entries_max, len(sizes)),
                         size_max=max(limits.size_max, sum(sizes)),
                     )
+
+    def with_lifetime(self, path: str, data: bytes, ttl_ms: int) -> bytes:
+        """Return the value of a row whose znode gets another time to live.
+
+        A key's value names that time, so that the next write creates the znode again, with a whole lifetime.
+        """
+        if self.rows.kind_at(path) == KEYS:
+            with contextlib.suppress(UserError):  # a damaged key is copied as it is, and its reader reports it
+                return StateValue.of(path, data)._replace(ttl_ms=ttl_ms).encoded()
+        return data
 
     async def finish(self) -> None:
         """Record the restore as finished. A command that was unfinished in the backup is unfinished again."""

@@ -26,7 +26,6 @@ from synod.core.tree import live_znodes
 from synod.formats.state import CELL, Layout, Location, Schemas, StateValue, StoredCall, decode_shapes
 from synod.framework.state import EMPTY, Progress, Row
 from synod.framework.state.admin import StateAdmin
-from synod.framework.state.cell import expiry_of
 from synod.framework.state.location import read_schemas
 from synod.framework.state.postgres import PostgresRows
 from synod.tools.backup import name_of, open_backup
@@ -181,12 +180,14 @@ def _read(snapshot: Snapshot, reader: BackupReader, called: str, layout: Layout,
     advance = progress.step("reading keys and calls")
 
     def entries() -> Iterator[Entry]:
-        for path, data, mtime_ms in live_znodes(reader.chunks(), f"{layout.root}/"):
+        for path, data, mtime_ms, left_ms in live_znodes(reader.chunks(), f"{layout.root}/"):
             directory, _, name = path.rsplit("/", 2)
             if directory == layout.keys:
                 advance(1)
                 if (value := StateValue.of(path, data)).state != EMPTY:
-                    expires_at = None if value.ttl_ms is None else expiry_of(mtime_ms, value.ttl_ms / 1000, taken_at)
+                    expires_at = None if value.ttl_ms is None else (mtime_ms + value.ttl_ms) / 1000
+                    if expires_at is not None and expires_at < taken_at:  # an outage has paused its lifetime
+                        expires_at = taken_at + left_ms / 1000
                     yield path[len(directory) :].encode(), Row(Layout.key_of(name), value.state, expires_at)
             elif directory == layout.calls and StoredCall.is_name(name):
                 advance(1)
