@@ -47,6 +47,14 @@ def class_fields(kind: object) -> tuple[ClassField, ...]:
     return ()
 
 
+def stored_fields(kind: type) -> tuple[ClassField, ...]:
+    """Return the fields of a model or a dataclass, including those with `init=False`, which are stored like any other."""
+    if hasattr(kind, "__pydantic_validator__") or not dataclasses.is_dataclass(kind):
+        return class_fields(kind)
+    hints = _hints(kind)
+    return tuple(_of_dataclass(field, hints.get(field.name, Any)) for field in dataclasses.fields(kind))
+
+
 def alternatives(kind: object) -> tuple[Any, ...]:
     """Return the plain types behind unions, `Annotated`, `NewType` and type aliases."""
     origin, inner = typing.get_origin(kind), typing.get_args(kind)

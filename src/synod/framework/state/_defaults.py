@@ -25,12 +25,6 @@ from ._unknown_fields import origins
 _log = logging.getLogger("synod.state")
 
 
-@functools.lru_cache(maxsize=1024)
-def warn_once(message: str) -> None:
-    """Log a warning about a class. It names no key, so that a process logs it once."""
-    _log.warning("%s", message)
-
-
 class Defaults:
     """The defaults of a loaded model that a write must save.
 

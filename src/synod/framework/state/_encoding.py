@@ -60,10 +60,15 @@ def encode_and_copy(key: str, state: dict[str, Any]) -> tuple[bytes, dict[str, A
             "Use only dicts with string keys, lists, strings, finite numbers, booleans and None. For other types, pass "
             "a dataclass or a pydantic model to synod.state().",
         )
-    if len(encoded) > STATE_BYTES_MAX:
-        cause = f"the state of {key} has {len(encoded):,} bytes, and the limit is {STATE_BYTES_MAX:,}"
-        raise unsaved(UserError, cause, "Keep large data in a database or an object store.")
+    check_size(key, len(encoded))
     return encoded, copy
+
+
+def check_size(key: str, size: int) -> None:
+    """Raise `UserError` if a state of so many bytes cannot be stored."""
+    if size > STATE_BYTES_MAX:
+        cause = f"the state of {key} has {size:,} bytes, and the limit is {STATE_BYTES_MAX:,}"
+        raise unsaved(UserError, cause, "Keep large data in a database or an object store.")
 
 
 def _fault_in(value: object, place: str, depth: int) -> str | None:

@@ -15,6 +15,7 @@ later, `extra="forbid"` does not apply to stored fields.
 from __future__ import annotations
 
 import contextlib
+import copy
 import json
 from decimal import Decimal
 from typing import Any, TypeVar, cast
@@ -22,10 +23,11 @@ from typing import Any, TypeVar, cast
 from synod.base import UserError
 from synod.framework.conversion import Mismatch, Record, checked_dump, dump, is_model, load
 
-from ._defaults import Defaults, fields_of, warn_of_renames, warn_once
-from ._encoding import encode_and_copy
+from ._defaults import Defaults, fields_of, warn_of_renames
+from ._encoding import STATE_BYTES_MAX, check_size, encode_and_copy
 from ._errors import unsaved
 from ._unknown_fields import stored_names, with_unknown_fields
+from ._warnings import warn_once
 
 T = TypeVar("T")
 
@@ -93,6 +95,7 @@ class ModelView:
         self._seen = self._copy(data)  # the dict, as far as the model reflects it
         self._form = self._dump()  # the model, as far as the dict reflects it
         self._defaults = self._find_defaults()
+        self._is_assigned = False
         warn_of_renames(self._form, self._seen)
 
     @classmethod
@@ -105,6 +108,18 @@ class ModelView:
         self._data, self.value = data, value
         self._defaults = Defaults(value)
         self._defaults.assignments.top_level.update(assigned)
+
+    def fork(self) -> ModelView:
+        """Return a view of the same object with a dict of its own. What either view writes later does not affect the other."""
+        other = copy.copy(self)
+        other._data = dict(self._data)  # noqa: SLF001 -- the same class. A write replaces members, and changes none in place
+        return other
+
+    def to_save(self) -> bytes:
+        """Return the state to store, for a view that is alone with its dict. Raise `UserError` if the model is invalid."""
+        self.flush()
+        self.save_defaults()
+        return encode_and_copy(self._key, self._data)[0]
 
     @property
     def has_unsaved_defaults(self) -> bool:
@@ -150,7 +165,9 @@ class ModelView:
             UserError: the model is invalid, or the dict has another change to the same field.
         """
         assigned = self._defaults.assignments.top_level
-        if self.is_changed:
+        if self._is_assigned:
+            self._write({})
+        elif self.is_changed:
             self._write(self._form)
         elif self._defaults.assignments.names:
             self.save_defaults()
@@ -185,6 +202,10 @@ class ModelView:
     def _find_defaults(self) -> Defaults:
         return Defaults(self.value, self._form, self._seen) if self._can_save else Defaults(self.value)
 
+    def assign(self, value: object) -> None:
+        """Make another object the model. The next `flush` writes all of its fields, so it need not be valid yet."""
+        self.value, self._is_assigned = value, True
+
     def replace(self, value: object) -> None:
         """Make another object the model, and write all of its fields to the dict."""
         previous, self.value = self.value, value
@@ -196,6 +217,9 @@ class ModelView:
 
     def _write(self, unchanged: dict[str, Any]) -> None:
         form, seen, model = self._dump(), self._seen, type(self.value)
+        # The checks below cost a hundred times as much as this. The stored form may be somewhat shorter, as without defaults.
+        if (size := len(json.dumps(form, ensure_ascii=False, separators=(",", ":")))) > 2 * STATE_BYTES_MAX:
+            check_size(self._key, size)
         try:
             known = checked_dump(self.value, model, before=self._form if seen else None)
             wanted = self._copy(with_unknown_fields(known, before=self._form, stored=seen))
@@ -208,7 +232,7 @@ class ModelView:
             raise self._invalid(error) from None
         self._data.clear()
         self._data.update(merged)
-        self._seen, self._form = self._copy(wanted), form
+        self._seen, self._form, self._is_assigned = self._copy(wanted), form, False
         self._defaults = Defaults(self.value)
 
     def _merge(self, wanted: dict[str, Any], form: dict[str, Any], unchanged: dict[str, Any]) -> dict[str, Any]:

@@ -6,7 +6,8 @@
     is new, in a field or under a dict key                       the object of its class that it replaces
     is new, in a list or a set                                   an equal object that it replaces
 
-An index does not identify an item: after `pop(0)`, every item would get the fields of its neighbor.
+An index does not identify an item: after `pop(0)`, every item would get the fields of its neighbor. So a changed copy of an
+item loses them, with a warning.
 """
 
 # ruff: noqa: ANN401 -- any JSON
@@ -17,6 +18,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from synod.framework.conversion import Record, are_plain
+
+from ._warnings import warn_once
 
 
 def with_unknown_fields(now: Any, *, before: Any, stored: Any) -> Any:
@@ -33,12 +36,20 @@ def with_unknown_fields(now: Any, *, before: Any, stored: Any) -> Any:
     def is_replaced(old: object) -> bool:
         return isinstance(old, Record) and id(old.source) not in used
 
+    def is_new(item: object) -> bool:
+        return isinstance(item, Record) and id(item.source) not in loaded
+
     def merge(new: Any, old: Any) -> Any:
         if isinstance(new, list):
             if are_plain(new):
                 return list(new)
             gone = [item for item in old if is_replaced(item)] if isinstance(old, list) else []
-            return [merge(item, gone.pop(gone.index(item)) if item in gone else None) for item in new]
+            pairs = [(item, gone.pop(gone.index(item)) if item in gone else None) for item in new]
+            added = {type(item.source) for item, equal in pairs if equal is None and is_new(item)}
+            for item in gone:
+                if type(item.source) in added and id(item.source) in loaded:
+                    _warn_of_loss(*loaded[id(item.source)])
+            return [merge(item, equal) for item, equal in pairs]
         if not isinstance(new, dict):
             return str.__str__(new) if isinstance(new, str) else new
         if not isinstance(new, Record):
@@ -56,6 +67,15 @@ def with_unknown_fields(now: Any, *, before: Any, stored: Any) -> Any:
         return merged
 
     return merge(now, before)
+
+
+def _warn_of_loss(record: Record, raw: dict[str, Any]) -> None:
+    declared = {name for names in record.spellings.values() for name in names}
+    if raw.keys() - declared - record.keys():
+        warn_once(
+            f"a {type(record.source).__name__} in a list was replaced by a new object, so the stored fields that its class "
+            "lacks were dropped. If a newer release needs them, change the items of the list in place."
+        )
 
 
 def stored_names(form: dict[str, Any], key: str, stored: dict[str, Any]) -> list[str]:

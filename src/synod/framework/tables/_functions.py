@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Callable
+import logging
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TypeVar
 
 from synod.base import UserError, measure
 from synod.framework._loops import on_loop, refuse_event_loop, running_loop, wait_on
-from synod.framework.state import Collision, unsaved
+from synod.framework.state import Collision, cause_of, unsaved
 
+from ._arguments import Arguments
 from ._catalog import Catalog
 from ._contention import Contention
 from ._engine import Engine
 from ._reading import Reading
+from ._restart import ENDINGS
 from ._work import Level, Mark, Work
 
 T = TypeVar("T")
+
+_log = logging.getLogger("synod.state")
 
 forced_restarts: Final[set[object]] = set()
 """The test fixtures that currently want every transaction of this process to restart once."""
@@ -27,8 +32,8 @@ class _Outermost:
 
     _work: Work | None = None
 
-    def __init__(self, engine: Engine, caller: Level | Reading | None) -> None:
-        self.loop, self._engine, self._caller = engine.loop, engine, caller
+    def __init__(self, engine: Engine, caller: Level | Reading | None, arguments: Arguments) -> None:
+        self.loop, self._engine, self._caller, self._arguments = engine.loop, engine, caller, arguments
         self._contention: Contention | None = None
         self._must_restart = bool(forced_restarts)
 
@@ -47,19 +52,28 @@ class _Outermost:
         assert work is not None
         try:
             await work.seal()
-            if self._must_restart:
-                self._must_restart, reason = False, "test"
+            if self._restarts_for_test():
+                reason = "test"
             else:
                 await _commit(work, has_raised=has_raised)
                 work.close(
                     is_committed=not has_raised, outer=self._caller if isinstance(self._caller, Reading) else None
                 )
                 return True
-        except Collision:
-            pass
+        except Collision as collision:
+            if (obstacle := self._arguments.obstacle()) is not None:
+                raise obstacle from collision
         work.close()
+        self._arguments.restore()
         measure("transaction.restarts", service=self._engine.catalog.service, reason=reason)
         return False
+
+    def _restarts_for_test(self) -> bool:
+        must_restart, self._must_restart = self._must_restart, False
+        if must_restart and (obstacle := self._arguments.obstacle()) is not None:
+            _log.warning("%s: %s", self._engine.catalog.service, cause_of(obstacle))
+            return False
+        return must_restart
 
     def close(self) -> None:
         if self._work is not None:
@@ -70,12 +84,13 @@ class _Outermost:
 
 async def _commit(work: Work, *, has_raised: bool) -> None:
     if has_raised:
-        work.discard()
+        await work.reject()
+        return
     try:
         await work.commit()
-    except UserError:  # such as `Taken`, which depends on what was read
-        if not has_raised:
-            await _commit(work, has_raised=True)
+    except Exception as error:
+        if work.may_rest_on_reads(error):
+            await work.reject()
         raise
 
 
@@ -116,9 +131,9 @@ class _Joined:
             advice = (
                 "Let the exception pass, or do not run it beside other code or with synod.state() or keyed functions."
             )
+            work.roll_back(mark)
             failure, work.failure = work.failure, unsaved(UserError, cause, advice)
-            with contextlib.suppress(UserError):  # an invalid state leaves that failure in place
-                work.roll_back(mark)
+            with contextlib.suppress(UserError):  # an invalid state of a key leaves that failure in place
                 if not self._level.is_disturbed and self._other_changes() == self._others:
                     work.failure = failure
         if self._has_lock:
@@ -127,22 +142,27 @@ class _Joined:
 
 
 async def run_transaction(
-    catalog: Catalog, name: str, function: Callable[[], Awaitable[T]], engine: Engine | None = None
+    catalog: Catalog,
+    name: str,
+    function: Callable[[], Awaitable[T]],
+    engine: Engine | None = None,
+    *,
+    arguments: Sequence[object] = (),
 ) -> T:
-    """Run an `async def` function, as often as needed."""
+    """Run an `async def` function, as often as needed. `arguments` are those that it gets in each attempt."""
     caller = catalog.current.get()
     attempts: _Joined | _Outermost
     if isinstance(caller, Level) and caller.work.is_open:
         attempts = _Joined(caller, name)
     else:
-        attempts = _Outermost(engine or await catalog.engine(), caller)
+        attempts = _Outermost(engine or await catalog.engine(), caller, Arguments(name, arguments, catalog.schemas))
     try:
         while True:
             level = await on_loop(attempts.loop, attempts.begin())
             try:
                 with catalog.entered(level):
                     result = await function()
-            except Exception:
+            except ENDINGS:
                 if await on_loop(attempts.loop, attempts.end(has_raised=True)):
                     raise
             else:
@@ -152,7 +172,9 @@ async def run_transaction(
         _close(attempts)
 
 
-def run_transaction_blocking(catalog: Catalog, name: str, function: Callable[[], T]) -> T:
+def run_transaction_blocking(
+    catalog: Catalog, name: str, function: Callable[[], T], *, arguments: Sequence[object] = ()
+) -> T:
     """Run a `def` function in the calling thread, as often as needed."""
     refuse_event_loop(f"{name} is a `def` function", "Make it `async def`, or call it with asyncio.to_thread.")
     caller = catalog.current.get()
@@ -161,14 +183,15 @@ def run_transaction_blocking(catalog: Catalog, name: str, function: Callable[[],
         if isinstance(caller, Level) and caller.work.is_open:
             attempts = _Joined(caller, name)
         else:
-            attempts = _Outermost(stack.enter_context(catalog.engine_in_thread()), caller)
+            engine = stack.enter_context(catalog.engine_in_thread())
+            attempts = _Outermost(engine, caller, Arguments(name, arguments, catalog.schemas))
         stack.callback(_close, attempts)
         while True:
             level = wait_on(attempts.loop, attempts.begin())
             try:
                 with catalog.entered(level):
                     result = function()
-            except Exception:
+            except ENDINGS:
                 if wait_on(attempts.loop, attempts.end(has_raised=True)):
                     raise
             else:

@@ -1,49 +1,42 @@
 """The one object that a transaction has for a key, and the state that it would save.
 
-Most records are *exact*: pydantic's own JSON of the object is the state. Any other has a `KeyState`, which keeps unknown fields,
+Most records are *exact*: pydantic's own JSON of the object is the state. Any other has a `ModelView`, which keeps unknown fields,
 converts further types, and names an invalid field.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable
 from datetime import date
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
 from synod.base import UserError
-from synod.formats.state import StoredCall
 from synod.framework.conversion import class_fields, dump
-from synod.framework.state import EMPTY, KeyState, Seen, StateMismatch, decode, is_same_state, unsaved
+from synod.framework.state import EMPTY, KeyState, ModelView, Seen, StateMismatch, decode, is_same_state, unsaved
 
 from ._schema import Schema
+from ._snapshot import Snapshot
 
 _PLAIN: Final = frozenset({str, int, bool, type(None)})
 _SCALARS: Final = (str, int, float, Decimal, date)
 
 
-class _Loaded:
-    """The `Entry` of a record's `KeyState`, which is never asked to save."""
+class RecordMark(NamedTuple):
+    """A record at one moment of its transaction.
 
-    __slots__ = ("response", "state")
-
-    def __init__(self, state: bytes) -> None:
-        self.state = state
-        self.response: bytes | None = None
-
-    async def save(self, state: bytes | None, response: bytes | None, calls: Sequence[StoredCall] = ()) -> None:
-        raise NotImplementedError
-
-
-class Snapshot(NamedTuple):
-    """A record at one moment of its transaction."""
+    Attributes:
+        contents: of `value`.
+        fingerprint: of `value`, if it has parts that `contents` may be unable to restore.
+    """
 
     exists: bool
-    key_state: KeyState | None
-    value: object
-    state: bytes
     is_put: bool
+    value: object
+    view: ModelView | None
+    contents: Snapshot
+    fingerprint: object
 
 
 class Record:
@@ -59,13 +52,14 @@ class Record:
     """
 
     __slots__ = (
+        "_as_loaded",
         "_base",
         "_exists",
         "_ids",
         "_is_put",
-        "_is_shared",
-        "_key_state",
+        "_shared",
         "_unique",
+        "_view",
         "is_checked",
         "key",
         "schema",
@@ -80,92 +74,100 @@ class Record:
         self._base = seen.state  # with the ID, once the object is loaded
         self._unique: dict[str, tuple[object, Hashable]] = {}
         self._is_put = False
-        self._is_shared = shared is not None
-        self._exists, self._key_state = seen.state != EMPTY, shared
+        self._exists, self._shared = seen.state != EMPTY, shared
+        self._view: ModelView | None = None
+        self._as_loaded: RecordMark | None = None  # only if it was loaded after a mark
         self._ids: list[object] | None = None  # only if `_base` is exact
 
     @property
     def exists(self) -> bool:
-        return bool(self._key_state.data) if self._key_state is not None and self._is_shared else self._exists
+        return self._exists if self._shared is None else bool(self._shared.data)
 
     @property
     def may_be_listed(self) -> bool:
         """Whether a view may have the key, although what the attempt has read is true."""
         return self.seen.state != EMPTY or self.seen.terms is None
 
-    def get(self) -> Any:  # noqa: ANN401 -- an object of the model
-        """Return the object, or None."""
-        if self._is_shared:
-            self.value = self._load() if self.exists else None
-        elif self.value is None and self._exists:
-            if exact := self.schema.load_exact(self.key, self._base):
-                self.value, self._base = exact
-                self._ids = self.schema.id_of(self.value)
-            else:
-                self._base = self.schema.with_ids(self.key, self._base)
-                self._key_state = KeyState(self.key, _Loaded(self._base))
-                self.value = self._load()
-        return self.value
-
-    def _load(self) -> object:
-        assert self._key_state is not None
-        if self._is_shared:
-            self.schema.fill_ids(self.key, self._key_state.data)
+    def get(self, *, is_marked: bool = False) -> Any:  # noqa: ANN401 -- an object of the model
+        """Return the object, or None. `is_marked` says that a rollback to an earlier moment may follow."""
         try:
-            return self._key_state.model(self.schema.model)
+            if self._shared is not None:
+                self.value = self._load_shared(self._shared) if self.exists else None
+            elif self.value is None and self._exists:
+                self._load()
+                self._as_loaded = self.mark() if is_marked else None
         except StateMismatch as error:
             raise self.schema.misfit(self.key, self._base, error) from None
+        return self.value
+
+    def _load(self) -> None:
+        if exact := self.schema.load_exact(self.key, self._base):
+            self.value, self._base = exact
+            self._ids = self.schema.id_of(self.value)
+        else:
+            self._base = self.schema.with_ids(self.key, self._base)
+            self._view = self._view_of(self._base)
+            self.value = self._view.value
+
+    def _load_shared(self, shared: KeyState) -> object:
+        self.schema.fill_ids(self.key, shared.data)
+        return shared.model(self.schema.model)
+
+    def _view_of(self, state: bytes) -> ModelView:
+        return ModelView.load(self.key, decode(state), self.schema.model, can_save=True)
 
     def put(self, value: object) -> None:
         """Make an object the record. Stored fields that its class lacks are kept, unless the old state does not fit."""
-        if self._is_shared:
-            assert self._key_state is not None
-            self._key_state.replace(value)
+        if self._shared is not None:
+            self._shared.replace(value)
         elif value is not self.value:
-            key_state = None
+            view = None
             with contextlib.suppress(StateMismatch):
-                if self.get() is not None and self._key_state is not None:
-                    key_state = self._replaced(self._base, value)
-            self._key_state = key_state
+                self.get()
+            if self._view is not None:
+                view = self._view.fork()
+                with contextlib.suppress(UserError):  # so that a copy of a changed item is recognized as that item
+                    view.flush()
+                view.assign(value)
+            self._view = view
         self.value, self._exists, self._is_put = value, True, True
-
-    def _replaced(self, base: bytes, value: object) -> KeyState:
-        key_state = KeyState(self.key, _Loaded(base))
-        key_state.replace(value)
-        return key_state
 
     def rewrite(self, state: bytes) -> None:
         """Replace the stored fields by those of a state that fits, in the model's form."""
-        self._key_state = KeyState(self.key, _Loaded(state))
-        self.value = self._load()
-        self._key_state.replace(self.value)
+        self._view = self._view_of(state)
+        self.value = self._view.value
+        self._view.replace(self.value)
 
     def delete(self) -> None:
-        if self._is_shared:
-            assert self._key_state is not None
-            self._key_state.data.clear()
-        else:
-            self._key_state = None
-        self.value, self._exists, self._is_put = None, False, False
+        if self._shared is not None:
+            self._shared.data.clear()
+        self.value, self._view, self._exists, self._is_put = None, None, False, False
 
     def state(self) -> bytes:
         """Return the state with the changes so far, or raise `UserError` if it is invalid."""
-        if self._key_state is None:
+        if self._shared is not None:
+            return self._shared.to_save()
+        if self._view is None:
             if self.value is None:
                 return self._base if self._exists else EMPTY
-            if (state := self.schema.dump_exact(self.value, self._base)) is not None:
+            if (state := self.schema.dump_exact(self.key, self.value, self._base)) is not None:
                 return state
-            self._key_state = self._replaced(EMPTY if self._ids is None else self._base, self.value)
-        return self._key_state.to_save()
+            view = (
+                ModelView(self.key, {}, self.value, can_save=True) if self._ids is None else self._view_of(self._base)
+            )
+            view.replace(self.value)
+            self._view = view
+        return self._view.to_save()
 
     def change(self) -> bytes | None:
         """Return the state to write, or None. A `put` restarts the lifetime even if nothing has changed."""
         state = self.state()
-        is_exact = self._key_state is None and self._ids is not None
+        is_converted = self._view is not None or self._shared is not None
+        is_exact = not is_converted and self._ids is not None
         is_same = state == self._base if is_exact else is_same_state(state, self._base)
         if is_same and not (self._is_put and self.schema.ttl_s):
             return None
-        if self._key_state is not None and self.value is not None and state != EMPTY and self._normalize(state):
+        if is_converted and self.value is not None and state != EMPTY and self._normalize(state):
             state = self.state()
         ids = self._ids if self.value is None or state == EMPTY else self.schema.id_of(self.value)
         if ids is not None and ids != self._ids and self.schema.key_of(ids) != self.key:
@@ -186,12 +188,12 @@ class Record:
 
     def note_saved(self, seen: Seen) -> None:
         self.seen, self._base, self._is_put = seen, seen.state, False
-        if self._key_state is not None:
+        if self._view is not None or self._shared is not None:
             self._ids = None
 
     def forms(self) -> Callable[[str], object]:
         """Return the JSON form of each field as it is now. The record must exist, and need not be valid."""
-        if self.value is None or self._is_shared:
+        if self.value is None or self._shared is not None:
             return self.schema.spec.forms(self.key, decode(self.state()))
         return self.forms_of(self.value)
 
@@ -203,31 +205,31 @@ class Record:
     def has(self, fields: tuple[str, ...], values: tuple[Hashable, ...]) -> bool:
         """Return whether the record has these unique values now. Each `add` asks every record, so the answers are kept."""
         for name, wanted in zip(fields, values, strict=True):
-            item = object() if self.value is None or self._is_shared else getattr(self.value, name)
+            item = object() if self.value is None or self._shared is not None else getattr(self.value, name)
             if (known := self._unique.get(name)) is None or known[0] is not item:
                 known = self._unique[name] = item, self.schema.spec.value(name, self.forms()(name))
             if known[1] != wanted:
                 return False
         return True
 
-    def snapshot(self) -> Snapshot:
-        """Return what `restore` needs."""
-        state = EMPTY if self.value is None else self.state()
-        return Snapshot(self.exists, self._key_state, self.value, state, self._is_put)
+    def mark(self) -> RecordMark:
+        """Return what `restore` needs. The record need not be valid."""
+        contents = Snapshot([self.value], with_others=True)
+        fingerprint = self.schema.fingerprint(self.value) if contents.others else None
+        view = None if self._view is None else self._view.fork()
+        return RecordMark(self.exists, self._is_put, self.value, view, contents, fingerprint)
 
-    def restore(self, snapshot: Snapshot | None) -> None:
-        """Undo the changes since a snapshot, or all of them. An object that was loaded before is changed back in place."""
-        if self._is_shared:
-            return
-        if snapshot is not None and snapshot.value is not None:
-            self._exists, self._key_state, self.value, state, self._is_put = snapshot
-            _copy_fields(self.schema.load(self.key, state), to=self.value)
-        else:
-            self._exists = self._base != EMPTY if snapshot is None else snapshot.exists
-            self.value, self._key_state, self._is_put = None, None, False
-
-
-def _copy_fields(source: object, *, to: object) -> None:
-    for field in class_fields(type(source)):
-        if (value := getattr(source, field.name)) != getattr(to, field.name):
-            object.__setattr__(to, field.name, value)
+    def restore(self, mark: RecordMark | None) -> bool:
+        """Undo the changes since a mark, or all of them, in the objects that code may hold. Return whether that was possible."""
+        if self._shared is not None:
+            return True
+        exists = self._base != EMPTY if mark is None else mark.exists
+        if mark is None or mark.value is None:
+            mark = self._as_loaded if exists else None
+        if mark is None:
+            self._exists, self._is_put, self.value, self._view = exists, False, None, None
+            return True
+        mark.contents.restore()
+        self._exists, self._is_put, self.value = exists, mark.is_put, mark.value
+        self._view = None if mark.view is None else mark.view.fork()
+        return mark.fingerprint is None or mark.fingerprint == self.schema.fingerprint(self.value)

@@ -99,7 +99,11 @@ class TransactionFunction(Protocol[P, R_co]):
 
         In another transaction, the function joins it. Its changes are then undone if it raises an exception.
 
+        Before a restart, the records among its arguments are changed back. The first 10,000 lists, dicts, sets and models in
+        the arguments are compared. Objects of other classes, such as a queue, are not looked into.
+
         Raises:
+            UserError: Nothing was saved, because a conflict requires a restart, and an argument is an iterator or has changed.
             NotApplied: Nothing was saved, because of an outage, an invalid record, or other transactions that kept winning.
             OutcomeUnknown: The store did not confirm the commit.
         """
@@ -128,7 +132,8 @@ def as_transaction(catalog: Catalog, function: Callable[..., Any]) -> Callable[.
     @functools.wraps(function)
     async def call(*args: object, **kwargs: object) -> object:
         with _counted(catalog, name):
-            return await run_transaction(catalog, name, functools.partial(function, *args, **kwargs))
+            attempt = functools.partial(function, *args, **kwargs)
+            return await run_transaction(catalog, name, attempt, arguments=(*args, *kwargs.values()))
 
     def run_blocking(*args: object, **kwargs: object) -> object:
         if inspect.isawaitable(result := function(*args, **kwargs)):
@@ -138,7 +143,8 @@ def as_transaction(catalog: Catalog, function: Callable[..., Any]) -> Callable[.
     @functools.wraps(function)
     def call_blocking(*args: object, **kwargs: object) -> object:
         with _counted(catalog, name):
-            return run_transaction_blocking(catalog, name, functools.partial(run_blocking, *args, **kwargs))
+            attempt = functools.partial(run_blocking, *args, **kwargs)
+            return run_transaction_blocking(catalog, name, attempt, arguments=(*args, *kwargs.values()))
 
     return must_await(call, on_call=catalog.expect) if inspect.iscoroutinefunction(function) else call_blocking
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from synod.formats.state import ModelSchema, Schemas
-from synod.framework.conversion import Outline, class_fields, json_schema, load, simple_schema, try_load_text
+from synod.framework.conversion import Outline, json_schema, load, simple_schema, stored_fields, try_load_text
 from synod.framework.state import decode
 from synod.framework.state.location import Checker
 from synod.framework.state.views import TableSpec, ViewSpec
@@ -52,7 +52,7 @@ def _model(spec: ViewSpec, table: Schema | None, describe: Callable[[type], dict
         if name in spec.varying:
             published.schema["properties"][name] = field | {"default": spec.varying[name], "x-varies": True}
     if table is not None:
-        stored = {field.name: field.keys[0] for field in class_fields(kind)}
+        stored = {field.name: field.keys[0] for field in stored_fields(kind)}
         published = published._replace(
             ids=tuple(field.stored_names[0] for field in table.ids),
             unique=tuple(tuple(stored[name] for name in names) for names in table.unique),
