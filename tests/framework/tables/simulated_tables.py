@@ -15,8 +15,22 @@ a program such as "count s 0, add s1 0 x". Each write names its transaction, exc
     join STEP                runs the step in a nested transaction
     undo STEP                runs the step in a nested transaction that sends a call, and then raises
     send STEP                sends a transaction with the step
+    relay                    deletes the one record of `s` in group 2, adds the next, and notes its number in `c3`
+    follow REACTION          reads `c3`, and a little later the record that it names. It reacts if that is absent
+    locate REACTION          finds group 2 of `s`. It reacts unless that has one record
     reject                   responds with 409, or raises
     sleep SECONDS, wait      waits for so long, or for the hook of the request
+
+No state that has existed makes a handler react, so no caller may ever see the result of a reaction.
+
+    reaction  the handler
+    --------  -----------------------------------------------------------------------------------------
+    reject    does what that step does
+    raise     raises an exception, which leaves the application
+    fail      responds with 500, or raises
+    misuse    does that after an error of a table, so that synod replaces the response
+    spoil     makes a record invalid, so that the commit fails
+    spin      reads a record that it has again and again, and catches `Exception`
 
     kind of request  how its program runs
     ---------------  ----------------------------------------------------------------------------------
@@ -65,6 +79,18 @@ SCRIPT = INSTANCES
 BEFORE_WRITE = "before a group is sent to the cell"
 AFTER_QUERY = "after a commit has repeated a query"
 
+REACTIONS = ("reject", "raise", "fail", "misuse", "spoil", "spin")
+POINTER, RELAYED = "c3", 2
+_SPINS_MAX = 5000
+
+
+class TornError(Exception):
+    """A handler has read records that never existed together."""
+
+
+class HandledError(TornError):
+    """The application responds to it with 500."""
+
 
 @dataclass
 class Row:
@@ -82,7 +108,10 @@ def _state(row: Row | None) -> str:
 class Steps:
     """Runs the steps that use tables, and records them in a transaction."""
 
-    def __init__(self, tables: dict[str, synod.Table[Row]], transaction: TableTransaction) -> None:
+    def __init__(
+        self, tables: dict[str, synod.Table[Row]], transaction: TableTransaction, violated: Callable[[str], object]
+    ) -> None:
+        self._violated = violated
         self._tables, self._by, self._steps = tables, transaction.number, transaction.steps
 
     def _changed(self, key: str, row: Row) -> None:
@@ -131,9 +160,10 @@ class Steps:
             row.name = name
             self._changed(key, row)
 
-    async def find(self, table: str, group: str) -> None:
+    async def find(self, table: str, group: str) -> list[Row]:
         rows = await self._tables[table].find(group=int(group), order_by="n")
         self._steps.append(("find", table, int(group), None, [(row.id, _state(row)) for row in rows]))
+        return rows
 
     async def count(self, table: str, group: str) -> None:
         self._steps.append(("count", table, int(group), await self._tables[table].count(group=int(group))))
@@ -145,6 +175,42 @@ class Steps:
             row.group = 1 - row.group
             self._changed(row.id, row)
 
+    async def relay(self) -> None:
+        pointer = await self.get(POINTER)
+        await self.delete(f"s{pointer.n}")
+        pointer.n += 1
+        self._changed(POINTER, pointer)
+        await self.add(f"s{pointer.n}", str(RELAYED))
+
+    async def follow(self) -> bool:
+        pointer = await self.get(POINTER)
+        await asyncio.sleep(0.01)
+        return await self.get(f"s{pointer.n}") is not None
+
+    async def locate(self) -> bool:
+        return len(await self.find("s", str(RELAYED))) == 1
+
+    async def react(self, reaction: str) -> None:
+        table = self._tables[POINTER[0]]
+        match reaction:
+            case "reject":
+                raise DeclinedError
+            case "fail":
+                raise HandledError
+            case "misuse":
+                with contextlib.suppress(synod.UserError):
+                    await table.find(no_such_field=1)
+                raise HandledError
+            case "spoil":
+                (await table.get(POINTER)).n = "many"
+                return
+            case "spin":
+                for _ in range(_SPINS_MAX):
+                    with contextlib.suppress(Exception):
+                        await table.get(POINTER)
+                self._violated("a handler keeps reading inconsistent records, and nothing stops it")
+        raise TornError
+
 
 class Hall:
     """The service of one world, and its history.
@@ -152,6 +218,8 @@ class Hall:
     Attributes:
         hooks: what `wait` runs once, by the number of the request.
         traps: what the next commit runs once, at `BEFORE_WRITE` or `AFTER_QUERY`.
+        copy_delay_s_max: how long a copy may wait between learning which keys have changed and reading them. It then gets
+            only a part of the commits in between.
     """
 
     def __init__(self, world: Simulation, *, session_ms: int, has_sites: bool = False) -> None:
@@ -160,6 +228,7 @@ class Hall:
         self.hooks: dict[int, Hook] = {}
         self.requests: list[Request] = []
         self.traps: dict[str, Callable[[], Awaitable[None]]] = {}
+        self.copy_delay_s_max = 0.0
         self.instances = Instances(world, INSTANCES, self.service)
         self.network = Network(world, self.instances, Counter())
         self._session_ms, self._has_sites = session_ms, has_sites
@@ -181,9 +250,11 @@ class Hall:
                 await execute(request, transaction)
             except DeclinedError:
                 status = 409
+            except HandledError:
+                status = 500
             except synod.Unavailable:  # of a read
                 status = 503
-            headers = [(b"execution", b"%d" % transaction.number)] * (status != 503)
+            headers = [(b"execution", b"%d" % transaction.number)] * (status < 500)
             await send({"type": "http.response.start", "status": status, "headers": headers})
             await send({"type": "http.response.body", "body": b'{"applied": "unknown"}'})
 
@@ -206,6 +277,7 @@ class Hall:
             transaction.finish(self.world.now)
 
         async def perform(request: Request, transaction: TableTransaction, name: str, *words: str) -> None:
+            steps = Steps(tables, transaction, self.world.violated)
             match name:
                 case "join":
                     await nested(request, transaction, words, raises=False)
@@ -222,13 +294,17 @@ class Hall:
                     deliver.send(call.number)
                 case "reject":
                     raise DeclinedError
+                case "follow" | "locate":
+                    if not await getattr(steps, name)():
+                        self.seen.update([f"torn {name}", f"reaction {words[0]}"])
+                        await steps.react(words[0])
                 case "sleep":
                     await asyncio.sleep(float(words[0]))
                 case "wait":
                     if (hook := self.hooks.pop(request.number, None)) is not None:
                         await hook(instance)
                 case _:
-                    await getattr(Steps(tables, transaction), name)(*words)
+                    await getattr(steps, name)(*words)
 
         hosts = self.world.hosts
         options = {"host": "127.0.0.1", "drain_s": 3.0, "session_timeout_ms": self._session_ms}
@@ -250,8 +326,8 @@ class Hall:
                 raise DeclinedError
 
         @service.transaction
-        async def function(request, attempt) -> None:
-            await execute(request, self._begin(attempt))
+        async def function(run) -> None:
+            await run(execute)
 
         @service.transaction
         async def deliver(number: int) -> None:
@@ -269,12 +345,12 @@ class Hall:
         """Call a transaction function, and record its outcome."""
         try:
             with contextlib.suppress(DeclinedError):
-                await self._functions[instance](request, attempt)
+                await self._functions[instance](lambda execute: execute(request, self._begin(attempt)))
             attempt.told = "response"
             self._acknowledge(attempt.executions[-1].number)
         except synod.Taken as taken:
             attempt.told, attempt.problem = "not applied", str(taken).encode()
-        except synod.UserError as error:
+        except (synod.UserError, TornError) as error:
             self.world.violated(f"{request} has raised {error!r}")
         except synod.NotApplied:
             attempt.told = "not applied"
@@ -376,7 +452,7 @@ class Hall:
     def spy(self, patch: pytest.MonkeyPatch) -> None:
         """Spring the traps, and count what callers cannot see. The checker uses none of this."""
         read, write, was_applied, take = CellCommits.read, CellCommits.write, CellCommits._was_applied, Turns.take
-        holds, refused, members = TableSearch.holds, {}, {}
+        holds, read_marked, refused, members = TableSearch.holds, _feed_marks.Marks.read, {}, {}
 
         async def spring(point):
             if (trap := self.traps.pop(point, None)) is not None:
@@ -386,6 +462,11 @@ class Hall:
             result = await holds(search)
             await spring(AFTER_QUERY)
             return result
+
+        async def slow_read_marked(marks, keys):
+            if self.copy_delay_s_max:
+                await asyncio.sleep(self.world.rng.uniform(0, self.copy_delay_s_max))
+            return await read_marked(marks, keys)
 
         async def spy_write(backend, plan):
             refused[backend] = plan.base
@@ -417,6 +498,7 @@ class Hall:
         patch.setattr(CellCommits, "read", spy_read)
         patch.setattr(CellCommits, "_was_applied", spy_probe)
         patch.setattr(TableSearch, "holds", spy_holds)
+        patch.setattr(_feed_marks.Marks, "read", slow_read_marked)
         patch.setattr(Turns, "take", spy_take)
 
 

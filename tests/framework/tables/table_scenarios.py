@@ -1,7 +1,8 @@
 """The callers and faults of `simulated_tables`: random histories, and a script for each rule that makes a commit safe.
 
 A random history has bursts of random programs for a few keys. Besides the faults of the seed's plan, one request of each burst
-meets one of `FAULTS` just before its commit. A script only arranges a race. Whether the result is correct is left to the checker.
+meets one of `FAULTS` just before its commit. A torn history has no faults. Its transactions read beside a stream of commits,
+through slow copies, and react to what they see. A script only arranges a race. Whether the result is correct is left to the checker.
 
 `cd tests; python -m framework.tables.table_scenarios 0 300` runs seeds by hand and prints those that fail.
 """
@@ -21,7 +22,7 @@ from framework.state.saving.simulated_world import CALM_CELL, INSTANCES, SESSION
 from framework.state.saving.state_history import Attempt, Request
 from framework.state.simulated_service import print_failures
 from framework.state.transactions.transaction_scenarios import _inject
-from framework.tables.simulated_tables import BEFORE_WRITE, NAME, Hall, run_hall
+from framework.tables.simulated_tables import BEFORE_WRITE, NAME, POINTER, REACTIONS, RELAYED, Hall, run_hall
 from framework.tables.table_history import LIFETIME_S, TAKEN, Fields
 from synod.framework.service.peers import PeerClient
 from synod.framework.state.admin import StateAdmin, parse_lines
@@ -157,6 +158,47 @@ async def _send(hall: Hall, client: PeerClient, request: Request, favorite: str)
         await asyncio.sleep(0.1)
     if rng.random() < 0.5:
         await hall.attempt(client, hall.request(_step(rng, favorite, READS), "read"), rng.randrange(INSTANCES), 1.0)
+
+
+# -- torn histories ---------------------------------------------------------------------------------------------
+
+TORN_BURSTS = 3
+RELAYS = 8
+
+
+def run_torn(seed: int) -> tuple[Outcome, Counter[str]]:
+    """Run one history of transactions that change nothing, unless they have read records that never existed together."""
+    return run_hall(lambda hall: hall.world.process(_readers, hall), seed, CALM_CELL, faults_s=0.1, session_ms=40_000)
+
+
+def _reading_program(rng: random.Random) -> str:
+    reaction = rng.choice(REACTIONS)
+    count = f"count s {RELAYED}"
+    programs = (f"follow {reaction}", f"locate {reaction}", f"join follow {reaction}", count, f"get {POINTER}, {count}")
+    return rng.choices(programs, (3, 3, 1, 2, 1))[0] + ", reject" * (rng.random() < 0.2)
+
+
+async def _readers(hall: Hall) -> None:
+    rng, client = hall.world.rng, PeerClient()
+
+    async def relay(at: int) -> None:
+        for _ in range(RELAYS):
+            await hall.insist(client, "relay", at)
+
+    async def read() -> None:
+        kind = rng.choice(KINDS)
+        request = hall.request(_reading_program(rng), kind, has_key=kind == "post" and rng.random() < 0.3)
+        await asyncio.sleep(rng.uniform(0, 0.02))
+        attempt = await hall.attempt(client, request, rng.randrange(INSTANCES))
+        if attempt.told != "response":
+            hall.world.violated(f"{request} has failed without a fault: {attempt.problem!r}")
+
+    await hall.instances.started()
+    await until(lambda: hall.world._world.healed)
+    await hall.insist(client, f"add {POINTER}, add s0 {RELAYED}", 0)
+    for _ in range(TORN_BURSTS):
+        hall.copy_delay_s_max = rng.choice((0.01, 0.02))
+        await asyncio.gather(relay(rng.randrange(INSTANCES)), *(read() for _ in range(BURST_REQUESTS)))
 
 
 # -- scripts ----------------------------------------------------------------------------------------------------

@@ -255,6 +255,51 @@ def test_the_rules_hold(name, urls, synod_cell, caplog):
         assert site.mails == ["ann"]
 
 
+@pytest.mark.parametrize("name", SITES)
+def test_no_error_and_no_loop_rests_on_records_that_never_existed_together(name, urls, synod_cell):
+    """The two credits are always equal. Flask lets exceptions leave the application, as it does under `debug`."""
+    site = site_of(name, urls)
+    users = site.users
+    if isinstance(site.inner, flask.Flask):
+        site.inner.config["PROPAGATE_EXCEPTIONS"] = True
+    site.transact(lambda: [users.add(User("ann")), users.add(User("bob"))])
+
+    def pay_both():
+        for user in users.find():
+            user.credit += 1
+
+    def spin(me):
+        for _ in range(5000):
+            with contextlib.suppress(Exception):
+                users.get("bob")
+        endless.append(me)
+
+    def torn(reaction):
+        def action(me, _body):
+            credit = me.credit
+            if site.runs == 1:
+                site.apart(pay_both)
+            if users.get("bob").credit != credit:
+                reaction(me)
+
+        return action
+
+    def after_save(me, body):
+        _ = me.credit
+        save()
+        torn(lambda me: (users.get("ann"), spin(me)))(me, body)
+
+    endless = []
+    reactions = (lambda _: 1 / 0, lambda me: setattr(me, "credit", "many"), lambda _: users.find(credti=1), spin)
+    with SITES[name][1](site) as send:
+        for reaction in reactions:
+            site.action, site.runs = torn(reaction), 0
+            assert (send("POST", b"", {}).status_code, site.runs) == (200, 2)
+        site.action, site.runs = after_save, 0
+        assert (send("POST", b"", {}).status_code, site.runs) == (503, 1), "nothing restarts after a save"
+    assert not endless
+
+
 def save():
     asyncio.run(synod.current_run().save())
 

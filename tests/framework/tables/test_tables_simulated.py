@@ -10,7 +10,7 @@ import pytest
 from framework.state.saving.simulated_world import CALM_CELL, SEQUENTIAL_CELL, SESSION_MS
 from framework.state.saving.state_history import EMPTY, Attempt, Request
 from framework.tables import table_scenarios as scenarios
-from framework.tables.simulated_tables import AFTER_QUERY, BEFORE_WRITE
+from framework.tables.simulated_tables import AFTER_QUERY, BEFORE_WRITE, REACTIONS
 from framework.tables.table_history import TAKEN, TableTransaction, violation_in
 from framework.tables.table_scenarios import FAULTS, KINDS, STEPS, one_group, outage, race, run_random, run_script
 from synod.sim import Plan
@@ -79,6 +79,26 @@ def test_a_race_is_serializable(name):
     outcome, seen = run_script(script, **options)
     assert outcome.violation is None
     assert seen[wanted]
+
+
+def torn(seeds: range) -> Counter[str]:
+    seen = Counter()
+    for seed in seeds:
+        outcome, more = scenarios.run_torn(seed)
+        assert outcome.violation is None, f"seed {seed}"
+        seen += more
+    return seen
+
+
+def test_no_outcome_rests_on_a_state_that_never_existed():
+    """Handlers see halves of commits, in their keys and in their copies, and react to them in every way."""
+    assert torn(range(3)).keys() >= {"torn follow", "torn locate", *(f"reaction {one}" for one in REACTIONS)}
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(3600)
+def test_no_outcome_rests_on_a_state_that_never_existed_in_200_histories():
+    assert torn(range(200))["histories"] == 200
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@
     what the transactions of one process share               `_engine`
     one attempt of a transaction                             `_work`, `_record`
     its queries, and unique values                           `_search`, `_unique`
+    stopping an attempt that cannot commit                   `_restart`
     functions that are transactions, also in one another     `_functions`
     the commit of a write that holds a key                   `_entry`
     records that nothing will save                           `_reading`, `_unsaved`
@@ -34,6 +35,7 @@ from ._entry import CheckedEntry, CheckedStore
 from ._functions import forced_restarts, run_transaction, run_transaction_blocking
 from ._lifetime_changes import report_lifetimes
 from ._reading import Reading
+from ._restart import ENDINGS, Restart
 from ._schema import Fields, Schema
 from ._sent_records import watching_sent_call
 from ._table import RecordPage, Table
@@ -42,6 +44,7 @@ from ._unique import Taken
 from ._work import Level, Work
 
 __all__ = [
+    "ENDINGS",
     "BlockingTable",
     "Catalog",
     "CheckedEntry",
@@ -52,6 +55,7 @@ __all__ = [
     "Level",
     "Reading",
     "RecordPage",
+    "Restart",
     "Schema",
     "Table",
     "Taken",

@@ -44,12 +44,12 @@ class CheckedEntry:
             self.share(self.work.own[1])
 
     async def validate(self, loans: Sequence[Loan]) -> None:
-        """Check what an attempt has read before it was rejected."""
+        """Check what an attempt has read before it was rejected, or has failed."""
         self.work.discard()
         await self._check_slot()
         commit = self._commit_of(None, None, (), [(loan, None) for loan in loans])
         commit.delivered = ()
-        await self.work.commit(commit)
+        await self.work.reject(commit)
 
     def _commit_of(
         self, state: bytes | None, response: bytes | None, calls: Sequence[StoredCall], borrowed: Borrowed

@@ -9,6 +9,7 @@ normally when its generator has raised. So `adapters` reports the exceptions of 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import sys
 from contextvars import ContextVar
@@ -31,7 +32,7 @@ from synod.framework.service.owned_keys.retries import (
 from synod.framework.service.owned_keys.transactions import Restart, Transaction
 from synod.framework.shards import Run, run_if_any
 from synod.framework.state import KeyState, StateMismatch
-from synod.framework.tables import Taken
+from synod.framework.tables import Taken, Work
 
 from ._decision import Decision, decide
 from ._errors import problem_of
@@ -198,9 +199,12 @@ class SavingResponse:
             self._held = []
             await self._save_and_begin(held, is_whole=is_last)
         except (SynodError, Restart):
-            self._abort()
             # Django has no background tasks to stop, and an exception would keep it from releasing its connections.
-            if not (is_last and layer_with(self.app, "get_response_async")):
+            if is_last and layer_with(self.app, "get_response_async"):
+                with contextlib.suppress(Restart):
+                    await self._abort()
+            else:
+                await self._abort()
                 raise
 
     def _waits_for_body(self, start: Message) -> bool:
@@ -224,7 +228,7 @@ class SavingResponse:
         if status < 400 and (failure := self.view_failure) is not None:
             self.status, self.state.can_send, self.hides_changes = failure.status, False, self.has_changes
             if failure.has_begun and self.hides_changes:  # the view's own success would claim that they were saved
-                self._abort()
+                await self._abort()
                 return
         if status == 500:
             self.note_unhandled(sys.exception())
@@ -241,7 +245,7 @@ class SavingResponse:
                 await self._roll_back()
                 await self._store_error(held if is_whole else None, status)
             case Decision.REPLACE:
-                self._abort()
+                await self._abort()
                 return
         if self.pipelined is not None:
             await self.pipelined.respond(partial(self._begin, held))
@@ -294,18 +298,33 @@ class SavingResponse:
             assert isinstance(error, SynodError)
             self.state.failure = self.state.failure or error
 
-    def _abort(self) -> None:
+    async def _abort(self) -> None:
         self.state.can_send = False
         self.is_aborted = True
-        if self.transaction is not None:
-            self.transaction.close()
+        await self.end_in_failure()
+
+    async def end_in_failure(self) -> None:
+        """End a transaction that no response of the application has ended. If its reads are not true, that is its failure.
+
+        Raises:
+            Restart: the handler will run again.
+        """
+        if (transaction := self.transaction) is None:
+            return
+        try:
+            if Work.may_rest_on_reads(self.state.failure):
+                with contextlib.suppress(SynodError):  # it is `state.failure` now
+                    await self._roll_back(is_sealed=True)
+        finally:
+            transaction.close()
 
     async def _roll_back(self, *, is_sealed: bool = False) -> None:
         if self.transaction is not None:
             try:
                 await (self.transaction.roll_back() if is_sealed else self.transaction.reject())
             except SynodError as error:
-                self.state.failure = error if is_sealed else self.state.failure or error
+                if not isinstance(self.state.failure, OutcomeUnknown):
+                    self.state.failure = error
                 raise
 
     async def _store_error(self, whole: list[Message] | None, status: int) -> None:

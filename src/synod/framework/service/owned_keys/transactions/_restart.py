@@ -4,11 +4,8 @@ from __future__ import annotations
 
 from typing import Literal
 
+from synod.framework.tables import Restart
+
+__all__ = ["Reason", "Restart"]
+
 Reason = Literal["contention", "conflict", "test"]
-
-
-class Restart(BaseException):
-    """Unwinds a handler that will run again. It is no `Exception`, so that frameworks neither log it nor respond to it."""
-
-    def __str__(self) -> str:
-        return "this attempt of the transaction was rolled back, and its handler will run again"

@@ -313,9 +313,9 @@ class Transaction:
         await self.roll_back()
 
     async def roll_back(self) -> None:
-        """Do what `reject` does, also after a commit has been refused."""
+        """Do what `reject` does, also after a commit has been refused. An attempt that has ended stays as it is."""
         self.is_sealed = True
-        if self.must_commit and self._is_settled:
+        if self._is_committed is None and self.must_commit and self._is_settled:
             loans = [loan for _, loan in sorted(self._keys.used.items())] if self._keys else []
             assert not isinstance(self._entry, Stage)
             await self._settle(self._entry.validate(loans), may_save=False)
