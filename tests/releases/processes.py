@@ -3,16 +3,20 @@
 Two versions of one service, side by side:
 
     site = Site(tmp_path, SYNOD_CELL=synod_cell.hosts)
-    with site.instance("0.4.0", file) as old, site.instance(NEW, file) as new:
+    with site.instance(LATEST, file) as old, site.instance(NEW, file) as new:
         old.post("/items/5")
 
-An instance in the test's own process can take the place of the second one.
+An instance in the test's own process can take the place of the second one. `fleet.py` replaces instances under load.
 """
 
+import atexit
 import contextlib
+import functools
 import json
+import shutil
 import subprocess
 import sys
+import tempfile
 
 import httpx2
 import pytest
@@ -20,9 +24,12 @@ import pytest
 import synod
 from _cells import clean_environment, free_ports
 from _waiting import wait_for
-from releases import unpacked
+from releases import LEVELS, unpacked
 
 NEW = synod.__version__
+LATEST = [*LEVELS][-1]
+"""The latest frozen release."""
+
 SYNOD = ("-m", "synod")
 PATIENCE_S = 200
 
@@ -30,6 +37,16 @@ PATIENCE_S = 200
 def thorough(*values, **options):
     """Return a case that only the long run includes, such as an older release beside the case of the latest one."""
     return pytest.param(*values, marks=pytest.mark.thorough, **options)
+
+
+@functools.cache
+def _bytecode_cache():
+    """Return variables with which each module is compiled once, even where Python is told to write no bytecode."""
+    if not sys.dont_write_bytecode:
+        return {}
+    directory = tempfile.mkdtemp(prefix="synod-bytecode-")
+    atexit.register(shutil.rmtree, directory, ignore_errors=True)
+    return {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": directory}
 
 
 class Site:
@@ -44,7 +61,8 @@ class Site:
         return self.variables | ({} if version == NEW else {"PYTHONPATH": str(unpacked(version))})
 
     def options(self, version, **variables):
-        return {"env": clean_environment(**self.variables_of(version) | variables), "cwd": self.folder, "text": True}
+        environment = clean_environment(**_bytecode_cache() | self.variables_of(version) | variables)
+        return {"env": environment, "cwd": self.folder, "text": True}
 
     def run(self, version, *words, **variables):
         command = [sys.executable, *words]

@@ -20,11 +20,11 @@ import synod
 from _waiting import wait_for
 from framework.state.state_databases import server, url
 from machine.machine_processes import machines
-from releases.processes import NEW, PATIENCE_S, SYNOD, Site, state_command, thorough
+from releases.processes import LATEST, NEW, PATIENCE_S, SYNOD, Site, state_command, thorough
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(600)]
 
-OLD, LATEST = "0.4.0", "0.5.0"
+OLD = "0.4.0"
 SERVICE = Path(__file__).with_name("service_0_4_0.py")
 
 

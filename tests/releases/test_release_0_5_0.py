@@ -2,6 +2,7 @@
 
 The frozen release writes the data: state with its details, calls that are set aside, the indexes and cursors of views, the
 roster of a data directory, and the file and directory of an edge site. The service itself checks the details of each value.
+The latest release runs this service too, so that its keyed functions and edge sites are tested beside this version.
 """
 
 # ruff: noqa: F401, F811 -- imported fixtures
@@ -19,25 +20,23 @@ from _cells import free_ports
 from _edge_sites import Place, headquarters
 from _waiting import wait_for
 from framework.state.state_commands import run
-from framework.state.state_databases import server, sql, url
-from releases.processes import NEW, PATIENCE_S, SYNOD, Site, state_command, thorough
+from framework.state.state_databases import server, url
+from releases.processes import LATEST, NEW, PATIENCE_S, SYNOD, Site, state_command, thorough
+from releases.stores import POSTGRES, STORES, site, view_objects
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(600)]
 
 OLD = "0.5.0"
 SERVICE = Path(__file__).with_name("service_0_5_0.py")
-POSTGRES = pytest.mark.requires("postgres")
-STORES = ["cell", pytest.param("postgres", marks=POSTGRES)]
 UPGRADE = pytest.param(OLD, NEW, id="upgrade")
-ROLLBACK = pytest.param(NEW, OLD, id="rollback")
+DIRECTIONS = [
+    UPGRADE,
+    thorough(NEW, OLD, id="rollback"),
+    thorough(LATEST, NEW, id="upgrade-latest"),
+    pytest.param(NEW, LATEST, id="rollback-latest"),
+]
 LARGE = b"x" * 100_000
 """A body that is forwarded by HTTP, and not on the link."""
-
-
-@pytest.fixture
-def site(store, request, synod_cell, tmp_path):
-    database = {"BANK_DATABASE": request.getfixturevalue("url")} if store == "postgres" else {}
-    return Site(tmp_path, SYNOD_CELL=synod_cell.hosts, **database)
 
 
 def get(http, path, **query):
@@ -96,16 +95,17 @@ def check_calls(http, account_at, *, source, target):
 
 
 @pytest.mark.parametrize("store", STORES)
-def test_both_versions_forward_lend_call_and_send_to_each_other(site, synod_cell):
+@pytest.mark.parametrize("release", [thorough(OLD), LATEST])
+def test_both_versions_forward_lend_call_and_send_to_each_other(site, synod_cell, release):
     """Each kind of write arrives at each version, for keys of each version. Every change is made once."""
-    with site.instance(OLD, SERVICE) as old, site.instance(NEW, SERVICE) as new:
+    with site.instance(release, SERVICE) as old, site.instance(NEW, SERVICE) as new:
         account_at = accounts_by_owner(synod_cell, new, instances=2)
-        for http, (one, other) in itertools.product((old, new), [(OLD, NEW), (NEW, OLD)]):
+        for http, (one, other) in itertools.product((old, new), [(release, NEW), (NEW, release)]):
             check_loans(http, account_at, borrower=one, lender=other)
             check_calls(http, account_at, source=one, target=other)
 
         # Opposite transfers would deadlock, unless both versions agree on the transaction that must restart.
-        left, right = account_at(OLD), account_at(NEW)
+        left, right = account_at(release), account_at(NEW)
         payments = list(itertools.product((old, new), [(left, right), (right, left)])) * 5
 
         def pay(http, names):
@@ -128,7 +128,7 @@ def test_a_live_change_waits_for_the_end_of_the_upgrade(site):
 
 
 @pytest.mark.parametrize("store", ["cell", pytest.param("postgres", marks=[POSTGRES, pytest.mark.thorough])])
-@pytest.mark.parametrize(("first", "second"), [UPGRADE, ROLLBACK])
+@pytest.mark.parametrize(("first", "second"), DIRECTIONS)
 def test_a_rolling_deploy_fails_no_write_and_keeps_responses_and_timers(site, synod_cell, first, second):
     """Writes without an `Idempotency-Key` continue while one version leaves. The other version then gets the retries."""
 
@@ -170,7 +170,7 @@ def test_a_rolling_deploy_fails_no_write_and_keeps_responses_and_timers(site, sy
 
 
 @pytest.mark.parametrize("store", ["cell", pytest.param("postgres", marks=[POSTGRES, pytest.mark.thorough])])
-@pytest.mark.parametrize(("dying", "surviving"), [UPGRADE, ROLLBACK])
+@pytest.mark.parametrize(("dying", "surviving"), DIRECTIONS)
 def test_the_other_version_finishes_the_writes_of_a_crashed_instance_once(site, synod_cell, dying, surviving):
     """The instance dies as a borrower, as a lender, in a stored call, and between a commit and its response."""
     with (
@@ -213,17 +213,6 @@ PAGES = {
 }
 
 
-def view_objects(site):
-    """Return the IDs and definitions of what views have created in PostgreSQL, once the indexes are built."""
-    if (database := site.variables.get("BANK_DATABASE")) is None:
-        return None
-    indexes = """SELECT indexrelid, pg_get_indexdef(indexrelid) FROM pg_index
-        WHERE indisvalid AND indexrelid::regclass::text ^@ 'synod_state_view_' ORDER BY 1"""
-    functions = "SELECT oid, pg_get_functiondef(oid) FROM pg_proc WHERE proname ^@ 'synod_v1_' ORDER BY 1"
-    wait_for(lambda: len(sql(database, indexes)) >= 4, "the indexes", PATIENCE_S)
-    return sql(database, indexes), sql(database, functions)
-
-
 @pytest.mark.parametrize("store", STORES)
 @pytest.mark.parametrize(("first", "second"), [UPGRADE, thorough(NEW, OLD, id="rollback")])
 def test_details_views_cursors_and_calls_that_are_set_aside_open_in_the_other_version(site, first, second):
@@ -242,7 +231,7 @@ def test_details_views_cursors_and_calls_that_are_set_aside_open_in_the_other_ve
         for amount in (1, 2):
             http.post(f"/accounts/a/refund?amount={amount}").raise_for_status()
         retried, dropped = wait_for(set_aside, "two calls that are set aside", PATIENCE_S)
-        pages, created = {query: get(http, "/accounts", query=query) for query in PAGES}, view_objects(site)
+        pages, created = {query: get(http, "/accounts", query=query) for query in PAGES}, view_objects(site, indexes=4)
 
     exported = export(first)
     assert export(second) == exported
@@ -259,7 +248,7 @@ def test_details_views_cursors_and_calls_that_are_set_aside_open_in_the_other_ve
         state_command(site, second, "--retry", retried["call"])
         wait_for(lambda: len(*entries(http, "a")) > 1, "the retried call", PATIENCE_S)
         assert entries(http, "a", "b", "zoë") == [[(-91, first), (1, second)], [(900, first)], [(5, first)]]
-        for before, after in zip(created or (), view_objects(site) or (), strict=True):
+        for before, after in zip(created or (), view_objects(site, indexes=4) or (), strict=True):
             assert set(before) <= set(after)
     assert ["call" in row for row in export(second)] == [False] * 3
 
@@ -285,7 +274,7 @@ def test_a_data_directory_whose_nodes_have_changed_opens_in_the_other_version(tm
     assert site.run(OLD, "-c", NODES, "a b z", "A", "z") == f"{NEW}\n"
 
 
-@pytest.mark.parametrize(("first", "second"), [UPGRADE, ROLLBACK])
+@pytest.mark.parametrize(("first", "second"), DIRECTIONS)
 def test_an_edge_site_changes_its_version_offline_and_writes_to_a_cell_of_the_other(headquarters, first, second):
     """One version makes the site's file and directory, and runs the cell. The other version takes the site over."""
     folder, store = headquarters.path, Place(headquarters.path, "store", *free_ports(1))

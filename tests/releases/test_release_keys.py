@@ -16,6 +16,7 @@ from _cells import clean_environment
 from _waiting import wait_until
 from releases import service_0_2_0, unpacked
 
+PURE = pytest.mark.requires("pure")
 ORDERS = [str(uuid.UUID(int=number, version=4)).replace("0", "a") for number in range(1, 11)]
 KEYS = {f"/orders/{order}/pay": f"/orders/{order}" for order in ORDERS + [order.upper() for order in ORDERS]} | {
     "/files/5.json": "/files/5.json",
@@ -26,7 +27,9 @@ KEYS = {f"/orders/{order}/pay": f"/orders/{order}" for order in ORDERS + [order.
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", ["0.2.0", pytest.param("0.5.0", marks=pytest.mark.requires("pure"))])
+@pytest.mark.parametrize(
+    "release", ["0.2.0", pytest.param("0.5.0", marks=[PURE, pytest.mark.thorough]), pytest.param("0.6.0", marks=PURE)]
+)
 async def test_old_and_new_instances_and_callers_agree_on_every_key(release, caplog, monkeypatch):
     is_0_2_0 = release == "0.2.0"  # it has no link, and takes a UUID in capitals for another key
     keys = KEYS if is_0_2_0 else {path: key.lower() for path, key in KEYS.items()}

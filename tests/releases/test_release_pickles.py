@@ -8,6 +8,8 @@ import pytest
 from releases.processes import NEW, Site
 from synod.service import LockInfo, Node, Request, RequestOutcome
 
+RELEASES = ["0.4.0", "0.5.0", "0.6.0"]
+
 DUMP = """
 import pathlib, pickle, synod
 from synod.balance import Outcome
@@ -39,7 +41,7 @@ for path in sorted(pathlib.Path().glob("*.pickle")):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("writer", "reader"), [("0.4.0", NEW), (NEW, "0.4.0"), ("0.5.0", NEW), (NEW, "0.5.0")])
+@pytest.mark.parametrize(("writer", "reader"), [pair for old in RELEASES for pair in [(old, NEW), (NEW, old)]])
 def test_a_pickle_loads_in_the_other_release(writer, reader, tmp_path):
     site = Site(tmp_path)
     written = site.run(writer, "-c", DUMP)

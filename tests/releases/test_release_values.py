@@ -55,8 +55,9 @@ def step(tmp_path):
 
 
 @pytest.mark.slow
-def test_details_are_written_and_read_as_in_0_5_0(step):
-    written = step("0.5.0", {}, FILL)
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
+def test_details_are_written_and_read_as_in_a_release(step, release):
+    written = step(release, {}, FILL)
     assert step(NEW, {}, FILL) == written
     assert step(NEW, written)["seen"] == [[[1, "Europe/Berlin"], [2, "Europe/Berlin"], 3]] * 3
 
