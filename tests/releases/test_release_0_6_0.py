@@ -15,6 +15,7 @@ from uuid import UUID
 import pytest
 
 from _waiting import wait_for
+from framework.state.state_commands import run
 from framework.state.state_databases import server, sql, url
 from releases.fleet import Fleet, under_load
 from releases.processes import NEW, PATIENCE_S, state_command, thorough
@@ -64,8 +65,16 @@ def put(http, **account):
     return http.put("/accounts", json=account).raise_for_status().json()
 
 
+def state(site, version, *words):
+    """Run `synod state bank`. This version's command runs in this process, which saves a start of Python."""
+    if version != NEW:
+        return state_command(site, version, *words)
+    database = site.variables.get("BANK_DATABASE")
+    return run("state", "bank", *(["--database", database] if database else []), *words).stdout
+
+
 def export(site, version):
-    return [json.loads(line) for line in state_command(site, version, "--export").splitlines()]
+    return [json.loads(line) for line in state(site, version, "--export").splitlines()]
 
 
 def entries(http, name):
@@ -92,7 +101,7 @@ def test_records_cursors_indexes_lifetimes_and_schemas_open_in_the_other_version
     if created:
         assert any("synod_v2_" in definition for _, definition in created[0])
 
-    wait_for(lambda: "/codes/" not in state_command(site, second, "--export"), "the end of a lifetime", PATIENCE_S)
+    wait_for(lambda: "/codes/" not in state(site, NEW, "--export"), "the end of a lifetime", PATIENCE_S)
     exported = export(site, first)
     assert [row["key"] for row in exported if "expires_at" in row] == ["/logins/long"]
     with site.instance(second, SERVICE) as http:
@@ -122,7 +131,7 @@ def test_pending_tasks_and_timers_run_once_in_the_other_version(site, first, sec
     """One task is failing, one is set aside, and two calls are not due. A repeated task keeps its idempotency key."""
 
     def failed_calls():
-        calls = [row for row in export(site, first) if "failures" in row]
+        calls = [row for row in export(site, NEW) if "failures" in row]
         return len(calls) == 2 and calls
 
     with site.instance(first, SERVICE, BANK_OUTAGE="1") as http:
@@ -139,10 +148,10 @@ def test_pending_tasks_and_timers_run_once_in_the_other_version(site, first, sec
         assert booked_within(0) == [(1, first)]
         assert booked_within(2) == [(1, first), (4, first)]
         assert booked_within(4) == [(1, first), (4, first), (8, first)]
-        state_command(site, second, "--retry", letter["call"])
+        state(site, second, "--retry", letter["call"])
         wait_for(lambda: len(entries(http, "zoë")) > 3, "the retried task", PATIENCE_S)
         assert booked_within(4) == [(amount, first) for amount in (1, 2, 4, 8)]
-    assert [row.get("key") for row in export(site, second)] == ["/accounts/zoë"]
+    assert [row.get("key") for row in export(site, NEW)] == ["/accounts/zoë"]
     for amount in (1, 2):
         keys = (site.folder / f"mail-{amount}").read_text().splitlines()
         assert (len(keys) > 1, len(set(keys))) == (True, 1)
@@ -225,7 +234,7 @@ def test_the_command_of_one_version_edits_the_records_of_the_other(site, service
     """A running instance checks an edit. Without one, the command uses the schemas that the instance has published."""
 
     def edit(name, **fields):
-        state_command(site, command, f"/accounts/{name}", "--set", json.dumps(account | {"name": name} | fields))
+        state(site, command, f"/accounts/{name}", "--set", json.dumps(account | {"name": name} | fields))
 
     def check_refusals():
         with pytest.raises(AssertionError, match="email"):
@@ -237,12 +246,12 @@ def test_the_command_of_one_version_edits_the_records_of_the_other(site, service
         account = put(http, name="bob")
         edit("ann", email="ann@x")
         check_refusals()
-        state_command(site, command, "/accounts/bob", "--delete")
+        state(site, command, "/accounts/bob", "--delete")
         assert get(http, "/accounts", query="all")["names"] == get(http, "/holders", email="ann@x") == ["ann"]
 
     check_refusals()
     edit("di", email="di@x")
-    state_command(site, command, "--check")
+    state(site, command, "--check")
     with site.instance(service, SERVICE) as http:
         assert get(http, "/accounts", query="all")["names"] == ["ann", "di"]
         assert status(http, "/accounts/cy/open", email="di@x") == 409
@@ -282,9 +291,9 @@ class Races:
 
 
 @pytest.mark.parametrize("store", STORES)
-@pytest.mark.parametrize("races_per_step", [6, thorough(100)])
-def test_a_rolling_upgrade_and_its_rollback_keep_values_unique(site, races_per_step):
-    """Each race has one winner, whose sent call runs once. Payments between two popular records continue meanwhile."""
+@pytest.mark.parametrize(("instances", "races_per_step"), [(1, 8), thorough(2, 100)])
+def test_a_rolling_upgrade_and_its_rollback_keep_values_unique(site, instances, races_per_step):
+    """Each race has one winner, whose sent call runs once. Payments between two other accounts continue meanwhile."""
     payments = []
 
     def pay(number):
@@ -302,12 +311,13 @@ def test_a_rolling_upgrade_and_its_rollback_keep_values_unique(site, races_per_s
         payments.clear()
 
     with Fleet(site, SERVICE) as fleet, ThreadPoolExecutor(Races.CALLERS) as pool:
-        races, http = Races(fleet, pool), fleet.start(OLD)
-        fleet.start(OLD)
+        races = Races(fleet, pool)
+        for _ in range(instances):
+            http = fleet.start(OLD)
         for name in ("left", "right"):
             put(http, name=name, balance=100)
         with under_load(races.run, pay) as wait_for_calls:
-            for version in (NEW, NEW, OLD, OLD):
+            for version in [NEW] * instances + [OLD] * instances:
                 http = fleet.start(version)
                 wait_for_calls(races_per_step)
                 fleet.stop_oldest()
