@@ -11,6 +11,7 @@ import pytest
 import synod
 from client.client_systems import wait_until
 from framework.state.postgres.postgres_cluster import primary, route, url_of
+from framework.state.postgres.state_pgbouncer import pgbouncer
 from synod.framework.state.postgres import Database, _postgres_connections
 from synod.framework.state.postgres._postgres_url import DatabaseUrl
 
@@ -145,3 +146,35 @@ async def test_statements_wait_for_a_connection_on_a_full_server(primary, caplog
         await wait_until(lambda: "max_connections" in caplog.text, "the warning")
         first.close()
         assert await read == [(1,)]
+
+
+@pytest.mark.requires("pgbouncer")
+@pytest.mark.parametrize("lists_primary", [True, False], ids=["two poolers", "one pooler"])
+async def test_a_promoted_standby_is_used_although_its_pooler_still_calls_it_a_standby(primary, lists_primary):
+    standby = await primary.standby(is_synchronous=False)
+    with (
+        pgbouncer(primary.host, pool_mode="transaction") as first,
+        pgbouncer(standby.host, pool_mode="transaction") as second,
+    ):
+        hosts = f"127.0.0.1:{first},127.0.0.1:{second}" if lists_primary else f"127.0.0.1:{second}"
+        url = f"postgresql://postgres@{hosts}/postgres"
+        with (
+            contextlib.closing(Database(f"postgresql://postgres@127.0.0.1:{second}/postgres", NO_LIMIT_S)) as early,
+            pytest.raises(synod.Unavailable, match="is read-only"),
+        ):
+            await host_of(early)
+        with contextlib.closing(Database(url, NO_LIMIT_S)) as running:
+            if lists_primary:
+                assert await host_of(running) == primary.host
+            standby.run("pg_ctl", "promote")
+            await wait_until(lambda: running.interruptions or not lists_primary, "the failover")
+            await running.write("CREATE TABLE t ()")
+        assert standby.sql("SELECT count(*) FROM t") == [(0,)]
+
+
+async def test_a_standby_serves_no_reads(primary):
+    with (
+        as_superuser(await primary.standby(is_synchronous=False)) as database,
+        pytest.raises(synod.Unavailable, match="is read-only"),
+    ):
+        await host_of(database)

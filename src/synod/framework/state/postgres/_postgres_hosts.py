@@ -40,6 +40,16 @@ class NoPrimary(Exception):
     """No host accepts writes. The message has the reason for each."""
 
 
+class ReadOnly(Exception):
+    """A host accepts no writes."""
+
+
+async def accepts_writes(connection: Any) -> bool:  # noqa: ANN401 -- asyncpg has no annotations
+    """Ask the server itself. The driver would trust the greeting, which PgBouncer still repeats after a promotion."""
+    status: str = await connection.execute(_IS_WRITABLE)
+    return status == "SELECT 1"
+
+
 @dataclass(eq=False)
 class _Host:
     """What a host has last shown. `cluster` and `timeline` are from when it was writable."""
@@ -147,11 +157,11 @@ class Hosts:
         try:
             while self._is_in_question(host):
                 async with asyncio.timeout(_SILENT_S):
-                    is_writable = await connection.execute(_IS_WRITABLE) == "SELECT 1"
+                    is_writable = await accepts_writes(connection)
                     if is_writable and not has_timeline:
                         host.cluster, host.timeline = await _timeline_of(connection)
                 host.is_writable = has_timeline = is_writable
-                host.error = None if is_writable else NoPrimary("read-only")
+                host.error = None if is_writable else ReadOnly("read-only")
                 self._choose()
                 await asyncio.sleep(POLL_S)
         finally:

@@ -22,7 +22,7 @@ from synod.base import NotApplied, OutcomeUnknown, SynodError, UserError
 from synod.client import Unavailable
 
 from ._postgres_connections import Connections, NearlyFull, is_full, reason_of
-from ._postgres_hosts import Hosts
+from ._postgres_hosts import Hosts, ReadOnly, accepts_writes
 from ._postgres_pooler import IS_WRITABLE, begin_script, is_direct, is_pooler_error
 from ._postgres_url import Address, DatabaseUrl
 
@@ -282,8 +282,9 @@ class Database:
         try:
             async with asyncio.timeout(self._connect_s):
                 address = {} if self._hosts is None else (await self._hosts.primary())._asdict()
-                # A standby would serve stale reads.
-                connection = await self._connect(target_session_attrs="read-write", **address)
+                connection = await self._connect(target_session_attrs="any", **address)
+                if not await accepts_writes(connection):
+                    raise ReadOnly  # a standby would serve stale reads
                 if self._is_pooled:
                     self._connections.spare_s = _SPARE_S
                 elif count >= _CONNECTIONS_ASSURED and await connection.execute(_IS_NEARLY_FULL) == "SELECT 1":
@@ -349,7 +350,7 @@ class Database:
             raise
 
     def _connection_error(self, error: Exception) -> SynodError:
-        if isinstance(error, self._driver.TargetServerAttributeNotMatched):
+        if isinstance(error, ReadOnly):
             return Unavailable(self._read_only())
         if (sqlstate := getattr(error, "sqlstate", None) or "").startswith(_MISCONFIGURED):
             return self._rejection(error, sqlstate)
