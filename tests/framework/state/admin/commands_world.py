@@ -10,7 +10,7 @@ from starlette.testclient import TestClient
 import synod
 from synod.framework.state.cell import _cell_rows
 from synod.framework.state.location import _location
-from synod.framework.state.postgres import _postgres_tables
+from synod.framework.state.postgres import PostgresEdits, _postgres_tables
 from synod.tools.cli._app import app
 
 LINES = '{"key":"/items/a","state":{"z":1,"a":"苹果\u2028\\"\\\\"}}\n{"key":"/items/b","state":{"stock":2}}\n'
@@ -59,4 +59,5 @@ def interrupt(monkeypatch, step):
     for kind in (_cell_rows.CellRows, _postgres_tables.PostgresRows):
         for name in ("put", "clear"):
             monkeypatch.setattr(kind, name, failing(getattr(kind, name)))
+    monkeypatch.setattr(PostgresEdits, "put", failing(PostgresEdits.put))
     monkeypatch.setattr(_location.Locator, "record", failing(_location.Locator.record))

@@ -17,16 +17,29 @@ import asyncio
 import contextlib
 import re
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Final, NamedTuple, NoReturn
 
-from synod.base import STATE_PATH, NoNode, QuotaExceeded, UserError, counted
+from synod.base import STATE_PATH, BadVersion, NoNode, QuotaExceeded, UserError, counted
 from synod.client import Cell
 from synod.formats.state import CELL, POSTGRESQL, Location, StoredCall
-from synod.framework.state import CALLS, EMPTY, KEYS, KINDS, PAGE_ROWS, RESPONSES, CallTable, Kind, Progress, Row, Rows
+from synod.framework.state import (
+    CALLS,
+    EMPTY,
+    KEYS,
+    KINDS,
+    PAGE_ROWS,
+    RESPONSES,
+    UNCHANGED,
+    CallTable,
+    Kind,
+    Progress,
+    Row,
+    Rows,
+)
 from synod.framework.state.cell import CellRows
 from synod.framework.state.location import Locator, recorded_shapes
-from synod.framework.state.postgres import CallReport, Database, PostgresRows
+from synod.framework.state.postgres import CallReport, Database, PostgresEdits, PostgresRows
 
 from ._offline_checks import KeyChange, check_offline
 
@@ -38,6 +51,9 @@ _LIMIT_OPTIONS: Final[dict[Kind, tuple[str, str]]] = {
     RESPONSES: ("--limit-responses", "--limit-response-bytes"),
     CALLS: ("--limit-calls", "--limit-call-bytes"),
 }
+
+PutKeys = Callable[[Sequence[Row], Mapping[str, bytes]], Awaitable[None]]
+"""Writes up to `PAGE_ROWS` keys, given their old states. It raises `BadVersion` if another process has interfered."""
 
 
 class ImportedCalls(NamedTuple):
@@ -162,6 +178,18 @@ class StateAdmin:
             yield page
             advance(len(page))
 
+    async def begin_edits(self, location: Location, warn: Callable[[str], None]) -> PutKeys:
+        """Return what writes keys only if all that is read from now on still holds. Call this within `exclusive`."""
+        if location.store == CELL:  # there, each write of an instance or a command checks its session
+            return lambda new, _old: self.in_cell.put(KEYS, new)
+        edits = PostgresEdits(self._database(location), location.state_id, self.locator.check_exclusive)
+        if not await edits.begin() and location.has_tables:
+            warn(
+                "an instance that is frozen or cut off from the cell could repeat a unique value of this change. Grant "
+                "this role the same privileges on synod_state_guards as on synod_state."
+            )
+        return edits.put
+
     def _database(self, location: Location) -> PostgresRows:
         if self._in_database is None:
             raise UserError(f"the state of {self.name} is in {location}. Nothing was changed. Add --database URL.")
@@ -212,6 +240,7 @@ class StateAdmin:
             if location.unfinished != _IMPORT:
                 self.locator.check_finished(location)
             rows = await self.rows(location)
+            put_keys = await self.begin_edits(location, warn)
             replaced: list[Row] = []
             async for page in self.pages(rows, KEYS, "comparing stored"):
                 for old in page:
@@ -224,7 +253,8 @@ class StateAdmin:
                         del wanted[old.key]
             if replaced and not overwrite:
                 refuse_overwrite(self.name, len(replaced), replaced[0].key)
-            await self._check_records(rows, wanted, replaced, warn)
+            old_states = {row.key: row.value async for row in self.progress.each("listing replaced keys", replaced)}
+            await self._check_records(rows, wanted, old_states, warn)
             new_calls, call_counts = await self.choose_calls(rows, location, calls, adds_calls=adds_calls)
             if new_calls:
                 await rows.calls.prepare()
@@ -240,23 +270,37 @@ class StateAdmin:
                 async for old in self.progress.each("ordering keys", replaced)
                 if len(wanted[old.key].value) <= len(old.value)
             ]
-            by_kind: dict[Kind, list[Row]] = {KEYS: [*shrinking, *wanted.values()], CALLS: new_calls}
-            for kind, added in by_kind.items():
-                advance = self.progress.step(f"importing {kind}", len(added))
-                for start in range(0, len(added), PAGE_ROWS):
-                    await rows.put(kind, page := added[start : start + PAGE_ROWS])
-                    advance(len(page))
+            new_keys = [*shrinking, *wanted.values()]
+            await self._import_keys(location, put_keys, new_keys, old_states)
+            advance = self.progress.step(f"importing {CALLS}", len(new_calls))
+            for start in range(0, len(new_calls), PAGE_ROWS):
+                await rows.put(CALLS, page := new_calls[start : start + PAGE_ROWS])
+                advance(len(page))
             if calls:  # last, so that an interrupted import does not make the state count as used
                 await self.locator.mark_calls(has_calls=True)
             await self.locator.record(location._replace(unfinished=""))
             await self._report_calls()
-        return Imported(len(by_kind[KEYS]) - len(replaced), len(replaced), unchanged, expired, call_counts)
+        return Imported(len(new_keys) - len(replaced), len(replaced), unchanged, expired, call_counts)
+
+    async def _import_keys(self, location: Location, put: PutKeys, new: list[Row], old: dict[str, bytes]) -> None:
+        advance = self.progress.step(f"importing {KEYS}", len(new))
+        for start in range(0, len(new), PAGE_ROWS):
+            try:
+                await put(page := new[start : start + PAGE_ROWS], old)
+            except BadVersion as error:
+                if start:
+                    raise BadVersion(
+                        f"{str(error).replace(f' {UNCHANGED}', '')} Before that, {start:,} of {counted(len(new), 'key')} "
+                        "were imported. No instance can start until you have run the import again."
+                    ) from None
+                await self.locator.record(location)  # the import has not begun, so instances may start
+                raise
+            advance(len(page))
 
     async def _check_records(
-        self, rows: Rows, wanted: dict[str, Row], replaced: list[Row], warn: Callable[[str], None]
+        self, rows: Rows, wanted: dict[str, Row], old: dict[str, bytes], warn: Callable[[str], None]
     ) -> None:
         if await self._cell.exists(self.locator.layout.schemas):
-            old = {row.key: row.value async for row in self.progress.each("listing replaced keys", replaced)}
             each = self.progress.each("listing changes", wanted.values())
             changes = [KeyChange(row.key, old.get(row.key, EMPTY), row.value) async for row in each]
             await check_offline(self.locator, rows, changes, self.progress, warn, is_import=True)

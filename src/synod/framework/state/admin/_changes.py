@@ -54,9 +54,11 @@ async def change_keys(
     async with admin.locator.exclusive():
         admin.locator.check_finished(location := await admin.locate())
         rows = await admin.rows(location)
+        put_keys, stored = await admin.begin_edits(location, warn), dict[str, bytes]()
         for change, now in zip(changes, await _states_of(admin, rows, [one.key for one in changes]), strict=True):
             if digest_of(now) != digest_of(change.old):
                 raise BadVersion(f"{change.key} has changed since it was read. {UNCHANGED}")
+            stored[change.key] = now
         await check_offline(admin.locator, rows, changes, admin.progress, warn, is_restore=is_restore)
         await _check_fits(admin, rows, changes)
         lifetime_of = await _lifetimes(admin)
@@ -66,7 +68,7 @@ async def change_keys(
         done = 0
         for batch in _batches(changes):
             with _after(done, len(changes)):
-                await rows.put(KEYS, [_row_of(change, lifetime_of(change.key)) for change in batch])
+                await put_keys([_row_of(change, lifetime_of(change.key)) for change in batch], stored)
             done += len(batch)
 
 
