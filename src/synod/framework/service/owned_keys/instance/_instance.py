@@ -152,7 +152,6 @@ class LocalInstance:
         self._catalog = catalog
         self.tables: InstanceTables | None = None
         self._views: InstanceViews | None = None
-        self.preloads_views = False
         """Set this before `start`. Otherwise, the first list loads the views."""
         self._reports: InstanceReports | None = None
         self._health: Health | None = None
@@ -243,7 +242,7 @@ class LocalInstance:
             await check_environment(cell, ownership.directory.path, f"the service {self.service}")
             await ownership.agree()
             store = await self._open_state(cell)
-            if self.preloads_views:
+            if self._preloads_views():
                 await self.views().wait(self._has_other_instances)
             host = await _own_address(cell, self._host or host_variable())
             self._port = InternalPort(self._app, host=host, port=self._internal_ports or 0, state=state)
@@ -289,7 +288,7 @@ class LocalInstance:
                     self.service, store, SESSION_MS / 1000, self._key_table, self._outbox(store)
                 )
                 self.stateful.reader = self._reader
-            if self.preloads_views:
+            if self._preloads_views():
                 self.views()
         except BaseException:
             await self.stop()
@@ -368,6 +367,11 @@ class LocalInstance:
             check_view_keys(self._view_specs, self._key_table, self.service)
             self._views = InstanceViews(self._view_engine())
         return self._views
+
+    def _preloads_views(self) -> bool:
+        """A copy of a table without indexes can wait for its first query. PostgreSQL is prepared for scripts too."""
+        is_in_database = self._state_options is not None and self._state_options.url is not None
+        return any(is_in_database or not spec.is_lazy for spec in self._view_specs)
 
     def _view_engine(self) -> Views:
         options = self._state_options
