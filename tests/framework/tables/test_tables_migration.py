@@ -16,9 +16,10 @@ from starlette.testclient import TestClient
 
 import synod
 from framework.state.state_databases import server, url
-from framework.state.state_stores import few_shards, options
+from framework.state.state_stores import few_shards, needing, options
 from framework.tables.library_world import Library, Loan, Member, accept, in_both, in_cell, library
 from synod.framework.state import _progress
+from synod.framework.state.postgres import PostgresCommits
 
 
 class Person(BaseModel):
@@ -78,6 +79,47 @@ async def test_a_migration_keeps_concurrent_writes_and_finds_records_that_were_a
     assert await library.members.migrate(tag, batch=4) == 12
     assert await library.members.count(tags__contains="new") == 12
     assert await library.members.count(credit=77) == 6
+
+
+@in_cell
+async def test_a_batch_is_halved_after_its_first_loss(library):
+    await library.put(*members(8))
+    sizes, writes = [], [lambda name: library.put(Member(name=name, credit=77))]
+
+    async def tag(data):
+        data["tags"] = ["new"]
+        if writes:
+            await writes.pop()(data["name"])
+
+    assert await library.members.migrate(tag, batch=8, progress=lambda checked, _: sizes.append(checked)) == 8
+    assert sizes[0] == 4
+
+
+@in_both
+async def test_migrations_visit_the_records_in_different_orders_so_that_they_share_the_work(library):
+    await library.put(*members(40))
+
+    async def order():
+        names = []
+        await library.members.migrate(lambda data: names.append(data["name"]))
+        assert len(names) == len(set(names)) == 40
+        return tuple(names)
+
+    assert len({await order() for _ in range(8)}) > 1
+
+
+@pytest.mark.parametrize("options", [needing("postgres")], indirect=True)
+async def test_a_batch_is_read_with_one_statement(library, monkeypatch):
+    await library.put(*members(20))
+    sizes, read = [], PostgresCommits.read
+
+    async def counted(self, keys, **options):
+        sizes.append(len(keys))
+        return await read(self, keys, **options)
+
+    monkeypatch.setattr(PostgresCommits, "read", counted)
+    assert await library.members.migrate(lambda data: data.update(tags=["new"])) == 20
+    assert set(sizes) == {20}
 
 
 @in_both

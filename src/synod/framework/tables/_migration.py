@@ -2,6 +2,10 @@
 
 A batch runs no query, so only writes to its own records can make it lose. Nothing records how far a migration has come. Instead,
 each batch proves before its commit that another run would leave it alone, by applying the function to its own results.
+
+One write to a record wastes its whole batch, and a batch of twice the size is open to twice the writes for twice as long. So each
+loss halves the size. Migrations that run at once, as in every instance of a release, would convert the same batches, and keep only
+one result. So each begins a page of keys at a random place.
 """
 
 from __future__ import annotations
@@ -12,6 +16,7 @@ from collections.abc import Callable
 from typing import Any, Final, NoReturn
 
 from synod.base import UserError
+from synod.client import rng_here
 from synod.framework._loops import on_loop
 from synod.framework.conversion import Mismatch, dump, is_model, load
 from synod.framework.state import Collision, Progress, StateMismatch, decode, encode, is_same_state
@@ -20,7 +25,7 @@ from synod.framework.state.location import LocatedStore
 from ._catalog import Catalog
 from ._edits import edited_record
 from ._engine import Engine
-from ._functions import run_transaction
+from ._functions import forced_restarts, run_transaction
 from ._record import Record
 from ._schema import Schema
 
@@ -43,6 +48,11 @@ class _Stored(dict[str, Any]):
         raise AttributeError(f"migrate passes a dict, because old records may not fit the model. Use data[{name!r}].")
 
     __setattr__ = __getattr__
+
+
+def _rotated(keys: list[str]) -> list[str]:
+    start = rng_here().randint(0, len(keys))
+    return keys[start:] + keys[:start]
 
 
 class Migration:
@@ -81,7 +91,7 @@ class Migration:
                     return await anext(pages, None)  # noqa: B023 -- it is awaited at once
 
                 while (page := await on_loop(engine.loop, next_page())) is not None or keys:
-                    keys += filter(spec.pattern.fullmatch, page or ())
+                    keys += _rotated([*filter(spec.pattern.fullmatch, page or ())])
                     while len(keys) >= (1 if page is None else self._size):
                         del keys[: await self._commit_some(engine, keys)]
                 if not self._changed:
@@ -98,7 +108,7 @@ class Migration:
         async def attempt() -> None:
             nonlocal attempts, changed
             attempts, changed = attempts + 1, None
-            if attempts > 2:
+            if attempts > (2 if forced_restarts else 1):  # a restart that a test has forced is no loss
                 self._size = max(1, self._size // 2)
             changed = await self._convert_all(keys[: self._size])
 
