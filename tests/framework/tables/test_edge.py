@@ -38,7 +38,10 @@ class Shop:
             greet.send()
             return user.visits
 
-        self.visit = visit
+        self.visit, self.transact = visit, app.transaction(self._run)
+
+    async def _run(self, function):
+        return await function()
 
     async def _handle(self, scope, _receive, send):
         body = json.dumps([self._place, await self.visit(scope["path"][1:])]).encode()
@@ -75,6 +78,23 @@ def test_requests_run_in_the_cell_and_functions_at_the_site():
         edge.mend()
         await asyncio.sleep(10)
         assert await shop.visit("ann") == 13
+
+    run_at_site(test)
+
+
+def test_a_loop_over_a_stale_record_is_stopped_at_the_site():
+    async def test(edge):
+        async def wait_for_second_visit():
+            for _ in range(5000):
+                if (await edge.shop.users.get("ann")).visits == 2:
+                    return
+                await asyncio.sleep(0.001)
+            endless.append("ann")
+
+        endless = []
+        await edge.shop.visit("ann")
+        await asyncio.gather(edge.shop.transact(wait_for_second_visit), edge.in_cell[0].visit("ann", takes_s=0.5))
+        assert not endless
 
     run_at_site(test)
 

@@ -108,7 +108,7 @@ class Share(BaseModel):
 
 
 @in_cell
-@pytest.mark.parametrize("ending", ["no response", "exception", "exception after the headers", "validator"])
+@pytest.mark.parametrize("ending", ["no response", "exception", "exception after the headers", "validator", "encoder"])
 async def test_a_plain_application_runs_again_however_it_fails(options, ending):
     runs = []
 
@@ -123,9 +123,12 @@ async def test_a_plain_application_runs_again_however_it_fails(options, ending):
                 return
             if ending == "exception after the headers":
                 await send(start)
-            if ending != "validator":
+            if ending == "validator":
+                share.parts = 0
+            elif ending == "encoder":
+                del share.name
+            else:
                 raise KeyError
-            share.parts = 0
         await send(start)
         await send({"type": "http.response.body", "body": b""})
 
@@ -168,6 +171,49 @@ async def test_a_loop_over_inconsistent_records_is_stopped(library, rival, pair,
     await library.put(Member(name="ann"), Member(name="bob"))
     await library.transact(handler)
     assert not endless
+
+
+@in_cell
+@pytest.mark.parametrize("is_atomic", [False, True])
+@pytest.mark.parametrize("reaction", ["raise", "overdraw", "spin"])
+async def test_keyed_and_sent_functions_follow_the_same_rule(options, reaction, is_atomic, caplog):
+    library, runs = Library(state=True, atomic=is_atomic), []
+
+    async def react():
+        runs.append(reaction)
+        if await is_torn(library, library):
+            await overdraw(library)
+            for _ in range(SPINS_MAX * (reaction == "spin")):
+                await library.members.get("bob")
+            if reaction != "overdraw":
+                raise KeyError
+
+    @library.app.writes(key="/desks/{desk}")
+    async def keyed(desk: str) -> None:
+        synod.state()["is_used"] = True
+        await react()
+
+    @library.app.transaction
+    async def sent() -> None:
+        await react()
+
+    async def send():
+        sent.send()
+
+    async def deliver():
+        await library.transact(send)
+        await library.app.run_calls()
+
+    async def request():
+        assert (await library.request(lambda: keyed("1"))).status_code == 200
+
+    async with library.app, library.http:
+        for call in (lambda: keyed("1"), request, deliver):
+            await library.put(Member(name="ann"), Member(name="bob"))
+            runs.clear()
+            await call()
+            assert len(runs) == 2
+    assert "KeyError" not in caplog.text
 
 
 @in_cell

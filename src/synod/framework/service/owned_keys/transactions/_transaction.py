@@ -373,8 +373,9 @@ class Transaction:
         self._may_have_saved, self._is_settled = True, False  # both remain after a cancellation or an unknown outcome
         try:
             await saving
-        except NotApplied as error:
-            self._may_have_saved, self._is_settled = had_saved, True
+        except Exception as error:
+            if isinstance(error, NotApplied) or (self.work is not None and not self.work.has_submitted):
+                self._may_have_saved, self._is_settled = had_saved, True
             if isinstance(error, Conflict) and self._is_curable and self._may_restart:
                 self._restart("conflict")
             raise
