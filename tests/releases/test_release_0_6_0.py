@@ -229,7 +229,8 @@ def test_both_versions_see_each_others_conflicts_responses_and_turns(site, synod
         assert get(old, "/journal").count("slow") == 2
 
 
-@pytest.mark.parametrize(("store", "service", "command"), DEPLOYS)
+@pytest.mark.parametrize("store", STORES)
+@pytest.mark.parametrize(("service", "command"), [(OLD, NEW), thorough(NEW, OLD)])
 def test_the_command_of_one_version_edits_the_records_of_the_other(site, service, command):
     """A running instance checks an edit. Without one, the command uses the schemas that the instance has published."""
 

@@ -5,10 +5,8 @@ import typing
 
 import pytest
 
-from releases.processes import NEW, Site
+from releases.processes import NEW, Site, thorough
 from synod.service import LockInfo, Node, Request, RequestOutcome
-
-RELEASES = ["0.4.0", "0.5.0", "0.6.0"]
 
 DUMP = """
 import pathlib, pickle, synod
@@ -41,7 +39,10 @@ for path in sorted(pathlib.Path().glob("*.pickle")):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("writer", "reader"), [pair for old in RELEASES for pair in [(old, NEW), (NEW, old)]])
+@pytest.mark.parametrize(
+    ("writer", "reader"),
+    [("0.4.0", NEW), (NEW, "0.4.0"), thorough("0.5.0", NEW), thorough(NEW, "0.5.0"), ("0.6.0", NEW), (NEW, "0.6.0")],
+)
 def test_a_pickle_loads_in_the_other_release(writer, reader, tmp_path):
     site = Site(tmp_path)
     written = site.run(writer, "-c", DUMP)

@@ -10,6 +10,7 @@ import synod
 from _cells import FEW_SHARDS, clean_environment
 from _waiting import PATIENCE_S
 from releases import unpacked
+from releases.processes import thorough
 from synod.tools.runner import request_reload
 from tools.runner.runner_process import APP, Running
 
@@ -110,7 +111,7 @@ def test_a_reload_names_the_field_for_which_a_table_refuses_the_release(tmp_path
 
 
 @pytest.mark.requires("pure")
-@pytest.mark.parametrize("release", [pytest.param("0.3.0", marks=pytest.mark.thorough), "0.4.0", "0.5.0"])
+@pytest.mark.parametrize("release", [thorough("0.3.0"), "0.4.0", thorough("0.5.0"), "0.6.0"])
 @pytest.mark.parametrize("direction", ["upgrade", "rollback"])
 def test_a_running_supervisor_starts_instances_of_another_release(tmp_path, direction, release):
     """A deploy replaces only the instances, so `synod instance`, its options and its pipes must stay compatible."""
