@@ -8,7 +8,6 @@
     what the transactions of one process share               `_engine`
     one attempt of a transaction                             `_work`, `_record`
     its queries, and unique values                           `_search`, `_unique`
-    stopping an attempt that cannot commit                   `_restart`
     functions that are transactions, also in one another     `_functions`
     the commit of a write that holds a key                   `_entry`
     records that nothing will save                           `_reading`, `_unsaved`
@@ -35,13 +34,12 @@ from ._entry import CheckedEntry, CheckedStore
 from ._functions import forced_restarts, run_transaction, run_transaction_blocking
 from ._lifetime_changes import report_lifetimes
 from ._reading import Reading
-from ._restart import ENDINGS, Restart
 from ._schema import Fields, Schema
 from ._sent_records import watching_sent_call
 from ._table import RecordPage, Table
 from ._test_clock import fixture_lifetimes
 from ._unique import Taken
-from ._work import Level, Work
+from ._work import ENDINGS, Level, Restart, Work
 
 __all__ = [
     "ENDINGS",

@@ -16,8 +16,7 @@ from ._catalog import Catalog
 from ._contention import Contention
 from ._engine import Engine
 from ._reading import Reading
-from ._restart import ENDINGS
-from ._work import Level, Mark, Work
+from ._work import ENDINGS, Level, Mark, Work
 
 T = TypeVar("T")
 
