@@ -20,6 +20,7 @@ from framework.state.state_stores import few_shards, needing, options
 from framework.tables.library_world import Library, Loan, Member, accept, in_both, in_cell, library
 from synod.framework.state import _progress
 from synod.framework.state.postgres import PostgresCommits
+from synod.framework.tables import _migration
 
 
 class Person(BaseModel):
@@ -106,6 +107,17 @@ async def test_migrations_visit_the_records_in_different_orders_so_that_they_sha
         return tuple(names)
 
     assert len({await order() for _ in range(8)}) > 1
+
+
+@in_cell
+async def test_a_table_with_more_keys_than_are_collected_at_once_is_checked_once_in_each_pass(library, monkeypatch):
+    monkeypatch.setattr(_migration, "_KEYS_COLLECTED", 3)
+    await library.put(*members(40))
+    reports = []
+    await library.members.migrate(
+        lambda data: data.update(tags=["new"]), batch=2, progress=lambda *n: reports.append(n)
+    )
+    assert reports[-1] == (80, 40)
 
 
 @pytest.mark.parametrize("options", [needing("postgres")], indirect=True)

@@ -5,7 +5,7 @@ each batch proves before its commit that another run would leave it alone, by ap
 
 One write to a record wastes its whole batch, and a batch of twice the size is open to twice the writes for twice as long. So each
 loss halves the size. Migrations that run at once, as in every instance of a release, would convert the same batches, and keep only
-one result. So each begins a page of keys at a random place.
+one result. So each collects many keys, and begins at a random place among them.
 """
 
 from __future__ import annotations
@@ -34,6 +34,9 @@ _log = logging.getLogger("synod.state")
 Change = Callable[[dict[str, Any]], object]
 Report = Callable[[int, int], object]
 
+_KEYS_COLLECTED: Final = 10_000
+"""So many keys are listed before their records are converted."""
+
 _REPEATABLE: Final = (
     "So a migration that is run again would apply it twice. This batch was not saved. Make the function return early for "
     "a converted record: mark the record, as in data['version'] = 2, or move the value to a new field. A result has all fields of "
@@ -48,11 +51,6 @@ class _Stored(dict[str, Any]):
         raise AttributeError(f"migrate passes a dict, because old records may not fit the model. Use data[{name!r}].")
 
     __setattr__ = __getattr__
-
-
-def _rotated(keys: list[str]) -> list[str]:
-    start = rng_here().randint(0, len(keys))
-    return keys[start:] + keys[:start]
 
 
 class Migration:
@@ -90,16 +88,24 @@ class Migration:
                 async def next_page() -> list[str] | None:
                     return await anext(pages, None)  # noqa: B023 -- it is awaited at once
 
-                while (page := await on_loop(engine.loop, next_page())) is not None or keys:
-                    keys += _rotated([*filter(spec.pattern.fullmatch, page or ())])
-                    while len(keys) >= (1 if page is None else self._size):
-                        del keys[: await self._commit_some(engine, keys)]
+                while (page := await on_loop(engine.loop, next_page())) is not None:
+                    keys += filter(spec.pattern.fullmatch, page)
+                    if len(keys) >= max(_KEYS_COLLECTED, self._size_max):
+                        await self._commit_all(engine, keys)
+                        keys.clear()
+                await self._commit_all(engine, keys)
                 if not self._changed:
                     break
         except Exception as error:
             error.add_note(f"The migration has saved {self._changed:,} records of earlier batches. Run it again.")
             raise
         return self._changed
+
+    async def _commit_all(self, engine: Engine, keys: list[str]) -> None:
+        start = rng_here().randint(0, len(keys))
+        rest = keys[start:] + keys[:start]
+        while rest:
+            del rest[: await self._commit_some(engine, rest)]
 
     async def _commit_some(self, engine: Engine, keys: list[str]) -> int:
         """Migrate the first keys, and return their number."""
