@@ -126,7 +126,7 @@ async def test_a_plain_application_runs_again_however_it_fails(options, ending):
             if ending == "validator":
                 share.parts = 0
             elif ending == "encoder":
-                del share.name
+                del share.parts
             else:
                 raise KeyError
         await send(start)
