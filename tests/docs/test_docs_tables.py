@@ -235,7 +235,7 @@ def test_a_retried_request_sends_one_mail(client, library):
 def test_the_migration_changes_an_address_once(client, library, capsys):
     join(client, "Ann", "bob")
     for _ in range(2):
-        exec(example(TABLES, "library-migrate"), {})
+        exec(example(page("guide/changing-models"), "library-migrate"), {})
     assert capsys.readouterr().out == "changed: 1\nchanged: 0\n"
     assert library.members.blocking.get("Ann").email == "ann@example.com"
 
