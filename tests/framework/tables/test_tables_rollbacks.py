@@ -12,8 +12,10 @@ import uuid
 from collections import Counter, OrderedDict, deque
 from contextvars import Context
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from typing import Annotated
 
+import fastapi
 import pytest
 from pydantic import BaseModel, ConfigDict, GetPydanticSchema, SecretStr
 from pydantic_core import core_schema
@@ -198,15 +200,22 @@ async def numbers():
     yield 1
 
 
+@dataclass
+class Progress:
+    count: int = 0
+
+
 USED_UP = {
     "generator": (lambda: (number for number in [1]), list),
     "nested iterator": (lambda: {"rows": [iter([1])]}, lambda given: list(given["rows"][0])),
     "async generator": (numbers, lambda _: None),
     "file": (lambda: io.StringIO("1"), io.StringIO.read),
+    "upload": (lambda: fastapi.UploadFile(io.BytesIO(b"1")), lambda given: given.file.read()),
+    "namespace": (lambda: SimpleNamespace(rows=iter([1])), lambda given: list(given.rows)),
+    "results": (list, lambda given: given.append(1)),
     "drained list": (lambda: [1], list.pop),
     "dict": (lambda: {"id": 1}, lambda given: given.pop("id")),
-    "model": (lambda: Line(serial=1), lambda given: setattr(given, "count", given.count + 1)),
-    "list in a model": (lambda: (Line(serial=1),), lambda given: given[0].tags.append("x")),
+    "model of no table": (Progress, lambda given: setattr(given, "count", given.count + 1)),
 }
 
 
@@ -226,20 +235,57 @@ async def test_a_function_does_not_restart_with_a_used_argument(synod_cell, kind
         assert await shop.table.count() == 1
 
 
-async def test_a_function_restarts_with_its_records_as_they_were(synod_cell):
-    shop, orders, client = Shop(Order), [Order(id=1, count=100), Order(id=2, count=100)], Box([])
+async def test_a_function_restarts_with_its_records_as_they_were(synod_cell, tmp_path):
+    shop, orders, client = Shop(Order), {1: Order(id=1, count=100), 2: Order(id=2, count=100)}, Box([])
 
-    async def add(orders, client, options):
+    async def add(orders, lines, row, client, _log):
         client.numbers.append(1)
-        options["name"] = options["name"].lower()
+        row["cents"] *= 100
+        lines.reverse()
+        lines[0].tags.append("last")
         for order in orders:
-            order.count -= 10
+            order.count -= row["cents"] // 10
+            order.lines += lines
             await shop.table.add(order)
 
     async with shop.app.connect():
-        await shop.restarted(add, orders, client, {"name": "ann"}, restarts=2)
-        assert await shop.table.find() == orders == [Order(id=1, count=90), Order(id=2, count=90)]
-        assert client.numbers == [1, 1, 1]
+        with (tmp_path / "log").open("w") as log:
+            await shop.restarted(add, orders.values(), [Line(serial=1), Line(serial=2)], {"cents": 1}, client, log)
+        lines = [Line(serial=2, tags=["last"]), Line(serial=1)]
+        assert await shop.table.find() == [*orders.values()] == [Order(id=id_, count=90, lines=lines) for id_ in (1, 2)]
+        assert client.numbers == [1, 1]
+
+
+@pytest.mark.parametrize("beside", ["assignment", "assignment in a thread", "add", "other object"])
+async def test_a_rollback_does_not_silently_undo_the_change_of_another_task(synod_cell, beside):
+    shop, has_begun, has_changed = Shop(Order), asyncio.Event(), asyncio.Event()
+
+    async def fail():
+        has_begun.set()
+        await has_changed.wait()
+        raise Refused
+
+    async def change(line):
+        if beside == "add":
+            await shop.table.add(Order(id=2))  # its read is under way when the function begins
+        else:
+            await has_begun.wait()
+            target = line.model_copy() if beside == "other object" else line
+            if beside == "assignment in a thread":
+                await asyncio.to_thread(setattr, target, "count", 1)
+            else:
+                target.count = 1
+        has_changed.set()
+
+    async def both():
+        order = await shop.table.add(Order(id=1, lines=[Line(serial=1)]))
+        await asyncio.gather(change(order.lines[0]), shop.transact(fail), return_exceptions=True)
+
+    async with shop.app.connect():
+        is_harmless = beside == "other object"
+        with contextlib.nullcontext() if is_harmless else pytest.raises(synod.UserError, match="cannot be told from"):
+            await shop.transact(both)
+        assert await shop.table.count() == is_harmless
 
 
 def test_a_test_learns_of_an_argument_that_prevents_a_restart(synod_cell, caplog):

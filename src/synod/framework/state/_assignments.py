@@ -7,7 +7,7 @@ subclass or a proxy would change the object's type and equality.
 from __future__ import annotations
 
 import weakref
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Any, Final, Protocol
 
 
@@ -20,6 +20,9 @@ class Watcher(Protocol):
 
 _watchers: Final[weakref.WeakValueDictionary[int, Watcher]] = weakref.WeakValueDictionary()
 """By the ID of a watched object. A watcher does not outlive its object, so that the ID is not reused."""
+
+_listeners: Final[list[weakref.ref[Watcher]]] = []
+"""They learn of the assignments to all objects of the classes that report them."""
 
 _reporting: Final[weakref.WeakSet[type]] = weakref.WeakSet()
 
@@ -57,6 +60,15 @@ def watch_assignments(target: object, watcher: Watcher) -> None:
     _watchers[id(target)] = watcher
 
 
+def listen_to_assignments(kinds: Iterable[type], listener: Watcher) -> None:
+    """Report the assignments to any object of these classes, and to some others, for as long as the listener exists."""
+    for kind in kinds:
+        if kind not in _reporting:
+            _report_assignments(kind)
+    if weakref.ref(listener) not in _listeners:
+        _listeners.append(weakref.ref(listener, _listeners.remove))
+
+
 def _report_assignments(kind: Any) -> None:  # noqa: ANN401 -- any class
     own = vars(kind).get("__setattr__")
 
@@ -67,6 +79,9 @@ def _report_assignments(kind: Any) -> None:  # noqa: ANN401 -- any class
             own(self, name, value)
         if (watcher := _watchers.get(id(self))) is not None:
             watcher.note(self, name)
+        for reference in _listeners:
+            if (listener := reference()) is not None:
+                listener.note(self, name)
 
     kind.__setattr__ = assign
     _reporting.add(kind)

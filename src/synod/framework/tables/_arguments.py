@@ -1,25 +1,27 @@
-"""Decides whether a transaction function can run again with its arguments.
+"""Gives a transaction function that runs again its arguments as they were, or refuses the restart.
 
-    an argument that is, or contains                before a restart
-    ----------------------------------------------  ---------------------------------------------------------------
-    an object of a table's model                    is changed back in place, as a rollback does for any record
-    an iterator, such as a generator or a file      prevents the restart, because its items are gone
-    another model, list, dict or set that changed   prevents it too. Other code may share the object, so changing it
-                                                    back could undo what that code has done
+    what the arguments contain                                  before a restart
+    ----------------------------------------------------------  -------------------------------------------------------
+    an object of a table's model, or of a model nested in it    it is changed back in place, with all that it contains
+    a dict with other values, or a list in another order        likewise
+    an iterator, or a file that can be read                     the restart is refused, because its items are gone
+    any other change, such as an item added to a list           it is refused too. Other code may share that object as
+                                                                a queue or for results, and would lose its changes
 
 A copy for each attempt would not do: the caller expects `add(order)` to save its own `order`.
 """
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import AsyncIterator, Iterable, Iterator
-from typing import Final
+from typing import Any, Final
 
 from synod.base import UserError
 from synod.framework.state import unsaved
 
 from ._schema import Schema
-from ._snapshot import Snapshot
+from ._snapshot import Change, Snapshot
 
 _OBJECTS_MAX: Final = 10_000
 """More than one commit holds. It bounds the cost of a call that gets a large lookup table, or a whole file and a position in it."""
@@ -29,31 +31,48 @@ class Arguments:
     """The arguments of one call, as they were before its first attempt."""
 
     def __init__(self, function: str, values: Iterable[object], schemas: Iterable[Schema]) -> None:
-        models = {schema.model for schema in schemas}
         self._function = function
         self._all = Snapshot(values, with_others=False, objects_max=_OBJECTS_MAX)
-        self._records = Snapshot([value for value in self._all.objects if type(value) in models], with_others=True)
+        classes = {kind for schema in schemas for kind in schema.classes} if self._all.objects else ()
+        records = [value for value in self._all.objects.values() if type(value) in classes]
+        self._records = Snapshot(records, with_others=True)
 
     def obstacle(self) -> UserError | None:
         """Return the error for a function that cannot run again, or None."""
         for value in self._all.others:
-            if issubclass(type(value), Iterator | AsyncIterator):  # `isinstance` would evaluate a lazy object
+            if _is_read_once(value):
                 return self._error(
-                    f"an iterator ({type(value).__name__}) among its arguments cannot be read twice",
-                    "Pass a list, such as list(rows), or open the file inside the function.",
+                    f"an iterator or a file ({type(value).__name__}) among its arguments cannot be read twice",
+                    "Read it before the call, as with list(rows), or open the file inside the function.",
                 )
-        restorable = set(map(id, self._records.objects))
-        for value in self._all.changed():
-            if id(value) not in restorable:
+        for change in self._all.changes():
+            if id(change.value) not in self._records.objects and not _has_same_members(change):
                 return self._error(
-                    f"a {type(value).__name__} among its arguments was changed during the first attempt",
+                    f"a {type(change.value).__name__} among its arguments was changed during the first attempt",
                     "Change a copy inside the function, and return your results.",
                 )
         return None
 
     def restore(self) -> None:
-        """Undo an attempt's changes to the records among the arguments."""
+        """Undo the changes of an attempt that has left no `obstacle`."""
+        self._all.restore()
         self._records.restore()
 
     def _error(self, reason: str, advice: str) -> UserError:
         return unsaved(UserError, f"{self._function} cannot run again after a conflict, because {reason}", advice)
+
+
+def _is_read_once(value: Any) -> bool:  # noqa: ANN401 -- any argument
+    """An upload or a temporary file is no iterator, but wraps one."""
+    with contextlib.suppress(Exception):  # most objects have no such method, and a closed file raises an error
+        if not value.readable():
+            return False
+    with contextlib.suppress(Exception):  # a lazy object may fail to load itself
+        return isinstance(value, Iterator | AsyncIterator) or (hasattr(value, "read") and hasattr(value, "seek"))
+    return False
+
+
+def _has_same_members(change: Change) -> bool:
+    if isinstance(change.value, dict):
+        return set(change.value) == set(change.before[: len(change.before) // 2])
+    return isinstance(change.value, list) and sorted(map(id, change.now)) == sorted(map(id, change.before))

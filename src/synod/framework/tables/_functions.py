@@ -105,10 +105,12 @@ class _Joined:
 
     async def begin(self) -> Level:
         self._has_lock = await self._caller.lock.acquire()
+        await self._work.yield_now_and_then()
+        self._work.engine.catalog.follow_assignments()
         self._work.check_open()
         self._work.is_joined = True
+        self._caller.inner = self._level  # first, because a thread may assign a field during the mark
         self._others, self._mark = self._other_changes(), self._work.mark()
-        self._caller.inner = self._level
         return self._level
 
     def _other_changes(self) -> object:
@@ -133,7 +135,8 @@ class _Joined:
             work.roll_back(mark)
             failure, work.failure = work.failure, unsaved(UserError, cause, advice)
             with contextlib.suppress(UserError):  # an invalid state of a key leaves that failure in place
-                if not self._level.is_disturbed and self._other_changes() == self._others:
+                is_disturbed = self._level.is_disturbed or work.has_any_of(self._level.assigned_beside)
+                if not is_disturbed and self._other_changes() == self._others:
                     work.failure = failure
         if self._has_lock:
             self._has_lock, self._caller.inner = False, None

@@ -24,18 +24,16 @@ _SCALARS: Final = (str, int, float, Decimal, date)
 
 
 class RecordMark(NamedTuple):
-    """A record at one moment of its transaction.
+    """A record at one moment of its transaction. A `Snapshot` has the contents of its object.
 
     Attributes:
-        contents: of `value`.
-        fingerprint: of `value`, if it has parts that `contents` may be unable to restore.
+        fingerprint: of `value`, if it may have parts that the snapshot cannot restore.
     """
 
     exists: bool
     is_put: bool
     value: object
     view: ModelView | None
-    contents: Snapshot
     fingerprint: object
 
 
@@ -76,7 +74,7 @@ class Record:
         self._is_put = False
         self._exists, self._shared = seen.state != EMPTY, shared
         self._view: ModelView | None = None
-        self._as_loaded: RecordMark | None = None  # only if it was loaded after a mark
+        self._as_loaded: tuple[RecordMark, Snapshot] | None = None  # only if it was loaded after a mark
         self._ids: list[object] | None = None  # only if `_base` is exact
 
     @property
@@ -95,7 +93,9 @@ class Record:
                 self.value = self._load_shared(self._shared) if self.exists else None
             elif self.value is None and self._exists:
                 self._load()
-                self._as_loaded = self.mark() if is_marked else None
+                if is_marked:
+                    contents = Snapshot([self.value], with_others=True)
+                    self._as_loaded = self.mark(contents), contents
         except StateMismatch as error:
             raise self.schema.misfit(self.key, self._base, error) from None
         return self.value
@@ -212,24 +212,23 @@ class Record:
                 return False
         return True
 
-    def mark(self) -> RecordMark:
-        """Return what `restore` needs. The record need not be valid."""
-        contents = Snapshot([self.value], with_others=True)
+    def mark(self, contents: Snapshot) -> RecordMark:
+        """Return what `restore` needs beyond a snapshot that has its object. The record need not be valid."""
         fingerprint = self.schema.fingerprint(self.value) if contents.others else None
         view = None if self._view is None else self._view.fork()
-        return RecordMark(self.exists, self._is_put, self.value, view, contents, fingerprint)
+        return RecordMark(self.exists, self._is_put, self.value, view, fingerprint)
 
     def restore(self, mark: RecordMark | None) -> bool:
-        """Undo the changes since a mark, or all of them, in the objects that code may hold. Return whether that was possible."""
+        """Undo the changes since a mark whose snapshot was restored, or all changes. Return whether that was possible."""
         if self._shared is not None:
             return True
         exists = self._base != EMPTY if mark is None else mark.exists
         if mark is None or mark.value is None:
-            mark = self._as_loaded if exists else None
-        if mark is None:
-            self._exists, self._is_put, self.value, self._view = exists, False, None, None
-            return True
-        mark.contents.restore()
+            if not exists or self._as_loaded is None:
+                self._exists, self._is_put, self.value, self._view = exists, False, None, None
+                return True
+            mark, contents = self._as_loaded  # an exception may carry that object to the caller
+            contents.restore()
         self._exists, self._is_put, self.value = exists, mark.is_put, mark.value
         self._view = None if mark.view is None else mark.view.fork()
         return mark.fingerprint is None or mark.fingerprint == self.schema.fingerprint(self.value)

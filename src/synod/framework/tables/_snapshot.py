@@ -3,6 +3,8 @@
 Code holds references into a record, such as the list that a loop runs over, or one of its items. A rollback that loaded a fresh copy
 would leave that code changing objects which nothing saves. So a snapshot keeps each list, dict, set and model itself, with a shallow
 copy of its contents. `==` does not decide what has changed, because `1 == True`, and two equal lines of an order are still two lines.
+
+Each joined function takes a snapshot. It reads all objects of one class and depth together, and so makes few Python calls for each.
 """
 
 # ruff: noqa: ANN401 -- a value can have any type
@@ -16,24 +18,39 @@ import functools
 import operator
 import types
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, ItemsView, Iterable, Sequence, ValuesView
 from decimal import Decimal
+from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from synod.framework.conversion import attribute_names, is_model
 
+
+class _Missing(enum.Enum):
+    ATTRIBUTE = enum.auto()
+
+
 _SCALARS: Final = (str, bytes, int, float, type(None), Decimal, UUID, dt.date, dt.time, dt.timedelta, enum.Enum)
-_PYDANTIC_SLOTS: Final = ("__pydantic_extra__", "__pydantic_fields_set__")
-_MISSING: Final = object()
+
+Contents = Sequence[Any]
+"""The items of a collection, the keys and then the values of a dict, or the attributes of another object."""
 
 
 class _Access(NamedTuple):
-    """How to list the contents of an object of some class, and how to put them back."""
+    """How to list the contents of the objects of some class, and how to put those of one object back."""
 
-    read: Callable[[Any], list[Any]]
-    write: Callable[[Any, list[Any]], None]
+    read: Callable[[list[Any]], list[Contents]]
+    write: Callable[[Any, Contents], None] = lambda _value, _contents: None
     is_other: bool = False
+
+
+class Change(NamedTuple):
+    """An object that has other contents than it had."""
+
+    value: Any
+    before: Contents
+    now: Contents
 
 
 class Snapshot:
@@ -45,44 +62,50 @@ class Snapshot:
         objects_max: the number of objects after which the rest, which are nested at least as deeply, are left out.
 
     Attributes:
-        objects: those whose contents are remembered.
+        objects: those whose contents are remembered, by their IDs.
         others: the objects of other classes that were found. They may keep their data where Python cannot see it.
     """
 
     def __init__(self, values: Iterable[object], *, with_others: bool, objects_max: int | None = None) -> None:
-        self.objects: list[object] = []
+        self.objects: dict[int, object] = {}
         self.others: list[object] = []
-        self._contents: dict[int, tuple[object, _Access, list[Any]]] = {}
-        pending = deque([(values, with_others)])
-        while pending:
-            parts, may_enter = pending.popleft()
-            for value in parts:
-                kind: Any = type(value)
-                if (access := _access_of(kind)) is None or id(value) in self._contents or value is _MISSING:
+        self._groups: list[tuple[_Access, list[Any], list[Contents]]] = []
+        pending = deque([([*values], with_others)])
+        while pending and len(self.objects) != objects_max:
+            parts, may_enter_others = pending.popleft()
+            kinds: Any = dict.fromkeys(map(type, parts))
+            for kind in kinds:
+                if (access := _access_of(kind)) is None:
                     continue
+                room = None if objects_max is None else objects_max - len(self.objects)
+                found = [*islice((part for part in parts if type(part) is kind and id(part) not in self.objects), room)]
                 if access.is_other:
-                    self.others.append(value)
-                    if not may_enter or callable(value):
-                        continue
-                if len(self.objects) == objects_max:
-                    return
-                contents = access.read(value)
-                self._contents[id(value)] = value, access, contents
-                self.objects.append(value)
-                pending.append((contents, may_enter and not access.is_other))  # they may lead anywhere
+                    self.others += found
+                if found and (may_enter_others or not access.is_other):
+                    self.objects.update(zip(map(id, found), found, strict=True))
+                    self._groups.append((access, found, contents := access.read(found)))
+                    # The attributes of another class may lead anywhere, so that happens only once on a path.
+                    pending.append(([*chain.from_iterable(contents)], may_enter_others and not access.is_other))
 
-    def changed(self) -> list[object]:
+    def changes(self) -> list[Change]:
         """Return the objects that have other contents now."""
-        return [value for value, access, before in self._contents.values() if not _are_same(access.read(value), before)]
+        return [
+            Change(value, before, now)
+            for access, values, contents in self._groups
+            for value, before, now in zip(values, contents, access.read(values), strict=True)
+            if not _are_same(now, before)
+        ]
 
     def restore(self) -> None:
         """Give each object its contents back. An unchanged object is not touched, because a loop may be running over it."""
-        for changed in self.changed():
-            value, access, before = self._contents[id(changed)]
+        for value, before, _ in self.changes():
+            kind: Any = type(value)
+            access = _access_of(kind)
+            assert access is not None
             access.write(value, before)
 
 
-def _are_same(now: list[Any], before: list[Any]) -> bool:
+def _are_same(now: Contents, before: Contents) -> bool:
     return len(now) == len(before) and (all(map(operator.is_, now, before)) or all(map(_is_same, now, before)))
 
 
@@ -92,31 +115,36 @@ def _is_same(now: object, before: object) -> bool:
 
 @functools.lru_cache(maxsize=1024)
 def _access_of(kind: Any) -> _Access | None:
-    """Return None for a class whose objects contain nothing that can change."""
+    """Return None for a class whose objects hold no data that can change."""
     if is_model(kind):
-        return _attribute_access([*attribute_names(kind), *(name for name in _PYDANTIC_SLOTS if hasattr(kind, name))])
-    if issubclass(kind, _SCALARS):
+        return _attribute_access([*attribute_names(kind), *["__pydantic_extra__"] * hasattr(kind, "model_extra")])
+    if issubclass(kind, (*_SCALARS, type, types.FunctionType, types.MethodType, types.ModuleType)):
         return None
-    if issubclass(kind, tuple | frozenset):
-        return _Access(list, lambda _value, _items: None)
+    if issubclass(kind, tuple | frozenset | ValuesView):
+        return _Access(_read_items)
+    if issubclass(kind, ItemsView):
+        return _Access(lambda views: [[*chain.from_iterable(view)] for view in views])
     if issubclass(kind, list | deque | bytearray):
-        return _Access(list, _write_sequence)
+        return _Access(_read_items, _write_sequence)
     if issubclass(kind, set):
-        return _Access(list, _write_set)
+        return _Access(_read_items, _write_set)
     if issubclass(kind, dict):
-        return _Access(_read_dict, _write_dict)
+        return _Access(lambda values: [*map(_read_dict, values)], _write_dict)
     members = [member for base in kind.__mro__ for member in vars(base).values()]
     slots = [member.__name__ for member in members if isinstance(member, types.MemberDescriptorType)]
-    return _attribute_access(["__dict__", *slots])._replace(is_other=True)
+    return _attribute_access([*{"__dict__", *slots}])._replace(is_other=kind is not types.SimpleNamespace)
 
 
 def _attribute_access(names: list[str]) -> _Access:
-    def read(value: object) -> list[Any]:
-        return [_attribute(value, name) for name in names]
+    def read(values: list[Any]) -> list[Contents]:
+        if len(names) > 1:
+            with contextlib.suppress(Exception):  # as in `_attribute`
+                return [*map(operator.attrgetter(*names), values)]
+        return [[_attribute(value, name) for name in names] for value in values]
 
-    def write(value: object, before: list[Any]) -> None:
+    def write(value: object, before: Contents) -> None:
         for name, item in zip(names, before, strict=True):
-            if item is _MISSING:
+            if item is _Missing.ATTRIBUTE:
                 with contextlib.suppress(AttributeError):
                     object.__delattr__(value, name)
             elif item is not _attribute(value, name):
@@ -129,27 +157,31 @@ def _attribute(value: object, name: str) -> object:
     try:
         return getattr(value, name)
     except Exception:  # noqa: BLE001 -- the field of an ORM's object may fail to load itself
-        return _MISSING
+        return _Missing.ATTRIBUTE
 
 
-def _write_sequence(value: Any, items: list[Any]) -> None:
+def _read_items(values: list[Any]) -> list[Contents]:
+    return [*map(tuple, values)]
+
+
+def _write_sequence(value: Any, items: Contents) -> None:
     value.clear()
     value.extend(items)
 
 
-def _write_set(value: set[Any], items: list[Any]) -> None:
+def _write_set(value: set[Any], items: Contents) -> None:
     kept = set(map(id, items))
     value.difference_update([item for item in value if id(item) not in kept])
     value.update(items)
 
 
-def _read_dict(value: dict[Any, Any]) -> list[Any]:
-    """Return the keys, and then the values. A subclass may have its own order, and may compute what `[]` returns."""
+def _read_dict(value: dict[Any, Any]) -> Contents:
+    """A subclass may have its own order, and may compute what `[]` returns."""
     keys = [*value]
     return [*keys, *map(dict.get, [value] * len(keys), keys)]
 
 
-def _write_dict(value: dict[Any, Any], contents: list[Any]) -> None:
+def _write_dict(value: dict[Any, Any], contents: Contents) -> None:
     """Remove no key that can stay, since a loop over the dict would notice that."""
     keys, items = contents[: len(contents) // 2], contents[len(contents) // 2 :]
     present = [*value]

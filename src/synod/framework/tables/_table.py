@@ -174,6 +174,7 @@ class Table(Generic[T]):
     async def _put(self, record: T, *, is_new: bool) -> T:
         async def put(session: Work | Reading) -> T:
             await self._work(session).put(self._schema, self._schema.key_for_new(record), record, is_new=is_new)
+            self._catalog.work()  # a function may have begun in another task meanwhile, whose rollback would undo this
             return record
 
         return await self._run(put)
@@ -193,7 +194,9 @@ class Table(Generic[T]):
             work, schema = self._work(session), self._schema
             is_record = len(record_or_id) == 1 and isinstance(record_or_id[0], schema.model)
             key = schema.key_of(schema.id_of(record_or_id[0]) if is_record else record_or_id)
-            return key is not None and await work.delete(schema, key)
+            existed = key is not None and await work.delete(schema, key)
+            self._catalog.work()  # as in `_put`
+            return existed
 
         return await self._run(delete)
 

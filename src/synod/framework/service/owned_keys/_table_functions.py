@@ -103,7 +103,7 @@ class TransactionFunction(Protocol[P, R_co]):
         the arguments are compared. Objects of other classes, such as a queue, are not looked into.
 
         Raises:
-            UserError: Nothing was saved, because a conflict requires a restart, and an argument is an iterator or has changed.
+            UserError: Nothing was saved, because a conflict requires a restart, and an argument is an iterator or a file, or has changed.
             NotApplied: Nothing was saved, because of an outage, an invalid record, or other transactions that kept winning.
             OutcomeUnknown: The store did not confirm the commit.
         """
