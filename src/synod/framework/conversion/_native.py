@@ -53,7 +53,7 @@ class NativeCodec:
         planner = _Planner()
         self._model = model
         self._check = planner.plan(model.__pydantic_core_schema__)
-        self._has_constraints = planner.has_constraints
+        self.has_constraints = planner.has_constraints
 
     def load(self, text: bytes) -> Any:
         """Return the object for some JSON, or None."""
@@ -77,7 +77,7 @@ class NativeCodec:
 
     def is_valid(self, text: bytes) -> bool:
         """Whether constraints and validators accept a result of `dump`, and leave it unchanged."""
-        return not self._has_constraints or self.dump(self.load(text)) == text
+        return not self.has_constraints or self.dump(self.load(text)) == text
 
 
 @functools.lru_cache(maxsize=1024)

@@ -121,6 +121,13 @@ class ModelView:
         self.save_defaults()
         return encode_and_copy(self._key, self._data)[0]
 
+    def as_shown(self) -> bytes | None:
+        """Return the state that holds what a freshly loaded model shows, or None if the dict is that state already."""
+        if with_unknown_fields(self._form, before=self._form, stored=self._seen, keeps_spellings=False) == self._seen:
+            return None
+        self._write({}, keeps_spellings=False)
+        return encode_and_copy(self._key, self._data)[0]
+
     @property
     def has_unsaved_defaults(self) -> bool:
         """Whether a save must write the model even if it is unchanged."""
@@ -215,14 +222,15 @@ class ModelView:
             self.value = previous
             raise
 
-    def _write(self, unchanged: dict[str, Any]) -> None:
+    def _write(self, unchanged: dict[str, Any], *, keeps_spellings: bool = True) -> None:
         form, seen, model = self._dump(), self._seen, type(self.value)
         # The checks below cost a hundred times as much as this. The stored form may be somewhat shorter, as without defaults.
         if (size := len(json.dumps(form, ensure_ascii=False, separators=(",", ":")))) > 2 * STATE_BYTES_MAX:
             check_size(self._key, size)
         try:
             known = checked_dump(self.value, model, before=self._form if seen else None)
-            wanted = self._copy(with_unknown_fields(known, before=self._form, stored=seen))
+            wanted = with_unknown_fields(known, before=self._form, stored=seen, keeps_spellings=keeps_spellings)
+            wanted = self._copy(wanted)
             self._drop_migrated(wanted, known)
             self._drop_stale_details(wanted, form)
             merged = self._merge(wanted, form, unchanged)

@@ -22,13 +22,14 @@ from synod.framework.conversion import Record, are_plain
 from ._warnings import warn_once
 
 
-def with_unknown_fields(now: Any, *, before: Any, stored: Any) -> Any:
+def with_unknown_fields(now: Any, *, before: Any, stored: Any, keeps_spellings: bool = True) -> Any:
     """Return the plain JSON to store for a model.
 
     Args:
         now: the model's JSON form.
         before: its form when it was loaded.
         stored: what it was loaded from.
+        keeps_spellings: whether an unchanged value keeps its stored form, such as 5 for `Decimal(5)`, for code that reads the dict.
     """
     loaded = {id(record.source): (record, raw) for record, raw in origins(before, stored)}
     used = {id(record.source) for record, _ in origins(now, now)}
@@ -61,8 +62,8 @@ def with_unknown_fields(now: Any, *, before: Any, stored: Any) -> Any:
         merged = {name: item for name, item in raw.items() if name in new or name not in old}
         for key, item in new.items():
             names = stored_names(new, key, raw)
-            # An unchanged value keeps its stored form, such as 5 for `Decimal(5)`, for code that reads the dict.
-            if isinstance(item, dict | list) or names[0] not in raw or repr(item) != repr(old.get(key)):
+            is_unchanged = not isinstance(item, dict | list) and names[0] in raw and repr(item) == repr(old.get(key))
+            if not (is_unchanged and keeps_spellings):
                 merged.update(dict.fromkeys(names, merge(item, old.get(key))))
         return merged
 

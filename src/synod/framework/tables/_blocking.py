@@ -94,7 +94,7 @@ class BlockingTable(Generic[T]):
 
     def migrate(
         self,
-        change: Callable[[dict[str, Any]], object],
+        change: Callable[[dict[str, Any]], object] | None = None,
         /,
         *,
         batch: int = 100,
@@ -102,7 +102,7 @@ class BlockingTable(Generic[T]):
     ) -> int:
         """Change all records: see `Table.migrate`. The two functions run in a thread, so they can use blocking tables."""
         return self._wait(
-            self._table.migrate, _in_thread(change), batch=batch, progress=progress and _in_thread(progress)
+            self._table.migrate, change and _in_thread(change), batch=batch, progress=progress and _in_thread(progress)
         )
 
 

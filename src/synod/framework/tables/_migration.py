@@ -56,7 +56,9 @@ class _Stored(dict[str, Any]):
 class Migration:
     """One call of `Table.migrate`."""
 
-    def __init__(self, catalog: Catalog, schema: Schema, change: Change, batch: int, report: Report | None) -> None:
+    def __init__(
+        self, catalog: Catalog, schema: Schema, change: Change | None, batch: int, report: Report | None
+    ) -> None:
         if catalog.work() is not None:
             raise UserError(
                 "migrate makes its own transactions, so it cannot run in one. Nothing was changed. Call it in a script, "
@@ -141,12 +143,16 @@ class Migration:
         work = self._catalog.work()
         assert work is not None
         records = await on_loop(work.engine.loop, work.records(self._schema, keys))
+        if self._change is None:
+            for record in records:
+                record.rewrite_as_shown()
+            return len(work.changes())
         for record in records:
-            await self._convert(record)
+            await self._convert(record, self._change)
         changes, calls = work.changes(), len(work.calls)
         for record in records if changes or calls else ():
             try:
-                await self._convert(record)
+                await self._convert(record, self._change)
             except Exception as error:
                 if error is work.refusal:
                     raise
@@ -160,14 +166,14 @@ class Migration:
                 raise UserError(f"the function changes {key} again when it gets its own result. {_REPEATABLE}")
         return sum(key in changes for key in keys)
 
-    async def _convert(self, record: Record) -> None:
+    async def _convert(self, record: Record, change: Change) -> None:
         if not record.exists:
             return
         schema, key = self._schema, record.key
         before = schema.with_ids(key, record.state())
         data = _Stored(decode(before))
         try:
-            if inspect.isawaitable(result := self._change(data)):
+            if inspect.isawaitable(result := change(data)):
                 result = await result
         except Exception as error:
             error.add_note(f"The migration has stopped at the record {key}.")

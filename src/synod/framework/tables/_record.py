@@ -13,14 +13,15 @@ from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
 from synod.base import UserError
-from synod.framework.conversion import class_fields, dump
+from synod.framework.conversion import attribute_names, dump
 from synod.framework.state import EMPTY, KeyState, ModelView, Seen, StateMismatch, decode, is_same_state, unsaved
 
 from ._schema import Schema
 from ._snapshot import Snapshot
+from ._unique import Claim, claims_of
 
 _PLAIN: Final = frozenset({str, int, bool, type(None)})
-_SCALARS: Final = (str, int, float, Decimal, date)
+_SCALARS: Final = (str, int, float, Decimal, date, type(None))
 
 
 class RecordMark(NamedTuple):
@@ -55,8 +56,10 @@ class Record:
         "_exists",
         "_ids",
         "_is_put",
+        "_is_rewritten",
         "_shared",
         "_unique",
+        "_validated",
         "_view",
         "is_checked",
         "key",
@@ -71,7 +74,8 @@ class Record:
         self.value: Any = None
         self._base = seen.state  # with the ID, once the object is loaded
         self._unique: dict[str, tuple[object, Hashable]] = {}
-        self._is_put = False
+        self._validated: dict[str, tuple[object, object]] = {}  # a field's form, and what validators make of it
+        self._is_put = self._is_rewritten = False
         self._exists, self._shared = seen.state != EMPTY, shared
         self._view: ModelView | None = None
         self._as_loaded: tuple[RecordMark, Snapshot] | None = None  # only if it was loaded after a mark
@@ -137,6 +141,13 @@ class Record:
         self._view = self._view_of(state)
         self.value = self._view.value
         self._view.replace(self.value)
+        self._is_rewritten = True
+
+    def rewrite_as_shown(self) -> None:
+        """Store what the model shows, unless that is stored already. Raise `StateMismatch` if the record does not fit."""
+        self.get()
+        if self._view is not None and (state := self._view.fork().as_shown()) is not None:
+            self.rewrite(state)
 
     def delete(self) -> None:
         if self._shared is not None:
@@ -165,26 +176,38 @@ class Record:
         is_converted = self._view is not None or self._shared is not None
         is_exact = not is_converted and self._ids is not None
         is_same = state == self._base if is_exact else is_same_state(state, self._base)
+        if is_converted and (self._is_put or not is_same) and state != EMPTY and self.schema.has_validators:
+            state = self._normalized(state)
+            is_same = is_same_state(state, self._base)
         if is_same and not (self._is_put and self.schema.ttl_s):
             return None
-        if is_converted and self.value is not None and state != EMPTY and self._normalize(state):
-            state = self.state()
         ids = self._ids if self.value is None or state == EMPTY else self.schema.id_of(self.value)
         if ids is not None and ids != self._ids and self.schema.key_of(ids) != self.key:
             advice = "Delete the record, and add a copy with the new ID."
             raise unsaved(UserError, f"the ID of the record {self.key} was changed", advice)
         return state
 
-    def _normalize(self, state: bytes) -> bool:
-        """Give the fields what validators make of them at the next load, which queries and unique values must agree with."""
-        if not hasattr(self.value, "__pydantic_validator__") and not hasattr(self.value, "__post_init__"):
+    def _normalized(self, state: bytes) -> bytes:
+        """Return the form that the next load gives. Queries and unique values see only what is stored.
+
+        The object gets its new scalars too. Its collections stay, because code may hold references to them.
+        """
+        if self.value is None:  # a request has changed its own key through `synod.state()`
+            return state
+        view = self._view_of(state)
+        for name in attribute_names(type(self.value)):
+            if isinstance(item := getattr(view.value, name, ()), _SCALARS) and item != getattr(self.value, name, ()):
+                object.__setattr__(self.value, name, item)
+        return view.as_shown() or state
+
+    def showed(self, claim: Claim) -> bool:
+        """Return whether the record had a unique value when it was loaded, even if it was stored in another spelling."""
+        if self._is_rewritten or self.seen.state == EMPTY:
             return False
-        loaded, is_changed = self.schema.load(self.key, state), False
-        for field in class_fields(self.schema.model):
-            if isinstance(item := getattr(loaded, field.name), _SCALARS) and item != getattr(self.value, field.name):
-                object.__setattr__(self.value, field.name, item)
-                is_changed = True
-        return is_changed
+        try:
+            return claim in claims_of(self.schema, _forms_of(self.schema.load(self.key, self.seen.state)))
+        except UserError:
+            return False
 
     def note_saved(self, seen: Seen) -> None:
         self.seen, self._base, self._is_put = seen, seen.state, False
@@ -197,10 +220,19 @@ class Record:
             return self.schema.spec.forms(self.key, decode(self.state()))
         return self.forms_of(self.value)
 
-    @staticmethod
-    def forms_of(value: object) -> Callable[[str], object]:
-        """Return the JSON form of each field of an object."""
-        return lambda name: item if type(item := getattr(value, name)) in _PLAIN else dump(item)
+    def forms_of(self, value: object) -> Callable[[str], object]:
+        """Return the JSON form of each field of an object, as a save would store it."""
+        given = _forms_of(value)
+        if not self.schema.has_validators:
+            return given
+
+        def form_of(name: str) -> object:
+            form = given(name)
+            if (known := self._validated.get(name)) is None or known[0] != form:
+                known = self._validated[name] = form, _forms_of(self.schema.validated(value))(name)
+            return known[1]
+
+        return form_of
 
     def has(self, fields: tuple[str, ...], values: tuple[Hashable, ...]) -> bool:
         """Return whether the record has these unique values now. Each `add` asks every record, so the answers are kept."""
@@ -232,3 +264,7 @@ class Record:
         self._exists, self._is_put, self.value = exists, mark.is_put, mark.value
         self._view = None if mark.view is None else mark.view.fork()
         return mark.fingerprint is None or mark.fingerprint == self.schema.fingerprint(self.value)
+
+
+def _forms_of(value: object) -> Callable[[str], object]:
+    return lambda name: item if type(item := getattr(value, name)) in _PLAIN else dump(item)

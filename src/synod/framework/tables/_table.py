@@ -6,11 +6,12 @@ import re
 from asyncio import get_running_loop
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar, cast
 
 from synod.base import NotApplied, UserError
 from synod.framework._loops import on_loop
 from synod.framework._must_await import must_await
+from synod.framework.conversion import field_value
 from synod.framework.state import BadQuery, unsaved
 from synod.framework.state.views import Selection
 
@@ -69,7 +70,8 @@ class Table(Generic[T]):
 
     A filter is `field=value`, or has one of the suffixes `__ne`, `__in`, `__isnull`, `__lt`, `__lte`, `__gt` and `__gte`. Text
     also has `__contains` and `__icontains`, and a list has `__contains`. Write `limit__eq` for a field that is named like an
-    argument. Values compare as in a `View`, and may be text from a URL.
+    argument. Values compare as in a `View`, and may be text from a URL. An ID, and a value that is compared for equality,
+    also stands for what the validators of its field make of it.
 
     Each method raises `UserError` for a mistake in the program, such as an unknown field or a stored record that does not fit the
     model, and `NotApplied` if the store does not respond.
@@ -131,8 +133,10 @@ class Table(Generic[T]):
         """
 
         async def get(session: Work | Reading) -> T | None:
-            key = self._schema.key_of(id)
-            return None if key is None else await session.get(self._schema, key)
+            for key in _keys_of(self._schema, id):
+                if (record := await session.get(self._schema, key)) is not None:
+                    return cast("T", record)
+            return None
 
         return await self._run(get)
 
@@ -193,8 +197,9 @@ class Table(Generic[T]):
         async def delete(session: Work | Reading) -> bool:
             work, schema = self._work(session), self._schema
             is_record = len(record_or_id) == 1 and isinstance(record_or_id[0], schema.model)
-            key = schema.key_of(schema.id_of(record_or_id[0]) if is_record else record_or_id)
-            existed = key is not None and await work.delete(schema, key)
+            existed = False
+            for key in _keys_of(schema, schema.id_of(record_or_id[0]) if is_record else record_or_id):
+                existed = existed or await work.delete(schema, key)
             self._catalog.work()  # as in `_put`
             return existed
 
@@ -219,7 +224,7 @@ class Table(Generic[T]):
 
         async def find(session: Work | Reading) -> list[T]:
             kept = FIND_MAX if limit is None else _checked(limit, FIND_MAX)
-            selection = Selection(self._schema.spec, filters, order_by)
+            selection = Selection(self._schema.spec, filters, order_by, from_caller=True)
             records, rest = await session.select(self._schema, selection, kept + (limit is None), kept)
             if limit is None and rest is not None:
                 raise UserError(
@@ -250,7 +255,8 @@ class Table(Generic[T]):
         """
 
         async def page(session: Work | Reading) -> RecordPage[T]:
-            kept, selection = _checked(limit, PAGE_MAX), Selection(self._schema.spec, filters, order_by, after)
+            kept = _checked(limit, PAGE_MAX)
+            selection = Selection(self._schema.spec, filters, order_by, after, from_caller=True)
             return RecordPage(*await session.select(self._schema, selection, kept + 1, kept))
 
         return await self._run(page)
@@ -286,14 +292,14 @@ class Table(Generic[T]):
         """
 
         async def count(session: Work | Reading) -> int:
-            return await session.count(self._schema, Selection(self._schema.spec, filters))
+            return await session.count(self._schema, Selection(self._schema.spec, filters, from_caller=True))
 
         return await self._run(count)
 
     @must_await
     async def migrate(
         self,
-        change: Callable[[dict[str, Any]], object],
+        change: Callable[[dict[str, Any]], object] | None = None,
         /,
         *,
         batch: int = 100,
@@ -321,7 +327,8 @@ class Table(Generic[T]):
         Args:
             change: A `def` or `async def` function. It gets a record's stored JSON as a dict, with the ID, and changes the
                 dict in place or returns the whole new record. `data.clear()` deletes the record. A changed record is
-                stored in the model's form, and its lifetime restarts. Other records are not written.
+                stored in the model's form, and its lifetime restarts. Other records are not written. Without a function, each
+                record is stored as the model shows it, with the results of new validators and with generated defaults.
             batch: The maximum number of records in a transaction. A batch shrinks if it is too large or keeps colliding.
             progress: Called after each batch with the numbers of checked and of changed records so far, over both passes.
                 By default, these are logged every five seconds.
@@ -340,6 +347,19 @@ class Table(Generic[T]):
 
 async def _engine_of(session: Work | Reading) -> Engine:
     return session.engine
+
+
+def _keys_of(schema: Schema, given: Sequence[object]) -> list[str]:
+    """Return the keys that a caller's ID can mean: as it is spelled, and as the validators of its fields convert it.
+
+    The given spelling comes first, because a record that is older than a validator is stored under it.
+    """
+    keys = [schema.key_of(given)]
+    parts = given[0] if len(given) == 1 and type(given[0]) is tuple else given
+    values = [field_value(schema.model, field.name, part) for field, part in zip(schema.ids, parts, strict=True)]
+    if any(value is not part for value, part in zip(values, parts, strict=True)):
+        keys.append(schema.key_of(values))
+    return [key for key in dict.fromkeys(keys) if key is not None]
 
 
 def _checked(limit: object, limit_max: int) -> int:

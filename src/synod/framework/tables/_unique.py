@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
+import logging
+from collections.abc import Callable
 
 from synod.base import UserError
-from synod.framework.state import EMPTY, BadQuery, decode, unsaved
+from synod.framework.state import EMPTY, decode, unsaved
+from synod.framework.state.views import Claim as Claim
+from synod.framework.state.views import unique_claims
 
 from ._schema import Schema
 
-Claim = tuple[tuple[str, ...], tuple[Hashable, ...]]
-"""Unique fields, and their values as the view compares them."""
+_log = logging.getLogger("synod.state")
 
 
 class Taken(UserError):
@@ -40,28 +42,22 @@ def taken(schema: Schema, fields: tuple[str, ...], *keys: str) -> Taken:
     return error
 
 
-def claims_of(schema: Schema, form_of: Callable[[str], object]) -> dict[Claim, dict[str, object]]:
-    """Return the unique values of a record, each with the filters that find it. None is never taken."""
-    claims = {}
-    for fields in schema.unique:
-        forms = [*map(form_of, fields)]
-        values = tuple(map(schema.spec.value, fields, forms))
-        if None not in values:
-            claims[fields, values] = {f"{name}__eq": form for name, form in zip(fields, forms, strict=True)}
-    return claims
+def warn_of_duplicate(service: str, schema: Schema, fields: tuple[str, ...], *keys: str) -> None:
+    """Log that two records have become equal through a validator."""
+    _log.warning(
+        "%s: %.600s have the same %s since a validator of %s converts it. They remain usable. Change or delete one of them.",
+        *(service, " and ".join(keys), " and ".join(fields), schema.name),
+    )
+
+
+def claims_of(
+    schema: Schema, form_of: Callable[[str], object], *, is_new: bool = True
+) -> dict[Claim, dict[str, object]]:
+    """Return the unique values of a record, each with the filters that find it."""
+    claims = unique_claims(schema.name, schema.spec.columns, schema.unique, form_of, is_new=is_new)
+    return {claim: {f"{name}__eq": form_of(name) for name in claim[0]} for claim in claims}
 
 
 def stored_claims(schema: Schema, key: str, state: bytes) -> dict[Claim, dict[str, object]]:
     """Return the unique values of a state. An old value that does not fit its field is None, so that it can be repaired."""
-    if state == EMPTY:
-        return {}
-    form_of = schema.spec.forms(key, decode(state))
-
-    def comparable(name: str) -> object:
-        try:
-            schema.spec.value(name, form := form_of(name))
-        except BadQuery:
-            return None
-        return form
-
-    return claims_of(schema, comparable)
+    return {} if state == EMPTY else claims_of(schema, schema.spec.forms(key, decode(state)), is_new=False)

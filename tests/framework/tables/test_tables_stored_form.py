@@ -1,0 +1,159 @@
+"""A save stores the form that the next load gives, so queries and unique values agree with what a handler sees."""
+
+import uuid
+from dataclasses import dataclass, field
+from typing import Annotated
+
+import fastapi
+import httpx
+import pytest
+from pydantic import AfterValidator, BaseModel, Field, field_validator
+
+import synod
+
+Lowercase = Annotated[str, AfterValidator(str.lower)]
+
+
+class Link(BaseModel):
+    host: Lowercase
+
+
+class Before(BaseModel):
+    id: int
+    email: str
+    visits: int = 0
+
+
+class Member(Before):
+    email: Lowercase
+    phone: str | None = None
+    tags: list[str] = Field([])
+    links: list[Link] = Field([])
+
+    @field_validator("tags")
+    @classmethod
+    def distinct(cls, tags):
+        return sorted({tag.lower() for tag in tags})
+
+    @field_validator("phone")
+    @classmethod
+    def no_blank(cls, phone):
+        return phone or None
+
+
+@dataclass
+class PlainMember:
+    id: int
+    email: str
+    visits: int = 0
+    phone: str | None = None
+    tags: list[str] = field(default_factory=list)
+    links: list[Link] = field(default_factory=list)
+
+    def __post_init__(self):
+        self.email, self.phone = self.email.lower(), self.phone or None
+        self.tags = sorted({tag.lower() for tag in self.tags})
+
+
+class Reader(Member):
+    token: uuid.UUID = Field(default_factory=uuid.uuid4)
+
+
+def release(model, name="club"):
+    """Return the blocking table of a release, and a function that runs another as a transaction."""
+    app = synod.Service(name)
+    table = app.table("/members/{id}", model, unique=["email"]).blocking
+
+    @app.transaction
+    def transact(function, *arguments):
+        return function(*arguments)
+
+    return table, transact
+
+
+def stored(table):
+    found = []
+    table.migrate(lambda data: found.append(dict(data)))
+    return sorted(found, key=lambda data: data["id"])
+
+
+@pytest.mark.parametrize("model", [Member, PlainMember])
+def test_a_save_stores_what_validators_make_of_any_field(synod_cell, model):
+    members, transact = release(model)
+
+    def edit():
+        ann = members.get(1)
+        ann.email, ann.phone, ann.tags = "Ann@B", "", ["Rust", "python", "Python"]
+        ann.links[0].host = "EXAMPLE.org"
+        assert members.find(email="ann@b", phone=None, tags__contains="rust") == [ann]
+
+    transact(members.add, model(id=1, email="ann@a", phone="5", links=[Link(host="a")]))
+    members.migrate(lambda data: data["links"][0].update(since=2020))
+    transact(edit)
+    links = [{"host": "example.org", "since": 2020}]
+    assert stored(members) == [
+        {"id": 1, "email": "ann@b", "visits": 0, "phone": None, "tags": ["python", "rust"], "links": links}
+    ]
+
+
+def test_put_refuses_a_value_that_a_validator_turns_into_a_duplicate(synod_cell):
+    members, transact = release(Member)
+
+    def edit():
+        bob = members.get(2)
+        bob.email = "ANN"
+        with pytest.raises(synod.Taken):
+            members.put(bob)
+        bob.email = "robert"
+
+    transact(lambda: [members.add(Member(id=1, email="ann")), members.add(Member(id=2, email="bob"))])
+    transact(edit)
+    assert [member.email for member in members.find()] == ["ann", "robert"]
+
+
+def visit(members, number):
+    members.get(number).visits += 1
+
+
+def test_any_change_of_an_old_record_stores_all_of_it_as_it_is_shown(synod_cell, caplog):
+    before, transact = release(Before)
+    for number, email in enumerate(["Ann", "bob", "Bob", "Cat"]):
+        transact(before.add, Before(id=number, email=email))
+    members, transact = release(Member)
+    transact(visit, members, 0)
+    transact(members.get, 3)
+    assert "have the same email" not in caplog.text
+    transact(visit, members, 2)
+    assert "/members/1 and /members/2 have the same email" in caplog.text
+    assert [data["email"] for data in stored(members)] == ["ann", "bob", "bob", "Cat"]
+    with pytest.raises(synod.Taken):
+        transact(members.add, Member(id=4, email="ANN"))
+
+
+def test_migrate_without_a_function_stores_what_the_model_shows(synod_cell):
+    before, transact = release(Before)
+    for number, email in enumerate(["Ann", "bob", "Bob"]):
+        transact(before.add, Before(id=number, email=email))
+    readers, transact = release(Reader)
+    with pytest.raises(synod.Taken):
+        readers.migrate()
+    transact(readers.delete, 2)
+    readers.migrate()
+    assert readers.migrate() == 0
+    ann = readers.get(0)
+    assert readers.find(token=ann.token) == [ann]
+    assert [member.id for member in before.find(email="ann")] == [0]
+
+
+async def test_the_record_of_a_request_s_own_key_is_stored_as_it_is_shown(synod_cell):
+    api = fastapi.FastAPI()
+    app = synod.Service("club", api, key="/members/{id}", state=True)
+    members = app.table("/members/{id}", Member)
+
+    @api.post("/members/{id}")
+    async def join(id: int):  # noqa: A002 -- the name in the path
+        (await members.add(Member(id=id, email="ann"))).tags = ["Python"]
+
+    async with app, httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://club") as client:
+        assert (await client.post("/members/1")).status_code == 200
+        assert (await app.state_of("/members/1"))["tags"] == ["python"]
