@@ -21,7 +21,9 @@ from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 from wsgiref.types import WSGIEnvironment
 
 from synod.framework.service.asgi import App, Message, Receive, Scope, Send
+from synod.framework.service.owned_keys.saving import current_response
 from synod.framework.service.routes import ADMISSION_IN_SCOPE
+from synod.framework.state import KeyState
 
 from ._shared import is_restart
 
@@ -81,12 +83,16 @@ def mark_asgi(call: Any) -> Any:  # noqa: ANN401 -- the `__call__` of a framewor
 
 
 class Response(NamedTuple, Generic[T]):
-    """A response, with the framework's object for it. That is None if the service has made the response."""
+    """A response, with the framework's object for it. That is None if the service has made the response.
+
+    `error` is the reason for a 500 of the service, such as a record that the commit could not save.
+    """
 
     status: int
     headers: list[tuple[str, str]]
     body: bytes
     native: T | None = None
+    error: BaseException | None = None
 
 
 class _Attempt(NamedTuple):
@@ -102,6 +108,7 @@ class Detour(Generic[T]):
         self._body: bytes | None = body
         self._attempts = queue.SimpleQueue[_Attempt | None]()
         self._latest: Response[T] | None = None
+        self._state: KeyState | None = None
         self._messages: list[Message] = []
         self._served = service.serve_test({**scope, APP_IN_SCOPE: self._app}, self._receive, self._send)
         self._served.add_done_callback(lambda _: self._attempts.put(None))
@@ -131,11 +138,12 @@ class Detour(Generic[T]):
             attempt.outcome.set_exception(error)
 
     async def _app(self, scope: Scope, _receive: Receive, send: Send) -> None:
+        self._state = saving.state if (saving := current_response()) else None
         attempt = _Attempt(scope, copy_context(), Future())
         attempt.outcome.set_running_or_notify_cancel()
         self._attempts.put(attempt)
         response = await asyncio.wrap_future(attempt.outcome)
-        self._latest, (status, headers, body, _) = response, response
+        self._latest, (status, headers, body, *_) = response, response
         encoded = [(name.lower().encode("latin-1"), value.encode("latin-1")) for name, value in headers]
         await send({"type": "http.response.start", "status": status, "headers": encoded})
         await send({"type": "http.response.body", "body": body})
@@ -155,7 +163,8 @@ class Detour(Generic[T]):
         if (latest := self._latest) is not None and (latest.status, latest.body) == (start["status"], body):
             return latest
         headers = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in start["headers"]]
-        return Response(start["status"], headers, body)
+        error = self._state.failure if self._state is not None and start["status"] == 500 else None
+        return Response(start["status"], headers, body, error=error)
 
 
 def wsgi_detour(service: TableService, environ: WSGIEnvironment, view: Callable[[Any], Response[T]]) -> Response[T]:
