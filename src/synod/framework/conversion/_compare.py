@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from ._bytes import BYTES_TYPES
 from ._dump import PLAIN, Record, are_plain, attribute_names, is_lazy_text, is_model
 
 Problem = tuple[object, str, str]
@@ -21,7 +22,9 @@ Problem = tuple[object, str, str]
 def differences(sent: Any, received: Any, owner: object, name: str) -> Iterator[Problem]:
     """Yield the fields that have not come back equal. A plain value may gain a type, such as 5 that of `Decimal`."""
     kind: Any = type(sent)
-    if sent is received or ((kind in PLAIN or is_lazy_text(sent)) and _are_equal(sent, received)):
+    if sent is received or (
+        (kind in PLAIN or kind in BYTES_TYPES or is_lazy_text(sent)) and _are_equal(sent, received)
+    ):
         return
     if not isinstance(received, kind) or (type(received) is not kind and not is_model(kind)):
         change = f"comes back as {type(received).__name__} instead of {kind.__name__}"
