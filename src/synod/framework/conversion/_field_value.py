@@ -74,7 +74,8 @@ def _converter(model: type, name: str) -> Callable[[Any], Any] | None:
 
 def _field_schema(schema: Any, name: str) -> tuple[Any, Any, list[Any]]:
     """Return pydantic's schema of a field, the configuration of its class, and the definitions that it may refer to."""
-    definitions, config = {one["ref"]: one for one in schema.get("definitions", ())}, {}
+    definitions = {one["ref"]: one for one in schema.get("definitions", ())}
+    config: dict[str, Any] = {}
     while "fields" not in schema or "schema" in schema:
         config = schema.get("config", config)
         schema = definitions[schema["schema_ref"]] if schema["type"] == "definition-ref" else schema["schema"]

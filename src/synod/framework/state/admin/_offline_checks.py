@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from synod.base import UserError
 from synod.formats.state import ModelSchema
-from synod.framework.state import EMPTY, KEYS, UNCHANGED, Progress, Rows, decode
+from synod.framework.state import EMPTY, KEYS, UNCHANGED, BadQuery, Progress, Rows, decode
 from synod.framework.state.location import Locator, checker_of, pattern_of, read_schemas
+from synod.framework.state.views import Claim, published_columns, unique_claims
 
 from ._members import distinct_warnings, review_members
-
-_Claim = tuple[tuple[str, ...], tuple[str, ...]]
 
 _IMPORT_CURE: Final = (
     " Correct that line. Only if the file is a complete export for the model of a new release, run --delete first, which "
@@ -63,7 +61,7 @@ async def check_offline(
                 raise
             warn(f"lists of {model} may omit imported keys: {str(error).replace(f' {UNCHANGED}', '')}")
         if model.unique:
-            await _check_unique(model, rows, own, progress)
+            await _check_unique(model, rows, own, progress, is_edit=not (is_import or is_restore))
     try:
         async for key, old, new, _ in progress.each("checking field names", changes):
             models = [model for model, matches in matchers if matches(key)]
@@ -84,17 +82,32 @@ def _other_id(model: ModelSchema, key: str, state: bytes) -> str | None:
     return None
 
 
-async def _check_unique(model: ModelSchema, rows: Rows, changes: Sequence[KeyChange], progress: Progress) -> None:
-    takers: dict[_Claim, str] = {}
+async def _check_unique(
+    model: ModelSchema, rows: Rows, changes: Sequence[KeyChange], progress: Progress, *, is_edit: bool
+) -> None:
+    """An edit must have values that can be compared. An export may have older ones."""
+    takers: dict[Claim, str] = {}
+    columns = published_columns(model)
+
+    def claims(key: str, state: bytes, *, is_new: bool = False) -> set[Claim]:
+        try:
+            data = model.with_defaults(decode(state)) | model.id_texts(key) if state != EMPTY else {}
+        except ValueError:  # a damaged record has none
+            return set()
+        forms = {name: column.form(data) for name, column in columns.items()}
+        try:
+            return set(unique_claims(model.model, columns, model.unique, forms.get, is_new=is_new))
+        except BadQuery as error:
+            raise UserError(f"{key}: {error} {UNCHANGED}") from None
 
     def refuse_if_taken(key: str, state: bytes) -> None:
-        for claim in _claims(model, key, state):
+        for claim in claims(key, state):
             if takers.get(claim, key) != key:
                 fields, keys = " and ".join(claim[0]), f"{key} and {takers[claim]}"
                 raise UserError(f"the {fields} must be unique. {keys} would have the same value. {UNCHANGED}")
 
     async for key, old, new, _ in progress.each("collecting unique values", changes):
-        takers.update(dict.fromkeys(_claims(model, key, new) - _claims(model, key, old), key))
+        takers.update(dict.fromkeys(claims(key, new, is_new=is_edit) - claims(key, old), key))
     if not takers:
         return
     async for key, _old, new, _ in progress.each("comparing unique values", changes):
@@ -106,12 +119,3 @@ async def _check_unique(model: ModelSchema, rows: Rows, changes: Sequence[KeyCha
             if row.key not in changed and matches(row.key):
                 refuse_if_taken(row.key, row.value)
         advance(len(page))
-
-
-def _claims(model: ModelSchema, key: str, state: bytes) -> set[_Claim]:
-    """Return the unique values of a record. None is never taken."""
-    with contextlib.suppress(ValueError):  # a damaged record has none
-        data = {} if state == EMPTY else model.with_defaults(decode(state)) | model.id_texts(key)
-        groups = [(fields, [*map(data.get, fields)]) for fields in model.unique]
-        return {(fields, tuple(map(str, values))) for fields, values in groups if None not in values}
-    return set()

@@ -2,6 +2,10 @@
 
 subject                                 module
 --------------------------------------  --------------------------------------
+what is compared in place of a field    `_columns`
+warnings about approximate values       `_limits`
+the comparison of unique values         `_unique_values`
+the columns of a published schema       `_published_columns`
 a view's declaration and queries        `_view_query`
 its SQLite copy of a state in the cell  `_view_sqlite`, `_view_tables`
 its queries on a state in PostgreSQL    `_view_postgres`, `_view_postgres_sql`
@@ -12,15 +16,19 @@ a table's query, in Python and in SQL   `_selection`, `_selection_sql`
 
 from __future__ import annotations
 
+from ._columns import plain_column
+from ._published_columns import published_columns
 from ._selection import Selection
 from ._selection_sql import count, duplicates, select
 from ._spellings import respell
 from ._table_spec import TableSpec, escape_id
+from ._unique_values import Claim, unique_claims
 from ._view_postgres import PostgresViews
-from ._view_query import Query, Views, ViewSpec, cursor_of, plain_column
+from ._view_query import Query, Views, ViewSpec, cursor_of
 from ._view_sqlite import SqliteViews
 
 __all__ = [
+    "Claim",
     "PostgresViews",
     "Query",
     "Selection",
@@ -33,6 +41,8 @@ __all__ = [
     "duplicates",
     "escape_id",
     "plain_column",
+    "published_columns",
     "respell",
     "select",
+    "unique_claims",
 ]

@@ -13,8 +13,9 @@ from synod.framework.conversion import dump
 from synod.framework.state import BadQuery
 from synod.framework.state.postgres import as_text
 
+from ._columns import BOOLEANS, NESTED, NONE, column_value
 from ._table_spec import TableSpec
-from ._view_query import BOOLEANS, NESTED, NONE, column_value, compared, cursor_of, position_of
+from ._view_query import compared, cursor_of, position_of
 
 NEEDLE_MAX: Final = 1000
 """Keeps the pattern of a search within the limits of both databases."""
@@ -31,8 +32,8 @@ class Condition(NamedTuple):
     """One comparison of a column of `TableSpec.stored`.
 
     Attributes:
-        operator: a filter's suffix other than "isnull", or "item" for an item of a list.
-        value: a column's value, a set of them for "in", or the text to search for.
+        operator: a filter's suffix other than "isnull", or "item" for a list that has one of some items.
+        value: a column's value, a set of them for "in" and "item", or the text to search for.
     """
 
     column: str
@@ -42,6 +43,10 @@ class Condition(NamedTuple):
 
 class Selection:
     """The filters, the order and the start of a query. It never changes, so any thread may use it.
+
+    Args:
+        from_caller: whether the filters are the application's, whose values mean what they would mean in their fields.
+            Otherwise they are stored forms, which are compared as they are.
 
     Attributes:
         conditions: what the filters mean.
@@ -60,9 +65,15 @@ class Selection:
         filters: Mapping[str, object],
         order_by: str | Sequence[str] = "",
         after: str | None = None,
+        *,
+        from_caller: bool = False,
     ) -> None:
         self.spec = spec
-        self.conditions = [_condition(spec, argument, given) for argument, given in filters.items()]
+        self.conditions = [
+            condition
+            for argument, given in filters.items()
+            for condition in _conditions(spec, argument, given, from_caller=from_caller)
+        ]
         self.conditions += [  # None matches no range. This bound comes last, so that SQLite prefers any other
             Condition(name, "gt", NONE[spec.kind(name)])
             for name, suffix, _ in self.conditions
@@ -80,6 +91,10 @@ class Selection:
         self._kinds = {name: spec.kind(name) if name else "text" for name in self.order}
         self.after = [] if after in (None, "") else position_of(after, self._label, list(self._kinds.values()))
         self._start = self._sort_key(self.after) if self.after else None
+
+    def deciding_order(self) -> tuple[str, ...]:
+        """Return the fields whose order the caller relies on. A search for equal values relies on no default order."""
+        return self.sorted_by or (() if any(one.operator == "eq" for one in self.conditions) else self.spec.ids)
 
     def matches(self, key: str, form_of: _Forms) -> bool:
         """Return whether a record passes the filters, and comes behind the cursor."""
@@ -126,7 +141,7 @@ def _order(spec: TableSpec, order_by: object) -> dict[str, bool]:
     return order
 
 
-def _condition(spec: TableSpec, argument: str, given: object) -> Condition:
+def _conditions(spec: TableSpec, argument: str, given: object, *, from_caller: bool) -> list[Condition]:
     name, suffix = (argument, "eq") if argument in spec.columns or "__" not in argument else argument.rsplit("__", 1)
     model = spec.model.__name__
     if name not in spec.columns:
@@ -141,32 +156,51 @@ def _condition(spec: TableSpec, argument: str, given: object) -> Condition:
             "comparison, store the value in a field of its own, as text or a number."
         )
 
-    def value_of(one: object, *, is_range: bool = False) -> object:
-        if (value := compared(column, argument, one, is_range=is_range)) == NESTED:
-            raise BadQuery(f"the value of {argument} cannot be a list, a dict or a model")
-        return value
-
     if suffix == "isnull":
         if (is_null := BOOLEANS.get(str(given).lower())) is None:
             raise BadQuery(f"the value of {argument} must be true or false")
         name += "." * (column.kind == "list")
-        return Condition(name, "eq" if is_null else "ne", NONE[spec.stored[name].kind])
-    if suffix == "in":
-        if isinstance(given, str | bytes | bytearray | Mapping) or not isinstance(given, Iterable):
-            raise BadQuery(f"the value of {argument} must be a list of values")
-        values = frozenset(map(value_of, given))
-        return Condition(name, "eq", *values) if len(values) == 1 else Condition(name, "in", values)
-    if column.kind == "list":
-        return Condition(name, "item", value_of(given))
-    if suffix in ("contains", "icontains"):
+        return [Condition(name, "eq" if is_null else "ne", NONE[spec.stored[name].kind])]
+    if suffix in ("contains", "icontains") and column.kind != "list":
         if (
             not isinstance(given, str)
             or len(needle := dump(given)) > NEEDLE_MAX
             or re.search("[\ud800-\udfff]", needle)
         ):
             raise BadQuery(f"the value of {argument} must be text of at most {NEEDLE_MAX} characters")
-        return Condition(f"{name}.", suffix, column_value("whole", needle))
-    return Condition(name, suffix, value_of(given, is_range=suffix not in ("eq", "ne")))
+        return [Condition(f"{name}.", suffix, column_value("whole", needle))]
+    if suffix in ("lt", "lte", "gt", "gte"):
+        bound = compared(column, argument, given, is_range=True)
+        spec.limits.note_comparison(name, column.parse(given))
+        return [Condition(name, suffix, bound)]
+    if suffix != "in":
+        given = [given]
+    elif isinstance(given, str | bytes | bytearray | Mapping) or not isinstance(given, Iterable):
+        raise BadQuery(f"the value of {argument} must be a list of values")
+    if from_caller:
+        given = [value for one in given for value in spec.equal_values(name, argument, one)]
+    return _equality(spec, name, argument, list(given), is_negated=suffix == "ne")
+
+
+def _equality(spec: TableSpec, name: str, argument: str, given: list[object], *, is_negated: bool) -> list[Condition]:
+    """Return the conditions for a field that equals one of some values, or none of them."""
+    column = spec.columns[name]
+    values = {name: frozenset(compared(column, argument, one, is_range=False) for one in given)}
+    if NESTED in values[name]:
+        raise BadQuery(f"the value of {argument} cannot be a list, a dict or a model")
+    if column.kind == "list":
+        return [Condition(name, "item", values[name])]
+    if column.spelling == "time":
+        for one in filter(None, given):
+            spec.limits.note_comparison(name, column.parse(one))
+    if column.is_precise:  # an index finds the candidates, and all digits decide
+        name += "."
+        values[name] = frozenset(column_value("number", column.parse(one)) for one in given)
+    if is_negated:
+        return [Condition(name, "ne", value) for value in values[name]]
+    return [
+        Condition(one, "eq", *some) if len(some) == 1 else Condition(one, "in", some) for one, some in values.items()
+    ]
 
 
 def _test(condition: Condition) -> Callable[[Any], object]:
@@ -175,7 +209,9 @@ def _test(condition: Condition) -> Callable[[Any], object]:
     if name == "icontains":
         search = re.compile(regex_of(value)).search
         return lambda text: text is not None and search(text)
-    if name in ("contains", "item"):
+    if name == "item":
+        return lambda items: not value.isdisjoint(items)
+    if name == "contains":
         return lambda whole: whole is not None and value in whole
     mirrored = {"in": "contains", "lt": "gt", "lte": "ge", "gt": "lt", "gte": "le"}.get(name, name)
     return functools.partial(getattr(operator, mirrored), value)

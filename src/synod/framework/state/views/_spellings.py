@@ -10,6 +10,8 @@
     time        "10:00", "10:00:00,5Z", seconds since midnight
     duration    "PT1H30M", "1 day, 10:00:00"
 
+The spelling "bytes" has no SQL function. It makes the object that holds binary data comparable, as `Base64`.
+
 Imports and writes through the dict store such spellings. Any other text stays as it is. `respell` and `FUNCTIONS` must
 agree. Indexes depend on the results of `FUNCTIONS`, which therefore follow the rules in `_view_postgres_sql`.
 """
@@ -24,6 +26,8 @@ from decimal import Decimal
 from fractions import Fraction
 from typing import Final
 from uuid import UUID
+
+from synod.framework.conversion import base64_in
 
 _LENGTH_MAX: Final = 400
 """With an exponent of three digits, this keeps a number within PostgreSQL's `numeric`."""
@@ -55,8 +59,16 @@ _END_US: Final = 253_402_300_800_000_000
 """The years 1 to 9999."""
 
 
+class Base64(str):
+    """Binary data in a column with the spelling "bytes". It equals no stored text."""
+
+    __slots__ = ()
+
+
 def respell(spelling: str, stored: object) -> object:
     """Return a JSON value as one that `column_value` reads. `spelling` is a type from the table above."""
+    if spelling == "bytes":
+        return stored if (encoded := base64_in(stored)) is None else Base64(encoded)
     if not isinstance(stored, str | int | float) or (type(stored) is int and spelling in ("int", "float")):
         return stored
     text = stored if isinstance(stored, str) else str(stored).lower()

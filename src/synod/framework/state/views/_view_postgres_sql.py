@@ -15,11 +15,14 @@ import re
 from itertools import accumulate
 from typing import Final
 
+from synod.framework.conversion import BYTES_KEY
 from synod.framework.state import to_text
 from synod.framework.state.postgres import INDEX_PREFIX, IS_LIVE, as_text, literal
 
 from . import _spellings
-from ._view_query import ITEM, NESTED, NONE, Column, Dialect, ViewSpec
+from ._columns import NESTED, NONE, NUMBER, NUMBER_CHARS_MAX, TEXT_MAX, Column
+from ._limits import DIGITS_MAX
+from ._view_query import ITEM, Dialect, ViewSpec
 
 _ITEMS_INDEXED_MAX: Final = 1000
 """A longer list has the single index entry `*`, so that its entries cannot take a write past its time limit."""
@@ -27,6 +30,9 @@ _ITEMS_INDEXED_MAX: Final = 1000
 _ENTRY_BYTES_MAX: Final = 2600
 _TEXT_BYTES_MAX: Final = 472
 """PostgreSQL rejects an index entry above 2,704 bytes. A text has 100 characters, a hash, a header and padding."""
+
+_SAMPLE_ROWS: Final = 2000
+_SUSPECTS_MAX: Final = 20
 
 _UNREADABLE: Final = "EXCEPTION WHEN data_exception OR program_limit_exceeded THEN"
 
@@ -114,13 +120,17 @@ def _id_text(column: Column) -> str:
     return text if column.is_path else f"regexp_replace(replace({text}, '%2F', '/'), '%25(?=(?:25)*2F)', '%', 'g')"
 
 
-def _any(stored: str) -> str:
+def _any(stored: str, *, allows_bytes: bool) -> str:
     """Return the expression for a column of the kind "any"."""
+    nested = f"'{NESTED}'"
+    if allows_bytes:
+        encoded = f"synod_v1_scalar(synod_v1_field({stored}, {literal(BYTES_KEY)}))"
+        nested = f"CASE WHEN {encoded} IS NULL THEN {nested} ELSE synod_v1_text('b' || {encoded}) END"
     text = f"synod_v1_scalar({stored})"
     number = f"""CASE WHEN {text} ~ '^-?[0-9]+(?:[.]0)?$' THEN split_part({text}, '.', 1)
         ELSE 'x' || encode(float8send(synod_v1_float({text})), 'hex') END"""
     return f"""(CASE json_typeof({stored}) WHEN 'null' THEN '' WHEN 'string' THEN synod_v1_text(chr(39) || {text})
-        WHEN 'boolean' THEN synod_v1_text({text}) WHEN 'number' THEN synod_v1_text({number}) ELSE '{NESTED}' END)"""
+        WHEN 'boolean' THEN synod_v1_text({text}) WHEN 'number' THEN synod_v1_text({number}) ELSE {nested} END)"""
 
 
 def expression_of(column: Column, items_max: int | None = None) -> str:
@@ -129,11 +139,14 @@ def expression_of(column: Column, items_max: int | None = None) -> str:
         items = f"synod_v2_{column.spelling}_list({_stored(column)})" if column.spelling else _stored(column)
         return f"synod_v1_list({items}, {items_max or 'NULL'})"
     if column.kind == "any":
-        return f'{_any(_stored(column))} COLLATE "C"'
+        return _any(_stored(column), allows_bytes=column.spelling == "bytes") + ' COLLATE "C"'
     text = _id_text(column) if column.segment else f"synod_v1_scalar({_stored(column)})"
     if column.kind == "whole":
         return f'{text} COLLATE "C"'
     text = f"synod_v2_{column.spelling}({text})" if column.spelling else text
+    if column.kind == "number":
+        return f"""(CASE WHEN length({text}) <= {NUMBER_CHARS_MAX} AND ({text}) ~ '^{NUMBER}$'
+            THEN trim_scale(({text})::numeric)::text ELSE '' END) COLLATE "C\""""
     return f"synod_v1_{column.kind}({text})" + ' COLLATE "C"' * (column.kind == "text")
 
 
@@ -168,6 +181,24 @@ def indexes_of(spec: ViewSpec, name: str, *, is_v1: bool = False) -> dict[str, s
         index = INDEX_PREFIX + hashlib.sha256(definition.encode()).hexdigest()[:16]
         statements[index] = f"CREATE INDEX CONCURRENTLY {index} {definition}"
     return statements
+
+
+def suspects_of(spec: ViewSpec, dialect: Dialect, name: str) -> str:
+    """Return a query for some rows whose field may exceed a limit of its column. It looks at a bounded number of rows."""
+    column, source, index = spec.columns[name], dialect.source, tuple[str, ...]()
+    text = expression_of(column._replace(kind="whole"))
+    if column.kind == "int":
+        is_suspect = f"{text} ~ '[0-9]{{19}}' AND {dialect.columns[name]} = '{NONE['int']}'"
+        if index := next((names for names in spec.indexes if names[0] == name), ()):
+            source += f" AND {dialect.columns[name]} = '{NONE['int']}'"
+    elif column.is_precise:  # trailing zeros are no digits
+        is_suspect = f"{text} ~ '[1-9][0-9.]{{{DIGITS_MAX - 1},}}[1-9]|[eE][+-]?[0-9]{{3}}|[0-9]{{255}}'"
+    else:
+        is_suspect = f"{text} ~ '[+-](?!00:00$)'" if column.spelling == "time" else f"length({text}) > {TEXT_MAX}"
+    # Without the order of an index, PostgreSQL may read the rows of all other tables in search of a small table's rows.
+    order = ", ".join(dialect.columns[one] for one in (*spec.with_ids(index), ""))
+    sample = f"SELECT key, value FROM {source} ORDER BY {order} LIMIT (SELECT {_SAMPLE_ROWS})"  # noqa: S608 -- from the declaration
+    return f"SELECT {dialect.row} FROM ({sample}) AS sample WHERE {is_suspect} LIMIT {_SUSPECTS_MAX}"  # noqa: S608 -- as above
 
 
 def _contains(column: Column) -> str:

@@ -1,0 +1,160 @@
+"""A filter or an ID means what the same value means in its field, and older spellings are still found."""
+
+# ruff: noqa: F401, F811 -- pytest collects the imported fixtures
+
+import hashlib
+from decimal import Decimal
+from typing import Annotated, Literal
+
+import pydantic
+import pytest
+from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, StringConstraints, field_validator
+
+import synod
+from framework.state.state_databases import server, url
+from framework.state.state_stores import few_shards, options
+from framework.tables.library_world import in_both, in_cell
+from synod.framework.conversion import field_value
+
+Lower = Annotated[str, StringConstraints(to_lower=True)]
+
+
+class Before(BaseModel):
+    name: str
+    email: str
+    tags: list[str] = []
+
+
+class After(BaseModel):
+    name: Lower
+    email: Annotated[str, Field(pattern="@"), AfterValidator(str.lower)]
+    tags: list[Lower] = []
+
+
+class Release:
+    def __init__(self, model, options, unique=("email",)):
+        self.app = synod.Service("club", **options)
+        self.members = self.app.table("/members/{name}", model, unique=list(unique), index=["tags"])
+
+        @self.app.transaction
+        async def transact(function):
+            return await function()
+
+        self.transact = transact
+
+    async def add(self, record):
+        await self.transact(lambda: self.members.add(record))
+
+    async def names(self, **filters):
+        return sorted(member.name for member in await self.members.find(**filters))
+
+
+@in_both
+async def test_filters_and_ids_find_the_converted_and_the_older_spelling(options):
+    old, new = Release(Before, options), Release(After, options)
+    async with old.app.connect():
+        await old.add(Before(name="Old", email="Old@X", tags=["Red"]))
+    async with new.app.connect():
+        await new.add(After(name="Ann", email="Ann@X", tags=["Red"]))
+
+        async def check():
+            assert await new.names(email="ANN@x") == await new.names(name="ANN") == ["ann"]
+            assert await new.names(email="Old@X") == await new.names(email__ne="Ann@X") == ["old"]
+            assert (
+                await new.names(email__in=["Old@X", "Ann@X"]) == await new.names(tags__contains="Red") == ["ann", "old"]
+            )
+            assert await new.names(email="invalid") == []
+            assert await new.members.count(email="Ann@X") == len(await new.members.page(email="Ann@X")) == 1
+            assert [(await new.members.get(name)).name for name in ("ANN", "Old")] == ["ann", "old"]
+
+        await check()
+        await new.transact(check)
+        for name in ("ANN", "Old"):
+            assert await new.transact(lambda name=name: new.members.delete(name))
+        assert await new.members.count() == 0
+
+
+@in_cell
+async def test_an_id_means_the_record_with_its_own_spelling_first(options):
+    old, new = Release(Before, options), Release(After, options)
+    async with old.app.connect():
+        await old.add(Before(name="Ann", email="upper@x"))
+        await old.add(Before(name="ann", email="lower@x"))
+    async with new.app.connect():
+        assert (await new.members.get("Ann")).email == "upper@x"
+        await new.transact(lambda: new.members.delete("Ann"))
+        assert [member.email for member in await new.members.find()] == ["lower@x"]
+
+
+@in_both
+async def test_a_view_converts_its_filters_too(options):
+    release = Release(After, options)
+    view = release.app.view("/members/{name}", After, index=["email", "tags"])
+    async with release.app:
+        await release.add(After(name="ann", email="Ann@X", tags=["Red"]))
+        assert await view.count(email="ANN@X") == await view.count(tags__contains="RED") == 1
+
+
+class Invoice(BaseModel):
+    name: str
+    tags: list[str] = []
+    number: Decimal
+
+
+@in_both
+async def test_unique_decimals_differ_in_any_digit(options):
+    release = Release(Invoice, options, unique=["number"])
+    async with release.app.connect():
+        await release.add(Invoice(name="a", number=10**20 + 1))
+        await release.add(Invoice(name="b", number=10**20 + 2))
+        with pytest.raises(synod.Taken):
+            await release.add(Invoice(name="c", number=f"{10**20 + 2}.0"))
+        assert await release.names(number=10**20 + 2) == ["b"]
+
+
+class Account(BaseModel):
+    model_config = pydantic.ConfigDict(str_strip_whitespace=True, strict=True)
+
+    plain: str
+    password: Annotated[str, AfterValidator(lambda text: hashlib.sha256(text.encode()).hexdigest())]
+    token: Annotated[str | None, AfterValidator(lambda text: text or None)]
+    size: Annotated[int, AfterValidator(abs)]
+    role: Annotated[Literal["admin"], BeforeValidator(str.lower)]
+    pair: Annotated[list[Lower], Field(min_length=2)]
+    code: Lower
+    city: str
+    parent: "Account | None"
+
+    @field_validator("code")
+    @classmethod
+    def with_prefix(cls, code, info):
+        return code if info.data.get("plain") else "none"
+
+    @field_validator("city")
+    @classmethod
+    def titled(cls, city, info):
+        return city.title() if info.field_name == "city" else city
+
+
+@pydantic.dataclasses.dataclass
+class Tag:
+    code: Lower
+
+
+@pytest.mark.parametrize(
+    ("model", "name", "given", "meant"),
+    [
+        (Account, "plain", " a ", "a"),
+        (Account, "password", "secret", "secret"),
+        (Account, "token", "", ""),
+        (Account, "size", "-5", 5),
+        (Account, "size", "many", "many"),
+        (Account, "role", "ADMIN", "admin"),
+        (Account, "pair", "A", "a"),
+        (Account, "code", "A", "a"),
+        (Account, "city", "oslo", "Oslo"),
+        (Tag, "code", "A", "a"),
+    ],
+)
+def test_only_validators_that_respell_a_value_apply(model, name, given, meant):
+    assert field_value(model, name, given, is_item=name == "pair") == meant
