@@ -15,7 +15,7 @@ import pytest
 from pydantic import BaseModel, ConfigDict, Field, SecretBytes
 
 import synod
-from framework.state.test_state_values import as_dataclass, as_model, holding, through_argument, through_state
+from framework.state.value_round_trips import as_dataclass, as_model, holding, through_argument, through_state
 from synod.framework.conversion import Mismatch, checked_dump, json_schema, load, schema_validator
 
 PNG = b"\x89PNG\xff"

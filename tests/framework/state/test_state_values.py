@@ -3,7 +3,6 @@
 import copy
 import dataclasses
 import enum
-import json
 from collections import Counter, OrderedDict, defaultdict, deque
 from datetime import UTC, datetime, time, timedelta
 from decimal import Decimal
@@ -17,51 +16,19 @@ from hypothesis import strategies as st
 
 import synod
 from framework.state.stored_models import Key
-from synod.framework.service.owned_keys._call_codec import CallCodec
+from framework.state.value_round_trips import (
+    as_dataclass,
+    as_model,
+    codec_for,
+    holding,
+    through_argument,
+    through_result,
+    through_state,
+)
 
 BERLIN = ZoneInfo("Europe/Berlin")
 NINE = datetime(2027, 3, 27, 9, tzinfo=BERLIN)
 Open, Closed = enum.Enum("Open", "NEW"), enum.Enum("Closed", "REFUNDED")
-
-
-def as_dataclass(kind, default=lambda: None):
-    fields = [("item", kind, dataclasses.field(default_factory=default)), ("other", int, 0)]
-    return dataclasses.make_dataclass("Holder", fields)
-
-
-def as_model(kind, default=lambda: None):
-    return pydantic.create_model("Holder", item=(kind, pydantic.Field(default_factory=default)), other=(int, 0))
-
-
-def holding(model, item):
-    value = model()
-    value.item = item
-    return value
-
-
-def codec_for(kind):
-    def echo(value): ...
-
-    echo.__annotations__ = {"value": kind, "return": kind}
-    return CallCodec(echo)
-
-
-def through_state(value):
-    key = Key()
-    with key.request():
-        synod.set_state(value)
-    with key.request(type(value)) as loaded:
-        return loaded
-
-
-def through_argument(value, sender=None, receiver=None):
-    text = codec_for(sender or type(value)).encode_arguments({"value": value})
-    return codec_for(receiver or sender or type(value)).decode_arguments(json.loads(text))["value"]
-
-
-def through_result(value):
-    codec = codec_for(type(value))
-    return codec.decode_result(json.loads(codec.encode_result(value)))
 
 
 def describe(value, with_unset=False):

@@ -348,3 +348,22 @@ def test_a_request_that_bypasses_the_service_cannot_use_a_table(name, urls, syno
     except synod.UserError as error:
         reported = str(error)
     assert "this request has bypassed the service site" in reported
+
+
+@pytest.mark.parametrize("handler", [ASGIHandler, WSGIHandler])
+@pytest.mark.parametrize("is_async", [False, True])
+def test_djangos_client_raises_the_error_of_a_commit(handler, is_async, urls, synod_cell):
+    make = with_django(handler, is_async=is_async)
+    make.urls = urls
+    site = Site(make)
+    site.transact(lambda: [site.users.add(User(name, f"{name}@example.com")) for name in ("ann", "bob")])
+
+    def post(**options):
+        return asyncio.run(AsyncClient(**options).post("/run")) if is_async else Client(**options).post("/run")
+
+    site.action = lambda me, _: setattr(me, "credit", "much")
+    with pytest.raises(synod.UserError, match="credit"):
+        post()
+    assert post(raise_request_exception=False).status_code == 500
+    site.action = lambda me, _: setattr(me, "email", "bob@example.com")
+    assert post().status_code == 409
