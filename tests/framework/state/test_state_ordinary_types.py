@@ -130,6 +130,16 @@ def test_bytes_come_back_however_a_model_encodes_them(written, read, data, caplo
     assert (through_state(value), caplog.text) == (value, "")
 
 
+def test_bytes_come_back_beside_a_field_that_needs_its_serializer(caplog):
+    class Upload(BaseModel):
+        model_config = ConfigDict(ser_json_bytes="base64")
+        parts: list[bytes]
+        sizes: pydantic.Json[list[int]]
+
+    value = Upload(parts=[PNG], sizes="[1]")
+    assert (through_state(value), caplog.text) == (value, "")
+
+
 def test_the_stored_form_is_text_wherever_an_older_release_reads_text():
     class Encoded(BaseModel):
         model_config = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")

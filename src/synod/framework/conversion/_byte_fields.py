@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from ._bytes import Binary
-from ._dump import Record, Utf8, are_plain, dump, serialize_field
+from ._dump import Mismatch, Record, Utf8, are_plain, dump, serialize_field
 
 
 class ByteField:
@@ -67,6 +67,15 @@ def byte_fields(records: Iterable[Record]) -> list[ByteField]:
             if any(True for _ in _bytes_in(record.get(key))):
                 found.setdefault((type(record.source), key, names[-1]), []).append(record)
     return [ByteField(*field, owners) for field, owners in found.items()]
+
+
+def undo_serializers(records: Iterable[Record]) -> None:
+    """Give each field with bytes its plain form again, from which `ByteField` starts."""
+    for record in records:
+        for key, names in record.spellings.items():
+            with contextlib.suppress(Mismatch):
+                if any(True for _ in _bytes_in(form := dump(getattr(record.source, names[-1], None)))):
+                    record[key] = form
 
 
 def _bytes_in(form: object) -> Iterator[Utf8 | Binary]:
