@@ -74,7 +74,8 @@ def undo_serializers(records: Iterable[Record]) -> None:
     for record in records:
         for key, names in record.spellings.items():
             with contextlib.suppress(Mismatch):
-                if any(True for _ in _bytes_in(form := dump(getattr(record.source, names[-1], None)))):
+                form = dump(getattr(record.source, names[-1], None))
+                if any(True for _ in _bytes_in(form)):
                     record[key] = form
 
 
