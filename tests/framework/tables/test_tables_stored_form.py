@@ -1,5 +1,6 @@
 """A save stores the form that the next load gives, so queries and unique values agree with what a handler sees."""
 
+import base64
 import uuid
 from dataclasses import dataclass, field
 from typing import Annotated
@@ -7,7 +8,7 @@ from typing import Annotated
 import fastapi
 import httpx
 import pytest
-from pydantic import AfterValidator, BaseModel, Field, field_validator
+from pydantic import AfterValidator, Base64Bytes, BaseModel, Field, field_validator
 
 import synod
 
@@ -157,3 +158,14 @@ async def test_the_record_of_a_request_s_own_key_is_stored_as_it_is_shown(synod_
     async with app, httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://club") as client:
         assert (await client.post("/members/1")).status_code == 200
         assert (await app.state_of("/members/1"))["tags"] == ["python"]
+
+
+class Encoded(Before):
+    data: Base64Bytes
+
+
+def test_a_value_whose_stored_text_equals_the_former_value_is_saved(synod_cell):
+    members, transact = release(Encoded)
+    transact(members.add, Encoded(id=1, email="ann", data=base64.b64encode(b"YWJj")))
+    transact(lambda: setattr(members.get(1), "data", b"abc"))
+    assert members.get(1).data == b"abc"

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from synod.framework.conversion import Record, are_plain
+from synod.framework.conversion import Mismatch, Record, are_plain, dump
 
 from ._warnings import warn_once
 
@@ -63,11 +63,19 @@ def with_unknown_fields(now: Any, *, before: Any, stored: Any, keeps_spellings: 
         for key, item in new.items():
             names = stored_names(new, key, raw)
             is_unchanged = not isinstance(item, dict | list) and names[0] in raw and repr(item) == repr(old.get(key))
-            if not (is_unchanged and keeps_spellings):
+            if not (is_unchanged and keeps_spellings and (raw[names[0]] == item or _is_plain_form(new, key))):
                 merged.update(dict.fromkeys(names, merge(item, old.get(key))))
         return merged
 
     return merge(now, before)
+
+
+def _is_plain_form(record: Record, key: str) -> bool:
+    """A serializer's text for a new value may equal the plain form of the old value, as in a field of `Base64Bytes`."""
+    try:
+        return key not in record.spellings or dump(getattr(record.source, record.spellings[key][-1])) == record[key]
+    except Mismatch:
+        return False
 
 
 def _warn_of_loss(record: Record, raw: dict[str, Any]) -> None:
