@@ -28,8 +28,12 @@ class HexFile(File):
     model_config = pydantic.ConfigDict(ser_json_bytes="hex", val_json_bytes="hex")
 
 
+class HiddenHexFile(HexFile):
+    digest: bytes = pydantic.Field(exclude=True)
+
+
 @pytest.mark.parametrize("options", ["cell", needing("postgres")], indirect=True)
-@pytest.mark.parametrize("model", [File, HexFile])
+@pytest.mark.parametrize("model", [File, HexFile, HiddenHexFile])
 async def test_bytes_are_found_and_can_be_unique(options, model):
     app = synod.Service("files", FastAPI(), **options)
     files = app.table("/files/{id}", model, unique=["digest", "encoded"])

@@ -68,4 +68,5 @@ def _holder(model: Any, name: str) -> Any:
     annotation: Any = Annotated[field.annotation, *field.metadata] if field.metadata else field.annotation
     options = ("ser_json_bytes", "val_json_bytes", "arbitrary_types_allowed")
     config: Any = {option: model.model_config[option] for option in options if option in model.model_config}
-    return pydantic.create_model(model.__name__, __config__=config, value=(annotation, ...))
+    described = pydantic.Field(exclude=field.exclude)  # the serializer does not write such a field
+    return pydantic.create_model(model.__name__, __config__=config, value=(annotation, described))
