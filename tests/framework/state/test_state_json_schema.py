@@ -12,11 +12,29 @@ from typing import Annotated, Literal, TypedDict
 from uuid import UUID, uuid4
 
 import pytest
-from pydantic import AliasChoices, BaseModel, ConfigDict, Field, RootModel, SecretStr, StrictInt, model_validator
+from pydantic import (
+    AliasChoices,
+    Base64Bytes,
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    HttpUrl,
+    Json,
+    PlainSerializer,
+    RootModel,
+    SecretStr,
+    SkipValidation,
+    StrictInt,
+    WithJsonSchema,
+    create_model,
+    model_validator,
+)
+from pydantic.json_schema import SkipJsonSchema
 
 from synod import UserError
 from synod.formats.state import ModelSchema, RecordMisfit, Schemas
-from synod.framework.conversion import Mismatch, dump, json_schema, load, schema_validator
+from synod.framework.conversion import Mismatch, checked_dump, dump, json_schema, load, schema_validator
 
 ABSENT = object()
 
@@ -162,3 +180,61 @@ def test_the_znode_is_read_back_and_damage_is_tolerated():
     for schema in ({"$ref": "#/$defs/gone"}, {"properties": 3}, {"type": "string", "pattern": "("}):
         with pytest.raises(UserError, match="cannot be used"):
             schema_validator(schema, trusts_code=False)
+
+
+class Rights(enum.Flag):
+    READ = 1
+    WRITE = 2
+
+
+class Delay(enum.Enum):
+    SHORT = dt.timedelta(seconds=1)
+    PAIR = (1, 2)
+
+
+class Documented(BaseModel, json_schema_extra={"required": ["absent"]}):
+    size: int = 1
+
+
+class Hooked(BaseModel):
+    size: int = 1
+
+    @classmethod
+    def __get_pydantic_json_schema__(cls, schema, handler):
+        return {"type": "string"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Rights, Rights.READ | Rights.WRITE),
+        (list[Rights], [Rights(0)]),
+        (Delay, Delay.SHORT),
+        (Delay, Delay.PAIR),
+        (int | SkipJsonSchema[None], None),
+        (Annotated[int, WithJsonSchema({"type": "string"})], 5),
+        (Annotated[int, Field(json_schema_extra={"maximum": 1})], 5),
+        (Annotated[int, SkipValidation], "many"),
+        (Documented, Documented()),
+        (Hooked, Hooked()),
+        (Annotated[str, Field(pattern=re.compile("^a$", re.IGNORECASE))], "A"),
+        (Annotated[Decimal, Field(allow_inf_nan=True)], Decimal("Infinity")),
+        (Annotated[Decimal, Field(lt=Decimal("1.00000000000000000002"))], Decimal("1.00000000000000000001")),
+        (Annotated[Base64Bytes, Field(max_length=4)], b"/w=="),
+        (Annotated[list[str], BeforeValidator(lambda text: text.split(",")), PlainSerializer(",".join)], "a,b"),
+        (Json[list[int]], "[1]"),
+        (HttpUrl, "https://example.com"),
+    ],
+)
+def test_the_schema_accepts_what_can_be_saved_whatever_the_model_documents(kind, value):
+    model = create_model("Holder", item=(kind, ...), count=(int, ...))
+    schema, state = json_schema(model), checked_dump(model(item=value, count=1), model)
+    reason_of = schema_validator(schema, trusts_code=False)
+    assert reason_of(json.dumps(state).encode()) is None
+    assert reason_of(json.dumps(state | {"count": "many"}).encode()).startswith("count: ")
+
+
+def test_the_flags_of_a_schema_from_0_6_0_can_be_combined():
+    schema = {"properties": {"rights": {"title": "Rights", "enum": [1, 2], "type": "integer"}}}
+    reason_of = schema_validator(schema, trusts_code=False)
+    assert (reason_of(b'{"rights":3}'), bool(reason_of(b'{"rights":4}'))) == (None, True)

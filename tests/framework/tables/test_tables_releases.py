@@ -16,8 +16,9 @@ from _waiting import wait_until
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options
 from framework.tables.library_world import accept, in_both, in_cell
+from synod.formats.state import Schemas
 from synod.framework.service.owned_keys.instance import _model_check
-from synod.framework.state.location import read_schemas
+from synod.framework.state.location import read_schemas, write_schemas
 
 
 class Line(BaseModel):
@@ -281,3 +282,87 @@ async def test_a_store_that_is_too_slow_does_not_hold_up_the_start(options, monk
     async with Shop(options, Priced).app:
         assert "a sample of 0 records" in caplog.text
         assert (await published()).models[0].model == "Priced"
+
+
+class Even(Order):
+    cents: int = Field(2, multiple_of=2)
+
+
+@in_cell
+async def test_a_release_that_returns_after_its_rollback_is_checked_and_can_be_accepted(options):
+    for model in Order, Even, Order:
+        async with Shop(options, model).app:
+            pass
+    async with (old := Shop(options)).app:
+        await old.put(Order(id=1))
+        await accept(Shop(options, Even).app)
+        async with Shop(options, Even).app:
+            assert (await published()).models[0].misfit.key == "/orders/1"
+
+
+@in_cell
+async def test_a_rollback_is_never_refused_however_often_it_happens(options):
+    async with Shop(options, Even).app:
+        pass
+    for _ in range(2):
+        async with (new := Shop(options)).app:
+            await new.put(Order(id=1))
+        async with Shop(options, Even).app:
+            assert (await published()).models[0].misfit.key == "/orders/1"
+
+
+@in_cell
+async def test_no_restart_in_a_mixed_fleet_is_refused(options):
+    async with (old := Shop(options)).app:
+        async with Shop(options, Even).app:
+            await old.put(Order(id=1))
+        await until(lambda schemas: schemas.models[0].model == "Order", "the old instance to publish its models")
+        async with Shop(options, Even).app, Shop(options).app, Shop(options, Even).app:
+            pass
+
+
+@in_cell
+async def test_nothing_is_withdrawn_by_an_order_that_0_6_0_has_not_recorded(options):
+    for model in Even, Order, Even:
+        async with Shop(options, model).app:
+            pass
+    async with synod.connect() as cell:
+        schemas, version = await read_schemas(cell, "shop")
+        await write_schemas(cell, "shop", Schemas(schemas.models, schemas.accepted), version)
+    async with (new := Shop(options)).app:
+        await new.put(Order(id=1))
+    async with Shop(options, Even).app:
+        pass
+
+
+@in_cell
+async def test_a_schema_from_0_6_0_excuses_only_a_field_that_the_new_model_rejects_too(options):
+    async with (old := Shop(options)).app:
+        await old.put(Order(id=1))
+    async with synod.connect() as cell:
+        schemas, version = await read_schemas(cell, "shop")
+        wrong = schemas.models[0]._replace(schema={"properties": {"cents": {"type": "string"}}})
+        await write_schemas(cell, "shop", Schemas((wrong,), schemas.accepted), version)
+    with pytest.raises(synod.UserError, match="currency"):
+        await Shop(options, Priced).app.start()
+    async with Shop(options, Even).app:
+        pass
+
+
+@in_cell
+async def test_dropping_a_field_of_a_running_release_is_a_warning(options, caplog):
+    class Aliased(Order):
+        note: str = Field("hi", validation_alias=AliasChoices("Note", "remark"))
+
+    class Smaller(BaseModel):
+        id: int
+        cents: int = 5
+        note: str = Field("hi", alias="Note")
+        lines: list[create_model("Line", code=(str, ""))] | None = None
+
+    async with Shop(options, Tagged).app:
+        pass
+    async with Shop(options).app, Shop(options, Aliased).app:
+        assert "drops" not in caplog.text
+        async with Shop(options, Smaller).app:
+            assert "drops status, lines.sku from the table /orders/{id}" in caplog.text

@@ -105,3 +105,15 @@ async def test_a_refused_release_is_diagnosed_listed_accepted_and_repaired(tmp_p
             assert warning in doctor
             assert "old name as an alias" in doctor
             assert warning in (await command("--check")).stdout
+
+        lowercase = "currency: pydantic.constr(to_lower=True)"
+        changed = release("changed", lowercase)
+        warning = "currency shows another value than queries see"
+        checked = await command("--check", "--app", "changed:app")
+        assert (checked.returncode, warning in checked.stdout, "migrate()" in checked.stdout) == (1, True, True)
+        async with changed.app:
+            await wait_until(lambda: has_findings("state-model-changes-values"), "the finding", every_s=0.2)
+            doctor = " ".join((await asyncio.to_thread(typed, "doctor", "--cell", running.hosts)).stdout.split())
+            assert (warning in doctor, "migrate()" in doctor) == (True, True)
+            await changed.orders.migrate()
+            await wait_until(has_findings, "the finding to clear", every_s=0.2)

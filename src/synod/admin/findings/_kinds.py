@@ -208,6 +208,10 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
             ("note",),
             "The cell is backed up, but a service keeps its state in PostgreSQL, which those backups do not contain.",
         ),
+        "state-model-changes-values": Kind(
+            ("warning",),
+            "A table's model shows another value than a record has stored, so queries and unique values can miss the record.",
+        ),
         "state-model-misfit": Kind(
             ("warning",), "A stored record does not fit the model of its table or view in the running release."
         ),

@@ -33,6 +33,22 @@ def _finding(row: Document) -> Finding:
                 ["If the release converts them itself, allow it with `{0}`.", f"{command} --accept-release"],
             ],
         )
+    if row.get("is_changed"):
+        return Finding(
+            "warning",
+            "state-model-changes-values",
+            f"{name}:{template}:{row['model']}",
+            ["Records of {0} in {1} load with other values than are stored", template, name],
+            [
+                ["In the record {0}, {1}", row["key"][:200], row["reason"]],
+                ["Queries and unique values can miss such records."],
+            ],
+            [
+                ["Store them as the model shows them with Table.migrate, as in `{0}`.", "members.blocking.migrate()"],
+                ["If a value still changes at each load, correct its validator."],
+                ["List them with `{0}`.", f"{check} --app MODULE:APP"],
+            ],
+        )
     if row.get("is_rename"):
         return Finding(
             "warning",

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from synod.base import read_json
-from synod.formats import compact_json, number_of, read_object, text_of
+from synod.formats import compact_json, list_of, number_of, read_object, text_of
 
 from ._traffic import Overload
 
@@ -40,6 +40,7 @@ class Instance(NamedTuple):
         is_atomic: whether it has `atomic=True`, so that its handlers expect the retries of other instances.
         overloads: the keys that keep refusing or restarting its writes, or did so in the last minutes.
         store_warning: why its database has lost acknowledged writes, or could; empty if there is no such sign.
+        digests: of its models and of its keys' types, with which a further instance may start; empty up to 0.6.0.
     """
 
     name: str
@@ -61,6 +62,7 @@ class Instance(NamedTuple):
     is_atomic: bool = False
     overloads: tuple[Overload, ...] = ()
     store_warning: str = ""
+    digests: tuple[str, ...] = ()
 
     def encode(self) -> bytes:
         """Return the value of the instance's znode."""
@@ -69,6 +71,8 @@ class Instance(NamedTuple):
             del fields["store_failure"], fields["stutters"]
         if not self.store_warning:
             del fields["store_warning"]
+        if not self.digests:
+            del fields["digests"]
         if fields.pop("overloads"):
             fields["overloads"] = [overload._asdict() for overload in self.overloads]
         return compact_json(fields)
@@ -102,6 +106,7 @@ class Instance(NamedTuple):
                 entry.get("is_atomic") is True,
                 Overload.all_in(entry),
                 text_of(entry, "store_warning"),
+                tuple(map(str, list_of(entry, "digests"))),
             )
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
             return None

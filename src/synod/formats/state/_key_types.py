@@ -6,13 +6,14 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from synod.base import read_json
-from synod.formats import read_object
+from synod.formats import list_of, read_object
 
 
 def pattern_of(shapes: Collection[str]) -> re.Pattern[str]:
@@ -52,15 +53,24 @@ class KeyTypes(NamedTuple):
     parsers: dict[str, str]  # a digest for each shape that has parsers
     path_functions: list[str]  # the shapes of the functions with a path parameter
     location_zxid: int  # every import and restore writes the location
+    releases: tuple[str, ...] | None = None  # the `digest` of this start and of earlier ones; None up to 0.6.0
+
+    @property
+    def digest(self) -> str:
+        """Identifies the shapes and their types."""
+        facts = json.dumps([self.types, self.parsers, self.path_functions], sort_keys=True)
+        return hashlib.blake2b(facts.encode(), digest_size=8).hexdigest()
 
     def encode(self) -> bytes:
         """Return the value of the znode."""
-        return json.dumps(self._asdict()).encode()
+        return json.dumps({name: value for name, value in self._asdict().items() if value is not None}).encode()
 
     @classmethod
     def decode(cls, data: bytes) -> KeyTypes:
         """Read the znode. Raise `ValueError` if it holds something else."""
         fields = read_object(data)
-        if [type(fields.get(name)) for name in cls._fields] != [dict, dict, list, int]:
+        required = cls._fields[:4]
+        if [type(fields.get(name)) for name in required] != [dict, dict, list, int]:
             raise ValueError("a field is missing or has another type")
-        return cls(*(fields[name] for name in cls._fields))
+        releases = None if fields.get("releases") is None else tuple(map(str, list_of(fields, "releases")))
+        return cls(*(fields[name] for name in required))._replace(releases=releases)

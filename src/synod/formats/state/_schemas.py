@@ -45,6 +45,8 @@ class ModelSchema(NamedTuple):
         ttl_s: the lifetime of a table's records.
         digest: changes with the model's types, constraints and validators.
         misfit: an example, if a check has found one.
+        changed: an example of a record that loads, but then shows another value than queries see. It is not a `misfit`,
+            which 0.6.0 would report as a record that cannot be loaded.
     """
 
     template: str
@@ -57,10 +59,16 @@ class ModelSchema(NamedTuple):
     ttl_s: float | None = None
     digest: str = ""
     misfit: RecordMisfit | None = None
+    changed: RecordMisfit | None = None
 
     def __str__(self) -> str:
         """Return how messages name it."""
         return f"the {'table' if self.is_table else 'view'} {self.template}"
+
+    @property
+    def is_reliable(self) -> bool:
+        """Whether the schema accepts every record that its model can save. One from 0.6.0 may not."""
+        return "x-version" in self.schema
 
     def matches(self, key: str) -> bool:
         """Return whether a key has this template. For many keys, use `pattern_of`."""
@@ -103,6 +111,8 @@ class Schemas(NamedTuple):
         refused: the tables for which the latest start has failed.
         refused_ms: the wall time of that start.
         defaults: for each field of a recent release, the JSON texts of the defaults that its starts have had.
+        releases: the sorted digests of each recent release that has not been rolled back, the newest first.
+        withdrawn: the accepted digests that only a release had which was rolled back. 0.6.0 drops this and `releases`.
     """
 
     models: tuple[ModelSchema, ...] = ()
@@ -110,6 +120,8 @@ class Schemas(NamedTuple):
     refused: tuple[ModelSchema, ...] = ()
     refused_ms: int = 0
     defaults: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    releases: tuple[tuple[str, ...], ...] = ()
+    withdrawn: tuple[str, ...] = ()
 
     def of_key(self, key: str) -> list[ModelSchema]:
         """Return the table and the views that a key belongs to."""
@@ -117,10 +129,7 @@ class Schemas(NamedTuple):
 
     def encode(self) -> bytes:
         """Return the value of the znode."""
-        models, refused = (
-            [model._asdict() | {"misfit": model.misfit and model.misfit._asdict()} for model in group]
-            for group in (self.models, self.refused)
-        )
+        models, refused = ([*map(_fields_of, group)] for group in (self.models, self.refused))
         return compact_json(self._asdict() | {"models": models, "refused": refused, "defaults": dict(self.defaults)})
 
     @classmethod
@@ -134,6 +143,8 @@ class Schemas(NamedTuple):
             tuple(map(_model_of, objects_of(fields, "refused"))),
             int(number_of(fields.get("refused_ms"), 0)),
             tuple((name, tuple(map(str, list_of(defaults, name)))) for name in defaults),
+            _groups_of(fields, "releases"),
+            tuple(map(str, list_of(fields, "withdrawn"))),
         )
 
 
@@ -141,11 +152,24 @@ def _objects_in(value: object) -> dict[str, dict[str, Any]]:
     return {name: item for name, item in value.items() if isinstance(item, dict)} if isinstance(value, dict) else {}
 
 
+def _groups_of(fields: dict[str, Any], name: str) -> tuple[tuple[str, ...], ...]:
+    return tuple(tuple(map(str, group)) for group in list_of(fields, name) if isinstance(group, list))
+
+
+def _fields_of(model: ModelSchema) -> dict[str, Any]:
+    examples = {"misfit": model.misfit, "changed": model.changed}
+    return model._asdict() | {name: example and example._asdict() for name, example in examples.items()}
+
+
+def _example_of(fields: dict[str, Any] | None) -> RecordMisfit | None:
+    if not fields:
+        return None
+    checksum, is_rename = int(number_of(fields.get("checksum"), 0)), fields.get("is_rename") is True
+    return RecordMisfit(str(fields.get("key")), text_of(fields, "reason"), checksum, is_rename)
+
+
 def _model_of(fields: dict[str, Any]) -> ModelSchema:
-    objects, misfit = _objects_in(fields), None
-    if found := objects.get("misfit"):
-        checksum, is_rename = int(number_of(found.get("checksum"), 0)), found.get("is_rename") is True
-        misfit = RecordMisfit(str(found.get("key")), text_of(found, "reason"), checksum, is_rename)
+    objects = _objects_in(fields)
     return ModelSchema(
         text_of(fields, "template"),
         text_of(fields, "shape"),
@@ -153,8 +177,9 @@ def _model_of(fields: dict[str, Any]) -> ModelSchema:
         text_of(fields, "model"),
         objects.get("schema", {}),
         tuple(map(str, list_of(fields, "ids"))),
-        tuple(tuple(map(str, group)) for group in list_of(fields, "unique") if isinstance(group, list)),
+        _groups_of(fields, "unique"),
         number_of(fields.get("ttl_s"), 0) or None,
         text_of(fields, "digest"),
-        misfit,
+        _example_of(objects.get("misfit")),
+        _example_of(objects.get("changed")),
     )

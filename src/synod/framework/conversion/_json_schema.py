@@ -4,6 +4,7 @@
     ---------------------------------------------------  ------------------------------------------------------
     `Decimal`                                            a string with the format `decimal`
     `timedelta`                                          a number of seconds with the format `duration`
+    `bytes`                                              a string, or the object of `_bytes`
     a default                                            its stored form, also from a factory that is constant
     a field that is read under further names             `x-names`, and its own name as `x-attribute`
     a value that the application's code sees first       `x-converted`
@@ -11,6 +12,10 @@
     options that JSON Schema has no keyword for          `x-options`
     a plain dataclass, which `_load` builds itself       strict numbers and booleans, and no constraints
     a type that has no schema                            any value
+    a value that has its own serializer and parser       any value
+    an `enum.Flag`                                       any integer, because flags can be combined
+    `WithJsonSchema`, `json_schema_extra` and the like   ignored: they describe an API, and need not be true
+    the whole schema                                     `x-version`, which 0.6.0 did not write
 
 `_schema_validator` reads the result.
 """
@@ -21,6 +26,7 @@ from __future__ import annotations
 
 import contextlib
 import datetime as dt
+import enum
 import functools
 import json
 import re
@@ -31,10 +37,21 @@ from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
 
+from ._bytes import BYTES_KEY
 from ._dump import Text, dump
-from ._fields import alternatives, class_fields
+from ._fields import ClassField, alternatives, class_fields
 
-OPTIONS: Final = ("strict", "coerce_numbers_to_str", "tz_constraint", "max_digits", "decimal_places")
+OPTIONS: Final = ("strict", "coerce_numbers_to_str", "tz_constraint", "max_digits", "decimal_places", "allow_inf_nan")
+
+VERSION_KEYWORD: Final = "x-version"
+"""A schema without it may reject valid records, because it has followed a model's hooks for documentation."""
+
+_DOCUMENTATION_HOOKS: Final = (
+    "pydantic_js_functions",
+    "pydantic_js_annotation_functions",
+    "pydantic_js_updates",
+    "pydantic_js_extra",
+)
 
 CONSTRAINTS: Final = {
     "gt": "exclusiveMinimum",
@@ -73,7 +90,7 @@ def json_schema(model: type) -> dict[str, Any]:
         schema = generator.generate(pydantic.TypeAdapter(model).core_schema)
         if "$ref" in schema:  # a model that contains itself
             schema = schema["$defs"][schema.pop("$ref").rpartition("/")[2]] | schema
-        return dict(json.loads(json.dumps(schema, allow_nan=False)))
+        return dict(json.loads(json.dumps(schema, allow_nan=False))) | {VERSION_KEYWORD: 2}
     return simple_schema(model)
 
 
@@ -90,7 +107,15 @@ def simple_schema(model: type) -> dict[str, Any]:
         properties[field.keys[0]] = described | (_default(field.default) if is_constant else {})
     required = [field.keys[0] for field in class_fields(model) if not field.has_default]
     is_converted = {"x-converted": True} if hasattr(model, "__pydantic_validator__") else {}
-    return {"type": "object", "properties": properties, "required": required, **is_converted}
+    return {"type": "object", "properties": properties, "required": required, **is_converted, VERSION_KEYWORD: 2}
+
+
+def constant_default(field: ClassField) -> dict[str, Any]:
+    """Return the JSON of a field's default under "default", or nothing unless it is the same at each load."""
+    if not field.has_factory or field.factory in _CONSTANT_FACTORIES:
+        return _default(field.default) if field.has_default else {}
+    found = _default(field.default, may_vary=True)
+    return found if isinstance(found.get("default"), dict | list) else {}  # a number may be the time
 
 
 def _default(make: Callable[[], object], *, may_vary: bool = False) -> dict[str, Any]:
@@ -117,13 +142,14 @@ def _generator() -> Any:
         """Whether `_load` builds the class that is being described."""
 
         def generate_inner(self, schema: Any) -> Any:
-            was_plain, kind = self.is_plain, schema.get("type")
+            was_plain, kind, schema = self.is_plain, schema.get("type"), _as_validated(schema)
             if kind in ("model", "dataclass") and hasattr(schema["cls"], "__pydantic_validator__"):
                 self.is_plain = False
             if self.is_plain:
                 ignored = (*CONSTRAINTS, *OPTIONS, "min_length", "max_length", "pattern")
                 schema = {key: item for key, item in schema.items() if key not in ignored}
                 schema |= {"strict": True} if kind in ("int", "float", "bool") else {}
+                schema |= {"allow_inf_nan": True} if kind == "decimal" else {}
             try:
                 described = super().generate_inner(schema)
             finally:
@@ -139,25 +165,45 @@ def _generator() -> Any:
             return described
 
         def model_schema(self, schema: Any) -> Any:
-            return _of_class(super().model_schema(schema), schema)
+            return _of_class(dict(self.generate_inner(schema["schema"])), schema)
 
-        def dataclass_schema(self, schema: Any) -> Any:
-            return _of_class(super().dataclass_schema(schema), schema)
+        dataclass_schema = model_schema
+
+        def typed_dict_schema(self, schema: Any) -> Any:
+            return super().typed_dict_schema(_without(schema, "cls"))  # the class can have `json_schema_extra`
+
+        def bytes_schema(self, schema: Any) -> Any:
+            text = super().bytes_schema(_without(schema, "min_length", "max_length"))  # they do not count characters
+            binary = {"type": "object", "properties": {BYTES_KEY: {"type": "string"}}, "required": [BYTES_KEY]}
+            return {"anyOf": [text, binary]}
 
         def dict_schema(self, schema: Any) -> Any:
             has_integers = schema.get("keys_schema", {}).get("type") == "int"
             return super().dict_schema(schema) | ({"x-keys": "integer"} if has_integers else {})
 
         def decimal_schema(self, schema: Any) -> Any:
-            return _SIMPLE[Decimal] | {word: float(schema[key]) for key, word in CONSTRAINTS.items() if key in schema}
+            limits = {word: Decimal(str(schema[key])) for key, word in CONSTRAINTS.items() if key in schema}
+            exact = {word: float(limit) for word, limit in limits.items() if Decimal(str(float(limit))) == limit}
+            return _SIMPLE[Decimal] | exact
 
         def timedelta_schema(self, schema: Any) -> Any:  # noqa: ARG002 -- pydantic's signature
             return dict(_SIMPLE[dt.timedelta])
 
         def enum_schema(self, schema: Any) -> Any:
-            return super().enum_schema(schema) | ({"x-converted": True} if schema.get("missing") else {})
+            if issubclass(schema["cls"], enum.Flag):
+                return {"type": "integer"}
+            is_converted = {"x-converted": True} if schema.get("missing") else {}
+            described = self.literal_schema({"expected": schema["members"]})
+            single = {"enum": [described.pop("const")]} if "const" in described else {}
+            return described | single | is_converted
+
+        def literal_schema(self, schema: Any) -> Any:
+            forms = json.loads(json.dumps(dump(list(schema["expected"]))))
+            return super().literal_schema({"type": "literal", "expected": forms})
 
         def function_before_schema(self, schema: Any) -> Any:
+            if _has_own_serializer(schema):  # what it writes is stored if the validator reads nothing else
+                return {"x-converted": True}
             return self.generate_inner(schema.get("schema", {"type": "any"})) | {"x-converted": True}
 
         function_wrap_schema = function_plain_schema = function_before_schema
@@ -171,6 +217,22 @@ def _generator() -> Any:
     return StoredForm
 
 
+def _without(schema: Any, *keys: str) -> Any:
+    return {key: item for key, item in schema.items() if key not in keys}
+
+
+def _as_validated(schema: Any) -> dict[str, Any]:
+    """Return a core schema without the parts from which pydantic would publish another rule than it applies."""
+    has_flags = getattr(schema.get("pattern"), "flags", re.UNICODE) != re.UNICODE  # JSON Schema has no place for them
+    metadata = _without(schema.get("metadata") or {}, *_DOCUMENTATION_HOOKS)
+    return (_without(schema, "pattern") if has_flags else dict(schema)) | {"metadata": metadata}
+
+
+def _has_own_serializer(schema: Any) -> bool:
+    function = schema.get("serialization", {}).get("function")
+    return function is not None and not str(getattr(function, "__module__", "")).startswith("pydantic.")
+
+
 def _options(given: dict[str, Any]) -> dict[str, Any]:
     options = {key: given[key] for key in OPTIONS if isinstance(given.get(key), int | str)}
     return {"x-options": options} if options else {}
@@ -178,6 +240,8 @@ def _options(given: dict[str, Any]) -> dict[str, Any]:
 
 def _of_class(described: dict[str, Any], schema: Any) -> dict[str, Any]:
     properties = described.get("properties", {})
+    if (extra := schema.get("config", {}).get("extra_fields_behavior")) in ("allow", "forbid") and properties:
+        described.setdefault("additionalProperties", extra == "allow")
     for field in class_fields(schema["cls"]):
         names = list(dict.fromkeys((*field.keys, field.name)))
         if len(names) > 1 and names[0] in properties:

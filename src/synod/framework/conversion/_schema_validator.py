@@ -9,13 +9,15 @@ translated accepts everything.
 
 from __future__ import annotations
 
+import functools
+import operator
 from collections.abc import Callable
 from typing import Any, Final
 
 from synod.base import UserError
 
 from ._dump import Mismatch
-from ._json_schema import CONSTRAINTS, OPTIONS
+from ._json_schema import CONSTRAINTS, OPTIONS, VERSION_KEYWORD
 
 _TYPES: Final = {"null": "none", "boolean": "bool", "integer": "int", "number": "float", "string": "str"}
 _FORMATS: Final = {"date-time": "datetime", "date": "date", "time": "time", "decimal": "decimal", "uuid": "uuid"}
@@ -45,7 +47,7 @@ def schema_validator(schema: dict[str, Any], *, trusts_code: bool) -> Callable[[
         def translate(part: Any) -> dict[str, Any]:
             if not isinstance(part, dict) or (trusts_code and part.get("x-converted")):
                 return {"type": "any"}
-            core = _translated(part, translate)
+            core = _translated(part if VERSION_KEYWORD in schema else _with_combined_flags(part), translate)
             return core | {"regex_engine": engine} if "pattern" in core else core
 
         definitions = [translate(part) | {"ref": f"#/$defs/{name}"} for name, part in schema.get("$defs", {}).items()]
@@ -68,6 +70,16 @@ def schema_validator(schema: dict[str, Any], *, trusts_code: bool) -> Callable[[
         return None
 
     return reason_of
+
+
+def _with_combined_flags(part: dict[str, Any]) -> dict[str, Any]:
+    """0.6.0 has published a `Flag` like any other enum class, which has a title."""
+    values = part.get("enum")
+    if not values or "title" not in part or not all(type(value) is int and value >= 0 for value in values):
+        return part
+    bits = sum({value for value in values if value.bit_count() == 1})
+    may_be_flags = bits and functools.reduce(operator.or_, values) == bits
+    return {"type": "integer", "minimum": 0, "maximum": bits} if may_be_flags else part
 
 
 def _translated(part: dict[str, Any], translate: Callable[[Any], dict[str, Any]]) -> dict[str, Any]:

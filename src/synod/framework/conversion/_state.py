@@ -29,6 +29,11 @@ def dump(value: Any, place: Place = ()) -> Any:
     return form
 
 
+def dump_with_serializers(value: Any) -> Any:
+    """Return the JSON form of a state in which pydantic writes each field. A save uses that where a field needs it."""
+    return _dump.dump(value, with_serializers=True)
+
+
 def load(form: Any, kind: Any, place: Place = ()) -> Any:
     """Return a state that shares nothing with its JSON form. Models ignore fields that they do not know.
 

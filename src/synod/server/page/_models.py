@@ -36,13 +36,15 @@ async def model_misfits(view: AuthorizedView, time_slice: TimeSlice, chroots: It
                 "model": model.model,
                 "is_table": model.is_table,
                 "is_refused": is_refused,
-                "key": model.misfit.key,
-                "reason": model.misfit.reason,
-                "is_rename": model.misfit.is_rename,
+                "key": example.key,
+                "reason": example.reason,
+                "is_rename": example.is_rename,
+                "is_changed": is_changed,
             }
             for is_refused, models in ((True, schemas.refused * is_recent), (False, schemas.models * is_followed))
             for model in models
-            if model.misfit is not None
+            for is_changed, example in ((False, model.misfit), (True, model.changed))
+            if example is not None and not (is_refused and is_changed)
         ]
         await time_slice.checkpoint()
     return rows

@@ -4,6 +4,7 @@
 
 import datetime as dt
 import enum
+import re
 import shlex
 from dataclasses import dataclass
 from decimal import Decimal
@@ -142,6 +143,18 @@ def test_types_and_defaults_are_those_of_the_model(source, cell, replica, reques
     query = f"SELECT {', '.join(expected)} FROM orders"
     assert dict(zip(expected, *values(query, *where), strict=True)) == expected
     assert run("state", "shop", "--sql", query, *where).stderr == ""
+
+
+def test_a_renamed_column_or_table_is_a_warning(cell):
+    load({"/orders/1": {"key": "a", "name": "b", "Name": "c"}, "/calls/1": {"to": "d"}})
+    shaped(cell, "/orders/{}", "/calls/{}")
+    for query in "FROM orders", "COPY orders TO 'orders.csv'":
+        assert re.findall(r"field '(\w+)' is in the column (\w+)", warnings(query)) == [
+            ("key", "key_2"),
+            ("Name", "Name_2"),
+        ]
+    assert "the keys /calls/{} are in the table calls_2" in warnings("FROM calls")
+    assert warnings("FROM calls_2") == ""
 
 
 def test_an_empty_table_has_the_declared_columns(cell):

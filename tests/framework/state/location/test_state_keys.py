@@ -62,6 +62,26 @@ def test_a_removed_key_is_a_warning_and_other_changes_are_silent(synod_cell, cap
     assert posted(release("/items/{sku:path}"), "/items/a") == 3  # the new shape covers the old keys
 
 
+def test_a_rollback_only_warns_of_the_keys_that_it_loses(synod_cell, caplog):
+    posted(release(ITEMS), "/health")
+    posted(release(PRODUCTS), "/products/a")
+    posted(release(ITEMS), "/items/a")
+    assert "no longer has the key /products/{}" in caplog.text
+
+
+def test_a_rename_is_refused_if_it_returns_after_its_rollback_or_undoes_an_import(synod_cell):
+    for key in ITEMS, PRODUCTS:
+        posted(release(key), "/health")
+    posted(release(ITEMS), "/items/a")
+    with pytest.raises(synod.UserError, match="have changed"):
+        posted(release(PRODUCTS), "/health")
+    posted(release(ITEMS, CARTS), "/health")
+    imported("/products/a")
+    posted(release(PRODUCTS), "/health")
+    with pytest.raises(synod.UserError, match="have changed"):
+        posted(release(ITEMS, CARTS), "/health")
+
+
 def test_the_guide_renames_keys(synod_cell, tmp_path, caplog):
     posted(release(ITEMS), "/items/a")
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"

@@ -38,7 +38,7 @@ from synod.framework.state import (
     Rows,
 )
 from synod.framework.state.cell import CellRows
-from synod.framework.state.location import Locator, recorded_shapes
+from synod.framework.state.location import Locator, forget_releases, recorded_shapes
 from synod.framework.state.postgres import CallReport, Database, PostgresEdits, PostgresRows
 
 from ._offline_checks import KeyChange, check_offline
@@ -264,6 +264,7 @@ class StateAdmin:
             await self.locator.record(location._replace(unfinished=_IMPORT))
             with contextlib.suppress(NoNode):  # the next start searches the new keys for duplicates
                 await self._cell.delete(self.locator.layout.unique)
+            await forget_releases(self._cell, self.name)
             # Keys that shrink go first, so that the quota is not exceeded on the way.
             shrinking = [
                 wanted.pop(old.key)

@@ -17,7 +17,7 @@ from ._location import LocatedStore, Locator
 from ._options import TTL_S_MAX, TTL_S_MIN, StateOptions, open_store, options_of, reader_of
 from ._reader import StateReader
 from ._schemas import Checker, accept_release, checker_of, read_schemas, write_schemas
-from ._shapes import keys_of_shapes, record_shapes, recorded_shapes
+from ._shapes import forget_releases, keys_of_shapes, record_shapes, recorded_shapes
 
 __all__ = [
     "TTL_S_MAX",
@@ -29,6 +29,7 @@ __all__ = [
     "StateReader",
     "accept_release",
     "checker_of",
+    "forget_releases",
     "keys_of_shapes",
     "open_store",
     "options_of",

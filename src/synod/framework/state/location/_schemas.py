@@ -46,7 +46,10 @@ async def accept_release(cell: Cell, name: str) -> tuple[ModelSchema, ...]:
     if not old.refused:
         raise UserError(f"{name} has no refused release. Nothing was changed. Start or reload the release first.")
     accepted = (*(model.digest for model in old.refused), *old.accepted)
-    await write_schemas(cell, name, Schemas(old.models, accepted, defaults=old.defaults), version)
+    withdrawn = tuple(digest for digest in old.withdrawn if digest not in accepted[: len(old.refused)])
+    await write_schemas(
+        cell, name, old._replace(accepted=accepted, withdrawn=withdrawn, refused=(), refused_ms=0), version
+    )
     return old.refused
 
 

@@ -4,7 +4,7 @@ A shape is a key template without names and types. `{}` stands for text within o
 
 An instance compares its shapes with those of the previous start, and lists the stored keys of a shape that is gone. If
 some keys have lost their shape, it logs a warning. It refuses to start if there is also a new shape for which no keys have been
-imported. A stored call names its function, so it follows that function's new key template.
+imported, unless it is a rollback or a restart. A stored call names its function, so it follows that function's new key template.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from collections.abc import AsyncGenerator, Collection
 
 from synod.base import NodeExists, NoNode, UserError
 from synod.client import Cell
-from synod.formats.state import Layout, decode_shapes, encode_shapes, pattern_of
+from synod.formats.state import KeyTypes, Layout, decode_shapes, encode_shapes, pattern_of
 from synod.framework.state import EMPTY, Store
 
 from ._reader import StateReader
@@ -50,18 +50,24 @@ async def recorded_shapes(cell: Cell, name: str) -> set[str]:
 
 
 async def record_shapes(
-    cell: Cell, name: str, store: Store | StateReader, shapes: Collection[str], *, dry_run: bool = False
+    cell: Cell,
+    name: str,
+    store: Store | StateReader,
+    shapes: Collection[str],
+    *,
+    dry_run: bool = False,
+    may_refuse: bool = True,
 ) -> None:
     """Record the shapes of a starting instance, and warn if they leave stored keys unreachable.
 
     Raises:
-        UserError: stored keys seem to have been renamed. Nothing was recorded.
+        UserError: stored keys seem to have been renamed, and `may_refuse` is true. Nothing was recorded.
     """
     recorded, current = await recorded_shapes(cell, name), set(shapes)
     if recorded == current:
         return
     if recorded - current:
-        await _check_stored_keys(name, store, recorded, current)
+        await _check_stored_keys(name, store, recorded, current, may_refuse=may_refuse)
     if dry_run:
         return
     path, data = Layout(name).shapes, encode_shapes(current)
@@ -70,6 +76,13 @@ async def record_shapes(
     else:
         with contextlib.suppress(NodeExists):  # another instance was faster
             await cell.create(path, data)
+
+
+async def forget_releases(cell: Cell, name: str) -> None:
+    """After an import, which may have renamed the keys, earlier shapes no longer count as a rollback."""
+    path = Layout(name).types
+    with contextlib.suppress(NoNode, ValueError):
+        await cell.set(path, KeyTypes.decode((await cell.get(path))[0])._replace(releases=()).encode())
 
 
 async def _examples(
@@ -88,7 +101,9 @@ async def _examples(
     return dict(sorted(found.items()))
 
 
-async def _check_stored_keys(name: str, store: Store | StateReader, recorded: set[str], current: set[str]) -> None:
+async def _check_stored_keys(
+    name: str, store: Store | StateReader, recorded: set[str], current: set[str], *, may_refuse: bool
+) -> None:
     before, now = pattern_of(recorded), pattern_of(current)
     orphans = await _examples(name, store, recorded - current, unless=now)
     if not orphans:
@@ -96,7 +111,7 @@ async def _check_stored_keys(name: str, store: Store | StateReader, recorded: se
     imported = await _examples(name, store, current - recorded, unless=before)  # so the rename is intended
     unused = sorted(current - recorded - set(imported))
     old, example = " and ".join(orphans), next(iter(orphans.values()))
-    if unused:
+    if unused and may_refuse:
         raise UserError(
             f"the keys of {name} have changed from {old} to {' and '.join(unused)}, so requests would no longer find "
             f"stored keys such as {example!r:.100}. Nothing was changed. Keep the old keys with key= on the routes and "

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import UserError, printable, shortened
 from synod.formats.state import pattern_of
-from synod.framework.service.owned_keys import RENAME_CURE, Model, models_of
+from synod.framework.service.owned_keys import CHANGE_CURE, RENAME_CURE, Model, models_of
 from synod.framework.state import KEYS
 from synod.framework.state.location import accept_release, checker_of, read_schemas
 from synod.tools.cli._output import print_error
@@ -40,23 +40,19 @@ async def check(models: Sequence[Model] | None, admin: StateAdmin) -> tuple[dict
         models = await _published(admin)
     results: list[dict[str, Any]] = [
         {"template": model.template, "kind": "table" if model.is_table else "view", "model": model.model}
-        | {"checked": 0, "misfits": 0, "examples": [], "renamed": None}
-        for model, _, _ in models
+        | {"checked": 0, "misfits": 0, "examples": [], "renamed": None, "changed": 0, "changed_examples": []}
+        for model, *_ in models
     ]
-    patterns = [pattern_of([model.shape]) for model, _, _ in models]
-    for (model, _, _), result in zip(models, results, strict=True):
+    patterns = [pattern_of([model.shape]) for model, *_ in models]
+    for (model, *_), result in zip(models, results, strict=True):
+        if model.changed:  # as for a rename
+            result["changed_examples"].append({"key": model.changed.key, "reason": model.changed.reason})
         if model.misfit and model.misfit.is_rename:  # only code can tell, so this is what an instance has found
             result["renamed"] = {"key": model.misfit.key, "reason": model.misfit.reason}
     async for page in admin.pages(rows, KEYS, "checking"):
-        for (_, reason_of, renamed), pattern, result in zip(models, patterns, results, strict=True):
+        for declared, pattern, result in zip(models, patterns, results, strict=True):
             for row in (row for row in page if pattern.fullmatch(row.key)):
-                result["checked"] += 1
-                if reason := reason_of(row.key, row.value):
-                    result["misfits"] += 1
-                    if result["misfits"] <= _EXAMPLES_MAX:
-                        result["examples"].append({"key": row.key, "reason": shortened(reason, 300)})
-                elif renamed and not result["renamed"] and (reason := renamed(row.key, row.value)):
-                    result["renamed"] = {"key": row.key, "reason": shortened(reason, 300)}
+                _check_record(declared, row.key, row.value, result)
     misfits, lines = sum(result["misfits"] for result in results), []
     for result in results:
         verdict = f"{result['misfits']:,} of {result['checked']:,} records do not" if result["misfits"] else ""
@@ -65,6 +61,12 @@ async def check(models: Sequence[Model] | None, admin: StateAdmin) -> tuple[dict
         lines += [f"  {example['key']}: {example['reason']}" for example in result["examples"][:_EXAMPLES_SHOWN]]
         if example := result["renamed"]:
             lines.append(f"  warning: in records such as {example['key']}, {example['reason']}. {RENAME_CURE}")
+        if examples := result["changed_examples"]:
+            count = f"{result['changed']:,} of them" if uses_code else "warning: an instance has found that some"
+            lines.append(f"  {count} load with other values than are stored:")
+            lines += [f"  {example['key']}: {example['reason']}" for example in examples[:_EXAMPLES_SHOWN]]
+    if any(result["changed_examples"] for result in results):
+        lines.append(CHANGE_CURE)
     if misfits:
         lines.append(
             "Give a new field a default, or keep the old name or type. Or repair the records, with Table.migrate or "
@@ -72,7 +74,27 @@ async def check(models: Sequence[Model] | None, admin: StateAdmin) -> tuple[dict
         )
     if not uses_code:
         lines.append("This used the published schemas. To run the models' own validators too, add --app MODULE:APP.")
-    return {"name": admin.name, "misfits": misfits, "models": results}, "\n".join(map(printable, lines))
+    changed = sum(result["changed"] for result in results)
+    document = {"name": admin.name, "misfits": misfits, "changed": changed, "models": results}
+    return document, "\n".join(map(printable, lines))
+
+
+def _check_record(model: Model, key: str, state: bytes, result: dict[str, Any]) -> None:
+    """Add one record to the result of its model."""
+
+    def note(count: str, examples: str, reason: str) -> None:
+        result[count] += 1
+        if result[count] <= _EXAMPLES_MAX:
+            result[examples].append({"key": key, "reason": shortened(reason, 300)})
+
+    result["checked"] += 1
+    if reason := model.check(key, state):
+        note("misfits", "examples", reason)
+        return
+    if model.renamed and not result["renamed"] and (reason := model.renamed(key, state)):
+        result["renamed"] = {"key": key, "reason": shortened(reason, 300)}
+    if model.changed and (reason := model.changed(key, state)):
+        note("changed", "changed_examples", reason)
 
 
 async def _published(admin: StateAdmin) -> list[Model]:

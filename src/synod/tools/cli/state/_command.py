@@ -80,7 +80,9 @@ class _Size(click.ParamType):  # type: ignore[type-arg]  # generic only in recen
     "--at", metavar="TIME", about="with a directory in --from: the last backup until '2027-01-31 14:00' or '2h ago'"
 )
 @flag("--only-missing", about="with --restore: only recreate deleted keys")
-@flag("--check", about="list the records that do not fit their table or view, and exit with code 1 if there are any")
+@flag(
+    "--check", about="list the records that do not fit their model or load with other values, and then exit with code 1"
+)
 @flag("--accept-release", about="let the release start that was last refused because records do not fit it")
 @flag("--calls", about="list the pending, overdue and failing stored calls")
 @option("--retry", metavar="ID", about="make a stored call due now")
@@ -278,7 +280,7 @@ def state(
         print_json(document)
     else:
         sys.stdout.buffer.write(f"{text}\n".encode())  # JSON is UTF-8, whatever the locale
-    if check and isinstance(document, dict) and document["misfits"]:
+    if check and isinstance(document, dict) and (document["misfits"] or document["changed"]):
         raise SystemExit(1)
 
 

@@ -236,7 +236,11 @@ def _write_tables(snapshot: Snapshot, directory: Path, sql: str) -> tuple[_Views
         for example in reader.examples():
             column.add(example, is_example=True)
     words = (re.findall(r"\w+", re.sub(r"\{\w*\}", "", shape)) for shape in shapes)
-    names = _distinct(["state", "calls", *("_".join(each).lower() or "keys" for each in words)])
+    wanted = ["_".join(each).lower() or "keys" for each in words]
+    names = _distinct(["state", "calls", *wanted])
+    for shape, usual, name in zip(shapes, wanted, names[2:], strict=True):
+        if name != usual and re.search(rf"\b{usual}\b", sql, re.IGNORECASE):
+            print_error(printable(f"the keys {shape} are in the table {name}, because the name {usual} is taken"))
     stored = [path for path, reader in zip(paths, readers, strict=False) if not reader.models]
     common = [_scan([*stored, paths[-2]], _STATE_COLUMNS), _scan(paths[-1:], _CALL_COLUMNS)]
     usages = [Usage(sql) for _ in shapes]
@@ -279,6 +283,11 @@ def _typed(path: Path, states: Column, reader: ModelReader, usage: Usage) -> str
         and not (name.endswith(DETAILS_SUFFIX) and name.removesuffix(DETAILS_SUFFIX) in states.fields)
     }
     names = _distinct(["key", *(printable(name) or "_" for name in fields)])
+    usage.warnings += [
+        f"the field {field!r} is in the column {name}, because its own name is taken or invalid in SQL"
+        for field, name in zip(fields, names[1:], strict=True)
+        if name != field
+    ]
     pointers = ", ".join(_literal("/" + name.replace("~", "~0").replace("/", "~1")) for name in fields)
     types = (column.sql_type(usage, name, has_model=bool(reader.models)) for name, column in fields.items())
     values = (f"from_json(fields[{number}], {_literal(json.dumps(kind))})" for number, kind in enumerate(types, 1))

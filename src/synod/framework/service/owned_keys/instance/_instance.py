@@ -51,7 +51,7 @@ from ._instance_views import InstanceViews, check_view_keys
 from ._internal_port import InternalPort
 from ._model_check import ModelCheck
 from ._models import declared_models
-from ._stored_keys import check_and_record_keys, check_client_keys
+from ._stored_keys import check_and_record_keys, check_client_keys, digest_of_keys
 from ._traffic import Traffic
 from ._varying_defaults import settle_defaults
 
@@ -403,6 +403,7 @@ class LocalInstance:
             started_ms=clock_here().wall_ms(),
             is_replaceable=self._fenced and state is not None and state.url is None,
             is_atomic=self.is_atomic,
+            digests=() if self._model_check is None else (*self._model_check.release, digest_of_keys(self._key_table)),
         )
 
     def _meet_tables(self, store: LocatedStore, stateful: StatefulApp) -> None:

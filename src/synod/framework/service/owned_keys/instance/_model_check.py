@@ -4,10 +4,15 @@
     --------------------------------------  ------------------------  -----------------------------------------------
     is new, of a table                      records for `CHECK_S`     refuses the start, unless it was unreadable before
     is new, of a view                       the same                  is a warning, because 0.5.0 started such releases
-    has started lately, or was accepted     the recorded example      is a warning
+    returns after its rollback              the same                  counts as for a new model
+    is rolled back to, or was accepted      a small sample            is a warning
+    is restarted                            the recorded example      is a warning
 
-So a restart with an unchanged model is never refused, nor is a rollback. Clients are not checked, and `Jobs.once` runs before
-its instance starts, so both can migrate records for a release that would be refused.
+So a restart with an unchanged model is never refused, nor is a rollback. `_releases` tells these cases apart. Clients are not
+checked, and `Jobs.once` runs before its instance starts, so both can migrate records for a release that would be refused.
+
+A record that loads with a changed value is only a warning, because 0.6.0 started such releases. It has its own search and its own
+example, so that it neither hides a misfit nor takes the time for finding one. A release that drops a field gets a warning too.
 
 A field that may have been renamed is only a warning, because a release may also drop one field and add another. Such a record
 is the example only while no record is known that fails to load.
@@ -25,6 +30,7 @@ import asyncio
 import contextlib
 import logging
 import os.path
+import re
 import zlib
 from collections.abc import Sequence
 from contextvars import Context
@@ -35,15 +41,20 @@ from synod.base import BadVersion, NodeExists, SynodError, UserError, printable,
 from synod.client import clock_here
 from synod.formats.state import ModelSchema, RecordMisfit, Schemas, pattern_of
 from synod.framework.service.owned_keys.hosting import supervisor
-from synod.framework.shards import Ownership
+from synod.framework.shards import Instance, Ownership
 from synod.framework.state.location import Checker, LocatedStore, checker_of, read_schemas, write_schemas
 
-from ._models import RENAME_CURE, Model
+from ._dropped_fields import dropped_fields
+from ._models import CHANGE_CURE, RENAME_CURE, Model
+from ._releases import after_start, running_instances, unrefusable
 
 _log = logging.getLogger("synod.state")
 
 CHECK_S: Final = 5.0
 """Maximum time of one search. Listing keys gets half of it. With the waits for views and calls, it fits Gunicorn's 30 s."""
+
+_CHANGES_SHARE: Final = 0.4
+"""Of that time, for the search for changed values. A release usually changes many records, or none."""
 
 RECORDS_MAX: Final = 100_000
 """Of each model in one search, which bounds the memory for their keys."""
@@ -60,11 +71,17 @@ _EARLIER_MODELS: Final = 8
 
 
 class ModelCheck:
-    """The check of one instance. Call `check` before it joins the service, and `publish` afterward."""
+    """The check of one instance. Call `check` before it joins the service, and `publish` afterward.
+
+    Attributes:
+        release: the sorted digests of its models.
+    """
 
     def __init__(self, ownership: Ownership, store: LocatedStore, models: Sequence[Model]) -> None:
         self._ownership, self._store, self._models = ownership, store, list(models)
         self._cell, self._service = store.locator.cell, store.locator.name
+        self.release = tuple(sorted(model.published.digest for model in models))
+        self._running: set[str] = set()  # the digests of the instances that ran before this one
         self._is_stale = True
         self._sample_size: int | None = None  # how many records the latest search has tried, if it left some out
         self._task: asyncio.Task[None] | None = None
@@ -76,8 +93,12 @@ class ModelCheck:
         await self._cell.sync()
         old, _ = await read_schemas(self._cell, self._service)
         models, checked, refused = self._with_examples(old), [], []
+        others = await running_instances(self._cell, self._service)
+        self._running = {digest for other in others for digest in other.digests}
+        exempt = unrefusable(old, self._running)
+        is_restart = old.releases[:1] == (self.release,) and {*self.release} == {model.digest for model in old.models}
         try:
-            new = [_blaming(model, old) for model in models if model.published.digest not in old.accepted]
+            new = [_blaming(model, old) for model in models if model.published.digest not in exempt]
             blamed = await self._search(new, RECORDS_MAX)
             if not (refused := [model for model in blamed if model.is_table and _fails(model.misfit)]):
                 if self._sample_size is not None:
@@ -87,7 +108,8 @@ class ModelCheck:
                     )
                 found = {model.digest: model.misfit for model in blamed}
                 models = [_with(model, found.get(model.published.digest, model.published.misfit)) for model in models]
-                checked = await self._search(models, 0)
+                checked = await self._search(models, 0 if is_restart or new else ROUTINE_RECORDS)
+                checked = await self._with_changes(checked, 0 if is_restart else RECORDS_MAX)
         except SynodError as error:
             _warn(f"{self._service} starts without a check of its stored records: {error}")
         if refused:
@@ -101,11 +123,45 @@ class ModelCheck:
             supervisor.tell("warning", text=refusal)
             raise UserError(refusal)
         self._note(checked)
+        if self.release not in old.releases[:2]:  # a restart or the rollback of one step has no better way
+            self._warn_of_dropped_fields(old, others)
+
+    def _warn_of_dropped_fields(self, old: Schemas, others: Sequence[Instance]) -> None:
+        tables = {model.published.shape: model.published for model in self._models if model.published.is_table}
+        for before in old.models:
+            is_running = any(before.digest in other.digests or not other.digests for other in others)
+            own = tables.get(before.shape) if before.is_table and is_running else None
+            if own and (dropped := dropped_fields(before.schema, own.schema)):
+                _warn(
+                    f"{self._service}: this release drops {printable(shortened(', '.join(dropped), 300))} from {own}, "
+                    "which a running release still has. Ignore this warning if that release no longer reads the dropped "
+                    "field, as in the last step of a rename. If it does, it reads outdated values during this deploy, and "
+                    "can overwrite newer ones: first deploy a release that writes both fields and reads the new one."
+                )
 
     def _with_examples(self, old: Schemas) -> list[Model]:
         """Return this instance's models, with the examples that other instances have found."""
         found = {model.digest: model.misfit for model in (*old.models, *old.refused)}
-        return [_with(model, model.published.misfit or found.get(model.published.digest)) for model in self._models]
+        changed = {model.digest: model.changed for model in old.models}
+        models = []
+        for model in self._models:
+            own = model.published
+            own = own._replace(
+                misfit=own.misfit or found.get(own.digest), changed=own.changed or changed.get(own.digest)
+            )
+            models.append(model._replace(published=own))
+        return models
+
+    async def _with_changes(self, checked: Sequence[ModelSchema], count: int) -> list[ModelSchema]:
+        """Return this instance's models, each with a record that shows a changed value, as `_search` finds it."""
+        probes = {
+            number: Model(published._replace(misfit=published.changed), model.changed)
+            for number, (model, published) in enumerate(zip(self._models, checked, strict=True))
+            if model.changed
+        }
+        found = await self._search([*probes.values()], count, share=_CHANGES_SHARE)
+        examples = {number: probe.misfit for number, probe in zip(probes, found, strict=True)}
+        return [published._replace(changed=examples.get(number)) for number, published in enumerate(checked)]
 
     def _describe(self, model: ModelSchema) -> str:
         assert model.misfit is not None
@@ -126,7 +182,10 @@ class ModelCheck:
                     f"{'Loading them fails' if model.is_table else 'Lists omit them'}. Give a new field a default, or "
                     f"keep the old name or type, or repair the records. `synod state {self._service} --check` lists them."
                 )
-            self._models[number] = _with(self._models[number], model.misfit)
+            if model.changed and not self._models[number].published.changed:
+                example = printable(f"such as {model.changed.key!r:.100}, {model.changed.reason}")
+                _warn(f"{self._service}: in stored records of {model}, {example}. {CHANGE_CURE}")
+            self._models[number] = self._models[number]._replace(published=model)
 
     async def publish(self) -> None:
         """Publish the schemas, and keep them current until `stop`."""
@@ -143,7 +202,9 @@ class ModelCheck:
         try:
             while True:
                 old, version = await read_schemas(self._cell, self._service)
-                new = (old if refused else self._with_own_models(old))._replace(refused=refused, refused_ms=refused_ms)
+                started = after_start(old, self.release, self._running) if self._models or old.models else old
+                new = old if refused else self._with_own_models(started)
+                new = new._replace(refused=refused, refused_ms=refused_ms)
                 with contextlib.suppress(BadVersion, NodeExists):
                     if new != old:
                         await write_schemas(self._cell, self._service, new, version)
@@ -184,14 +245,17 @@ class ModelCheck:
         self._is_stale = False
         await self._cell.exists(self._store.locator.layout.schemas, watch=self._on_change)
         old, version = await read_schemas(self._cell, self._service)
-        self._note(await self._search(self._with_examples(old), count))
+        self._note(await self._with_changes(await self._search(self._with_examples(old), count), count))
         refused = [model for model in await self._search([*map(_refused, old.refused)], 0) if model.misfit]
         if (new := self._with_own_models(old)._replace(refused=tuple(refused))) != old:
             await write_schemas(self._cell, self._service, new, version)
-        self._is_stale |= any(model.misfit for model in (*new.models, *refused))
+        self._is_stale |= any(model.misfit or model.changed for model in (*new.models, *refused))
 
-    async def _search(self, models: Sequence[Model], count: int) -> list[ModelSchema]:
-        """Return each model with a record that does not fit, out of its last example and `count` others."""
+    async def _search(self, models: Sequence[Model], count: int, *, share: float = 1) -> list[ModelSchema]:
+        """Return each model with a record that does not fit, out of its last example and `count` others.
+
+        It takes at most a `share` of `CHECK_S`.
+        """
         found: dict[int, RecordMisfit] = {}
         counts: dict[int, int] = {}
 
@@ -205,8 +269,9 @@ class ModelCheck:
                 counts[number] = RECORDS_MAX if example and number not in found else count
         self._sample_size = 0
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(CHECK_S):
-                keys, is_all = await self._sample([(models[at].published.shape, size) for at, size in counts.items()])
+            async with asyncio.timeout(CHECK_S * share):
+                wanted = [(models[at].published.shape, size) for at, size in counts.items()]
+                keys, is_all = await self._sample(wanted, timeout_s=CHECK_S * share / 2)
                 pages = [[some[at : at + _PAGE] for at in range(0, len(some), _PAGE)] for some in keys]
                 for turn in zip_longest(*pages):  # a large table must not use up the time of a small one
                     for number, page in zip(counts, turn, strict=True):
@@ -226,14 +291,14 @@ class ModelCheck:
                     return RecordMisfit(key, shortened(reason, 300), zlib.crc32(state), is_rename)
         return None
 
-    async def _sample(self, wanted: list[tuple[str, int]]) -> tuple[list[list[str]], bool]:
+    async def _sample(self, wanted: list[tuple[str, int]], *, timeout_s: float) -> tuple[list[list[str]], bool]:
         """Return up to a number of keys for each shape, and whether there are no more. Other keys cost only their names."""
         samples = [(pattern_of([shape]).fullmatch, size, list[str]()) for shape, size in wanted]
         prefix = os.path.commonprefix([shape.partition("{")[0].removesuffix("/") for shape, _ in wanted])  # noqa: RUF071 -- not paths
         is_all = not wanted
         if wanted:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_S / 2):
+                async with asyncio.timeout(timeout_s):
                     async for page in self._store.keys(prefix):
                         for matches, size, keys in samples:
                             keys.extend(filter(matches, page) if len(keys) < size else ())
@@ -281,8 +346,23 @@ def _blaming(model: Model, old: Schemas) -> Model:
     if not before:
         return model
     check_before = _by_schema(before[0])
-    return model._replace(
-        check=lambda key, state: None if not (why := model.check(key, state)) or check_before(key, state) else why
+
+    def check(key: str, state: bytes) -> str | None:
+        if not (reason := model.check(key, state)) or not (earlier := check_before(key, state)):
+            return reason
+        return None if before[0].is_reliable or _share_a_field(reason, earlier) else reason
+
+    return model._replace(check=check)
+
+
+def _share_a_field(reason: str, earlier: str) -> bool:
+    """Return whether the new model confirms a complaint of a schema from 0.6.0, which may reject valid records.
+
+    Only the ends of the paths are compared, because the two name the members of a union differently.
+    """
+    new, old = ([path.split(".") for path in re.findall(r"(?:^|; )([^\s:]+): ", text)] for text in (reason, earlier))
+    return not old or any(
+        ours[0] == theirs[0] and (ours[-1] in theirs or theirs[-1] in ours) for ours in new for theirs in old
     )
 
 

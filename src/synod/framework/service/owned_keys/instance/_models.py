@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import hashlib
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
@@ -14,6 +15,8 @@ from synod.framework.state.location import Checker
 from synod.framework.state.views import TableSpec, ViewSpec
 from synod.framework.tables import Schema
 
+from ._changed_values import changed_values
+
 _BYTES_MAX: Final = 400_000
 """Of all schemas. A znode holds 1 MB, and may have those of a refused release too."""
 
@@ -22,16 +25,23 @@ RENAME_CURE: Final = (
     "with Table.migrate. Otherwise, remove the old field with Table.migrate, which ends this warning."
 )
 
+CHANGE_CURE: Final = (
+    "Queries and unique values can miss such records. Store them as the model shows them with Table.migrate and no "
+    "function, as in `members.blocking.migrate()`. If a value still changes at each load, correct its validator."
+)
+
 
 class Model(NamedTuple):
     """A table or a view, with what checks its records.
 
     Only a table looks for `renamed` fields. A view may cover a part of a state, so members that it does not read are normal.
+    The same goes for `changed` values, of which a view warns when it lists them.
     """
 
     published: ModelSchema
     check: Checker
     renamed: Checker | None = None
+    changed: Checker | None = None
 
 
 def declared_models(tables: Sequence[Schema], specs: Sequence[ViewSpec]) -> list[Model]:
@@ -68,7 +78,10 @@ def _model(spec: ViewSpec, table: Schema | None, describe: Callable[[type], dict
                 return str(error)
         return None
 
-    return Model(published._replace(digest=_digest(published, kind)), check, table.renamed if table else None)
+    published = published._replace(digest=_digest(published, kind))
+    if table is None:
+        return Model(published, check)
+    return Model(published, check, table.renamed, functools.partial(changed_values, table))
 
 
 def _digest(published: ModelSchema, kind: type) -> str:

@@ -10,6 +10,7 @@
 The znode `/state/NAME/types` records what was last checked. A start lists only the keys of the shapes that have changed,
 or those of all typed shapes after an import, a restore or a move. A new shape that cannot match the key of an earlier
 shape causes no listing. A key that the previous release could not reach either gets a warning instead of a refusal.
+So does every key in a rollback, or while an instance with the same keys runs. `_releases` explains the stack of releases.
 
 The check misses keys that old instances create during the deploy, so those must stop first if clients send unusual
 spellings. It can also miss an edited or removed validator or converter of the application. 0.3.0 recorded no types, so
@@ -34,6 +35,8 @@ from synod.framework.service.routes import ESCAPED_SLASH, KeyTable, Spelling, sp
 from synod.framework.state import EMPTY, Store
 from synod.framework.state.admin import StateAdmin
 from synod.framework.state.location import StateReader, keys_of_shapes, pattern_of, record_shapes
+
+from ._releases import RELEASES_MAX, running_instances
 
 _log = logging.getLogger("synod.state")
 
@@ -72,11 +75,16 @@ async def check_and_record_keys(
     shapes, location = await admin.shapes(), await cell.exists(admin.locator.path)
     old = await _read(cell, name, shapes)
     new = _record_of(table, 0 if location is None else location.mzxid)
+    stack = old.releases if old.releases is not None else (old.digest,) if old.types else ()
+    is_known = new.digest in stack
+    new = new._replace(releases=stack[stack.index(new.digest) :] if is_known else (new.digest, *stack)[:RELEASES_MAX])
     if old == new:
         return
+    is_rollback = is_known and new.digest != old.digest
+    may_refuse = not is_rollback and all(new.digest not in one.digests for one in await running_instances(cell, name))
     if old.parsers or new.parsers or old.path_functions != new.path_functions:
-        await _Change(name, spellings, shapes, old=old, new=new).check(store)
-    await record_shapes(cell, name, store, table.shapes(), dry_run=dry_run)
+        await _Change(name, spellings, shapes, old=old, new=new).check(store, may_refuse=may_refuse)
+    await record_shapes(cell, name, store, table.shapes(), dry_run=dry_run, may_refuse=may_refuse)
     if dry_run:
         return
     data = new.encode()
@@ -107,6 +115,11 @@ async def check_client_keys(cell: Cell, name: str, table: KeyTable, *, may_refus
             )
         if differs or recorded.parsers.get(shape) != own.parsers.get(shape):
             _log.warning("%s: this program may spell the key %s differently from the service. %s", name, shape, cure)
+
+
+def digest_of_keys(table: KeyTable) -> str:
+    """Return what an instance's entry says about its keys."""
+    return _record_of(table, 0).digest
 
 
 def _record_of(table: KeyTable, location_zxid: int) -> KeyTypes:
@@ -175,14 +188,14 @@ class _Change:
         self._is_changed = pattern_of(changed | added).fullmatch
         self._listed = changed if old.location_zxid == new.location_zxid else changed | {*new.parsers, *gains_path}
 
-    async def check(self, store: Store | StateReader) -> None:
-        """Raise `UserError` if this change hides a stored key, and warn about a key that was hidden before."""
+    async def check(self, store: Store | StateReader, *, may_refuse: bool) -> None:
+        """Warn about a hidden key. With `may_refuse`, raise `UserError` instead if this change is what hides it."""
         hidden = None
         async with contextlib.aclosing(keys_of_shapes(self._name, store, self._listed)) as keys:
             async for key in keys:
                 if (problem := self._problem(key)) is None:
                     continue
-                if problem.is_new and await store.read(key) != EMPTY:
+                if may_refuse and problem.is_new and await store.read(key) != EMPTY:
                     raise self._refusal(key, problem.why, can_accept=problem.can_accept)
                 if hidden is None and await store.read(key) != EMPTY:
                     hidden = key, problem.why
