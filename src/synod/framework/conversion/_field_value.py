@@ -60,7 +60,7 @@ def _converter(model: type, name: str) -> Callable[[Any], Any] | None:
     import pydantic
     import pydantic_core
 
-    with contextlib.suppress(LookupError, pydantic_core.SchemaError):  # the class has a schema of its own making
+    with contextlib.suppress(Exception):  # a class may build a schema of any shape, and its queries must still work
         field, config, definitions = _field_schema(pydantic.TypeAdapter(model).core_schema, name)
         owners = [getattr(part.get("function"), "__self__", None) for part in _parts(field)]
         if any(isinstance(owner, pydantic.EncodedBytes) for owner in owners):

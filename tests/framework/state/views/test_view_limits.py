@@ -137,3 +137,11 @@ def test_the_published_schema_compares_unique_values_as_the_model_does(name, one
     offline = claims(published_columns(published))
     assert offline == claims(TableSpec("/cards/{}", ("id",), Card, []).columns)
     assert offline[0] == offline[1] != offline[2]
+
+
+async def test_the_remedies_for_a_large_integer_work(start, state):
+    tables = await start(state, spec := wallets())
+    for number, units in enumerate([2**70 + 1, 2**70, 5]):
+        await tables.put(f"/wallets/{number}", {"amount": units, "note": f"{units:040d}"})  # as an int field stored it
+    assert await tables.keys(spec, amount=2**70) == ["/wallets/1"]
+    assert await tables.keys(spec, "note", note__gt=f"{5:040d}") == ["/wallets/1", "/wallets/0"]
