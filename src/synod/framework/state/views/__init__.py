@@ -24,11 +24,12 @@ from ._spellings import respell
 from ._table_spec import TableSpec, escape_id
 from ._unique_values import Claim, unique_claims
 from ._view_postgres import PostgresViews
-from ._view_query import Query, Views, ViewSpec, cursor_of
+from ._view_query import LoadProgress, Query, Views, ViewSpec, cursor_of
 from ._view_sqlite import SqliteViews
 
 __all__ = [
     "Claim",
+    "LoadProgress",
     "PostgresViews",
     "Query",
     "Selection",
