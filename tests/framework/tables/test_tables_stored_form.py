@@ -1,5 +1,7 @@
 """A save stores the form that the next load gives, so queries and unique values agree with what a handler sees."""
 
+# ruff: noqa: F401, F811 -- pytest collects the imported fixtures
+
 import base64
 import uuid
 from dataclasses import dataclass, field
@@ -11,6 +13,10 @@ import pytest
 from pydantic import AfterValidator, Base64Bytes, BaseModel, Field, field_validator
 
 import synod
+from framework.state.state_databases import server, url
+from framework.state.state_stores import few_shards, options
+from framework.tables.library_world import Member as Person
+from framework.tables.library_world import in_both, library
 
 Lowercase = Annotated[str, AfterValidator(str.lower)]
 
@@ -169,3 +175,26 @@ def test_a_value_whose_stored_text_equals_the_former_value_is_saved(synod_cell):
     transact(members.add, Encoded(id=1, email="ann", data=base64.b64encode(b"YWJj")))
     transact(lambda: setattr(members.get(1), "data", b"abc"))
     assert members.get(1).data == b"abc"
+
+
+class Tag(BaseModel):
+    id: str
+    email: str
+
+
+class LowercaseTag(Tag):
+    id: Lowercase
+
+
+def test_deleting_a_record_that_shows_another_id_deletes_that_record(synod_cell):
+    before, transact = release(Tag)
+    transact(lambda: [before.add(Tag(id=name, email=name)) for name in ("Old", "old")])
+    tags, transact = release(LowercaseTag)
+    assert transact(lambda: tags.delete(tags.first(email="Old")))
+    assert before.find() == [Tag(id="old", email="old")]
+
+
+@in_both
+async def test_saving_an_integer_that_queries_misjudge_is_logged(library, caplog):
+    await library.put(Person(name="ann", credit=2**63))
+    assert "Member.credit" in caplog.text

@@ -197,8 +197,10 @@ class Table(Generic[T]):
         async def delete(session: Work | Reading) -> bool:
             work, schema = self._work(session), self._schema
             is_record = len(record_or_id) == 1 and isinstance(record_or_id[0], schema.model)
-            existed = False
-            for key in _keys_of(schema, schema.id_of(record_or_id[0]) if is_record else record_or_id):
+            existed, keys = False, _keys_of(schema, schema.id_of(record_or_id[0]) if is_record else record_or_id)
+            if is_record and (loaded_from := work.other_key_of(schema, record_or_id[0])) is not None:
+                keys = [loaded_from]
+            for key in keys:
                 existed = existed or await work.delete(schema, key)
             self._catalog.work()  # as in `_put`
             return existed
