@@ -20,7 +20,7 @@ from synod.client._watches import WatchTable
 from synod.formats.state import CELL, POSTGRESQL, Layout
 from synod.framework.service.owned_keys.instance import LocalInstance
 from synod.framework.state.admin import StateAdmin
-from synod.framework.state.changes import _feed, _feed_marks
+from synod.framework.state.changes import _feed_location, _feed_marks
 from synod.framework.state.postgres import Database
 from synod.service import StateChange
 
@@ -171,7 +171,7 @@ class Item:
 @pytest.mark.parametrize("store", STORES[:2], indirect=True)
 @pytest.mark.parametrize("option", ["atomic", "pipelined"])
 async def test_large_typed_states_arrive_in_limited_batches_and_only_if_saved(store, option, monkeypatch):
-    monkeypatch.setattr(_feed, "PAGE_ROWS", 4)
+    monkeypatch.setattr(_feed_marks, "PAGE_ROWS", 4)
     app, put = shop(**store, **{option: True})
 
     @app.writes(key="/items/{sku:int}")
@@ -253,7 +253,7 @@ async def test_a_restore_that_ends_between_a_read_and_its_check_causes_no_deleti
 
     async with stopped_shop() as (changes, cell, admin):
         monkeypatch.setattr(_feed_marks.Marks, "read", slow_read)
-        monkeypatch.setattr(_feed, "CHECK_S", 3600)
+        monkeypatch.setattr(_feed_location, "CHECK_S", 3600)
         await time_out(changes)
         value, _ = await cell.get(path := admin.locator.layout.key_path("/items/1"))
         async with admin.locator.exclusive():
@@ -272,7 +272,7 @@ async def test_a_missing_state_does_not_empty_the_copy():
 
 @pytest.mark.slow
 async def test_a_feed_without_keys_notices_a_command(monkeypatch):
-    monkeypatch.setattr(_feed, "CHECK_S", 0)
+    monkeypatch.setattr(_feed_location, "CHECK_S", 0)
     async with synod.connect() as cell, (script := shop()[0]).connect():
         changes = (await Copy(script.changes()).catch_up()).changes
         async with StateAdmin(cell, "shop").locator.exclusive():

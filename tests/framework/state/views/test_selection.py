@@ -17,13 +17,13 @@ import synod
 from framework.state.state_databases import server, sql, url
 from framework.state.views.table_world import start, state
 from synod.framework.state import BadQuery
-from synod.framework.state.changes import _feed, _feed_marks
+from synod.framework.state.changes import _copy_feed, _feed_marks, _feed_rounds
 from synod.framework.state.views import (
     Selection,
     TableSpec,
+    _locked_tables,
     _selection_sql,
     _view_postgres,
-    _view_sqlite,
     _view_tables,
     count,
     escape_id,
@@ -172,7 +172,8 @@ async def fill(tables, state, spec, size):
     if state is True:
         await tables.keys(spec)
         for number in range(size):
-            tables.engine._tables.put(f"/orgs/{number % 2}/users/{number}", {"age": number % 3, "score": number})
+            encoded = b'{"age":%d,"score":%d}' % (number % 3, number)
+            tables.engine._tables.put(spec, [(f"/orgs/{number % 2}/users/{number}", encoded)])
         return
     await tables.put("/other", {"age": 1})
     sql(
@@ -232,7 +233,7 @@ async def test_a_slow_query_of_a_large_table_names_its_index_once(start, state, 
     await fill(tables, state, spec, size)
     monkeypatch.setattr(_view_tables.Tables, "select_quickly", lambda *_: None)
     for slow_s, name in [(1000, "score"), (-1, "name"), (-1, "name")]:
-        monkeypatch.setattr(_view_sqlite, "_SLOW_S", slow_s)
+        monkeypatch.setattr(_locked_tables, "_SLOW_S", slow_s)
         monkeypatch.setattr(_view_postgres, "_SLOW_S", slow_s)
         await tables.keys(spec, **{name: "1"})
         await tables.keys(spec, f"-{name}", age=1)
@@ -269,8 +270,9 @@ async def test_other_queries_pass_while_a_table_is_copied_through_an_outage(star
         return await read(marks, some)
 
     monkeypatch.setattr(_feed_marks.Marks, "read", fail_once)
-    monkeypatch.setattr(_feed, "PAGE_ROWS", 1)
-    monkeypatch.setattr(_feed, "RETRY_S", 0.01)
+    monkeypatch.setattr(_copy_feed, "PAGE_ROWS", 1)
+    monkeypatch.setattr(_feed_marks, "PAGE_ROWS", 1)
+    monkeypatch.setattr(_feed_rounds, "RETRY_S", 0.01)
     first = asyncio.create_task(tables.keys(notes))
     await asyncio.sleep(0)
     assert await tables.keys(orgs) == []

@@ -11,7 +11,8 @@ from synod.client import Cell
 from synod.framework.state import StateChange
 
 from ._change_signals import RETRY_S
-from ._feed import OUTAGES, Feed
+from ._feed import Feed
+from ._feed_rounds import OUTAGES
 from ._watchers import Watchers
 
 _log = logging.getLogger("synod.state")

@@ -2,12 +2,12 @@
 
 subject                                 module
 --------------------------------------  --------------------------------------
-what is compared in place of a field    `_columns`
+what is compared in place of a field    `_columns`, `_column_shortcuts`
 warnings about approximate values       `_limits`
 the comparison of unique values         `_unique_values`
 the columns of a published schema       `_published_columns`
 a view's declaration and queries        `_view_query`
-its SQLite copy of a state in the cell  `_view_sqlite`, `_view_tables`
+its SQLite copy of a state in the cell  `_view_sqlite`, `_view_tables`, `_locked_tables`
 its queries on a state in PostgreSQL    `_view_postgres`, `_view_postgres_sql`
 the spellings that a model loads        `_spellings`
 a table's columns and IDs               `_table_spec`

@@ -69,6 +69,18 @@ def limit_of(column: Column, form: object) -> Limit | None:
     return Limit.DIGITS if column.is_precise and is_rounded(form) else None
 
 
+def _suspects(column: Column, states: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the states whose value may exceed a limit. This costs a fraction of `limit_of`."""
+    stored = zip(states, [state.get(column.names[0]) for state in states], strict=True)
+    if column.spelling == "time":
+        return states
+    if column.kind == "text":
+        return [state for state, value in stored if type(value) is not str or len(value) > TEXT_MAX]
+    if column.kind == "int":
+        return [state for state, value in stored if type(value) is not int or abs(value) >= 2**63]
+    return [state for state, value in stored if type(value) is not str or not _SHORT_NUMBER.fullmatch(value)]
+
+
 def has_limits(column: Column) -> bool:
     """Return whether a column can have such a value."""
     is_text = column.kind == "text" and column.spelling in ("", "time") and not column.choices
@@ -94,13 +106,14 @@ class Limits:
         self._warned: set[tuple[str, Limit]] = set()
         self.is_watching = False
 
-    def note_state(self, state: dict[str, Any]) -> None:
-        """Look at the values of a stored state, which includes its IDs."""
+    def note_states(self, states: list[dict[str, Any]]) -> None:
+        """Look at the values of stored states, which include their IDs."""
         for name in self._names:
             column = self._columns[name]
-            if (limit := limit_of(column, column.form(state))) is not None:
-                self._seen.add((name, limit))
-                self._warn_if_met(name, limit)
+            for state in _suspects(column, states):
+                if (limit := limit_of(column, column.form(state))) is not None:
+                    self._seen.add((name, limit))
+                    self._warn_if_met(name, limit)
 
     def note_comparison(self, name: str, bound: object) -> None:
         """Note that a filter compares a field with this JSON form, by the approximate column alone."""
