@@ -113,15 +113,21 @@ async def test_the_time_that_an_instance_asks_for_extends_its_start():
 
 WAITS_FOR_VIEWS = """
 import asyncio, pathlib, types
+from synod.formats.services import Instance
+from synod.framework.service.owned_keys.instance._first_load import FirstLoad
 from synod.framework.service.owned_keys.instance._instance_views import InstanceViews
+from synod.framework.state.views import LoadProgress
 
 async def main():
-    engine = types.SimpleNamespace(is_loaded=asyncio.Event(), run=asyncio.Event().wait)
+    engine = types.SimpleNamespace(
+        is_loaded=asyncio.Event(), run=asyncio.Event().wait, preload=list, progress=LoadProgress(0, 0, "", 0)
+    )
+    views = InstanceViews([types.SimpleNamespace(shape="/{}", is_lazy=False)], lambda: engine, has_copy=True, on_change=int)
 
-    async def has_others():
-        return not pathlib.Path("alone").exists()
+    async def find_others():
+        return [] if pathlib.Path("alone").exists() else [Instance("other")]
 
-    await InstanceViews(engine).wait(has_others)
+    await FirstLoad(views, Instance("own"), None, int).wait(find_others)
 
 asyncio.run(main())
 """
@@ -133,7 +139,7 @@ async def test_the_wait_for_views_does_not_count_toward_the_start(tmp_path):
         process = InstanceProcess([sys.executable, "-c", WAITS_FOR_VIEWS], public, tmp_path, {})
         await process.start()
         try:
-            await asyncio.to_thread(wait_for, lambda: process.extra_start_s == 45, "the extension")
+            await asyncio.to_thread(wait_for, lambda: round(process.extra_start_s) == 45, "the extension")
         finally:
             (tmp_path / "alone").touch()
             code = await process.wait()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from ._drain import DrainRequest
-from ._instance import Instance, decode_suspects, encode_suspects, process_of
+from ._instance import CopyState, Instance, decode_suspects, encode_suspects, process_of
+from ._load import LOAD_PREFIX, Load
 from ._registry import RegistryEntry
 from ._reports import REFUSALS_PATH, REQUESTS_MAX, BusyKey, CallerReport, InstanceReport, Refusal, ReportRequest
 from ._table import Table, UnreadableTable, shard_of
@@ -36,6 +37,7 @@ __all__ = [
     "COUNTS",
     "ERROR",
     "KEY_CHARS_MAX",
+    "LOAD_PREFIX",
     "OK",
     "OTHER",
     "OUTCOMES",
@@ -48,9 +50,11 @@ __all__ = [
     "BusyKey",
     "CallerReport",
     "ContendedKey",
+    "CopyState",
     "DrainRequest",
     "Instance",
     "InstanceReport",
+    "Load",
     "Overload",
     "Refusal",
     "RegistryEntry",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import json
 import math
 import re
@@ -15,6 +16,14 @@ from ._traffic import Overload
 
 _NAME: Final = re.compile(r"(.+)-([0-9]{1,10})-[0-9a-f]{8}")
 """The name of an instance of `Service`: its host, its process id, and a random part."""
+
+
+class CopyState(enum.StrEnum):
+    """How far an instance is with the first load of its copy of the tables. One that needs no copy counts as loaded."""
+
+    LOADED = ""
+    LOADING = "loading"
+    STALLED = "stalled"
 
 
 class Instance(NamedTuple):
@@ -41,6 +50,8 @@ class Instance(NamedTuple):
         overloads: the keys that keep refusing or restarting its writes, or did so in the last minutes.
         store_warning: why its database has lost acknowledged writes, or could; empty if there is no such sign.
         digests: of its models and of its keys' types, with which a further instance may start; empty up to 0.6.0.
+        copy: whether it can serve queries yet. Versions up to 0.6.0 do not tell, and count as loaded.
+        copied: the shapes of the tables that a further instance should load before it joins; None if it does not tell.
     """
 
     name: str
@@ -63,16 +74,22 @@ class Instance(NamedTuple):
     overloads: tuple[Overload, ...] = ()
     store_warning: str = ""
     digests: tuple[str, ...] = ()
+    copy: CopyState = CopyState.LOADED
+    copied: tuple[str, ...] | None = None
 
     def encode(self) -> bytes:
         """Return the value of the instance's znode."""
-        fields = dict(zip(self._fields[1:], self[1:], strict=True))
+        fields: dict[str, object] = dict(zip(self._fields[1:], self[1:], strict=True))
         if not self.store_failure and not self.stutters:
             del fields["store_failure"], fields["stutters"]
         if not self.store_warning:
             del fields["store_warning"]
         if not self.digests:
             del fields["digests"]
+        if self.copy is CopyState.LOADED:
+            del fields["copy"]
+        if self.copied is None:
+            del fields["copied"]
         if fields.pop("overloads"):
             fields["overloads"] = [overload._asdict() for overload in self.overloads]
         return compact_json(fields)
@@ -107,6 +124,8 @@ class Instance(NamedTuple):
                 Overload.all_in(entry),
                 text_of(entry, "store_warning"),
                 tuple(map(str, list_of(entry, "digests"))),
+                next((state for state in CopyState if state == entry.get("copy")), CopyState.LOADED),
+                tuple(map(str, list_of(entry, "copied"))) if "copied" in entry else None,
             )
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
             return None

@@ -4,7 +4,7 @@ An instance has one *health*, the first of these that applies:
 
     stalled       the cell misses its heartbeats, or it reports that its event loop has just stood still
     failing       it cannot use its database
-    draining      it has weight 0, because it is shutting down or an operator has drained it
+    draining      it has weight 0, because it is shutting down or loading its tables, or an operator has drained it
     unreachable   other instances cannot connect to its internal port
     stuttering    its event loop pauses again and again
     serving
@@ -25,9 +25,11 @@ from typing import Final
 from synod.base import SERVICES_PATH, SHARDS_PATH
 from synod.formats import TEXT_CHARS_MAX, number_of
 from synod.formats.services import (
+    LOAD_PREFIX,
     REQUESTS_MAX,
     Instance,
     InstanceReport,
+    Load,
     RegistryEntry,
     Table,
     decode_suspects,
@@ -74,6 +76,7 @@ def _service(view: AuthorizedView, name: bytes) -> Document:
         reports.add_to(instance, entry_name)
         service["instances"].append(instance)
     _add_shards(view, name, service, reports, drained)
+    service["loading"] = _loads(view, name)
     service["requests"] = sorted(service["requests"], key=lambda request: request["since_ms"])[:REQUESTS_MAX]
     rate = sum(instance["rate"] or 0 for instance in service["instances"])
     for instance in service["instances"]:
@@ -87,6 +90,16 @@ def _service(view: AuthorizedView, name: bytes) -> Document:
         (SHARDS if view.chroot + SHARDS + b"/" + name in view.tree.nodes else SERVICES) + b"/" + name
     )
     return service
+
+
+def _loads(view: AuthorizedView, name_of_service: bytes) -> list[Document]:
+    """Return the progress of the instances that load their copy of the tables, whether or not they have joined."""
+    path, loads = SHARDS + b"/" + name_of_service, []
+    for child in view.names(path):
+        if child.startswith(LOAD_PREFIX.encode()) and (load := view.record(path + b"/" + child, Load.decode)):
+            name = text(child).removeprefix(LOAD_PREFIX)
+            loads.append({"name": name, "process": process_of(name), **load._asdict()})
+    return loads
 
 
 def _instance(

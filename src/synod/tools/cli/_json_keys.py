@@ -121,7 +121,9 @@ JSON_KEYS: Final = {
         "`restart_rate`, `mean_ms`, `p50_ms` and `p99_ms`, and the totals `requests`, `errors`, `busy`, `client_errors` "
         "and `restarts`. `traffic` has those numbers for all routes, or is null without reports. Its `contended` keys "
         "have `key`, `waits`, `restarts` and `refusals`, and its `overloads` have `key` and `since_ms`. `is_scraped` "
-        "says whether it reports for Prometheus. Further fields are `chroots` that have more services; `now_ms`, `readable` and "
+        "says whether it reports for Prometheus. `loading` has the instances that load their copy of the tables, also "
+        "before they join: `name`, `process`, `table`, the records `loaded` of the `total` known so far, and "
+        "`is_stalled`. Further fields are `chroots` that have more services; `now_ms`, `readable` and "
         "`is_partial`, as for `locks`."
     ),
     "state": (

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import click
 
 from synod.tools.runner import request_reload
@@ -16,8 +18,9 @@ from ._output import print_error
 def reload_service(pid: int, timeout: float) -> None:
     """Restart the instances of `synod run`.
 
-    This starts a rolling restart, as SIGHUP does, and waits until the old instances have exited. The exit code is 1 if
-    the new release does not start, or if no result arrives. Run it as root, or as the user of `synod run`.
+    This starts a rolling restart, as SIGHUP does, and waits until the old instances have exited. It shows the progress
+    of instances that load their tables. The exit code is 1 if the new release does not start, if its load makes no
+    progress, or if no result arrives. Run it as root, or as the user of `synod run`.
 
     Example: synod reload 4100
     """
@@ -28,7 +31,7 @@ def reload_service(pid: int, timeout: float) -> None:
         click.echo(f"warning: {text}", err=True)
 
     try:
-        failure = request_reload(pid, timeout, warn)
+        failure = request_reload(pid, timeout, warn, partial(click.echo, err=True))
     except TimeoutError:
         print_error(f"the restart has not finished after {timeout:g} s, and continues. See the log of `synod run`.")
         raise SystemExit(1) from None

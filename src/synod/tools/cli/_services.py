@@ -9,6 +9,7 @@ import click
 
 from synod.base import UserError, counted
 from synod.client._internal import split_chroot
+from synod.formats.services import Load
 
 from ._dashboard import check_readable, escaped_table, fetch_page, show
 from ._operator import Deadline, find_member, operate
@@ -108,8 +109,8 @@ def services_text(found: dict[str, Any], name: str) -> str:
         return f"no instance of {name} is running" if name else "no service is running"
     rows: list[dict[str, str]] = []
     for service in shown:
-        rows += [_row(service, one, now_ms) for one in service["instances"]]
-        if not service["instances"]:
+        rows += _rows(service, now_ms)
+        if not service["instances"] and not service.get("loading"):
             state = "no instance is running" if service.get("is_down", True) else "no instance is visible to you"
             rows.append({"service": service["name"], "state": state})
     titles = tuple(title for title in _TITLES if any(row.get(title) for row in rows))
@@ -143,6 +144,17 @@ def services_text(found: dict[str, Any], name: str) -> str:
     if requests:
         lines += ["", *escaped_table([("service", "key in flight", "method", "age", "waiters", "process"), *requests])]
     return "\n".join(lines)
+
+
+def _rows(service: dict[str, Any], now_ms: int) -> list[dict[str, str]]:
+    """Return the rows of the instances, and of those that join once their tables are loaded."""
+    loads = {load["name"]: str(Load.of(load)) for load in service.get("loading", ())}
+    rows = []
+    for one in service["instances"]:
+        rows.append(row := _row(service, one, now_ms))
+        if load := loads.pop(one["name"], ""):
+            row["state"] = load if row["state"] in ("serving", "draining") else f"{row['state']}, {load}"
+    return rows + [{"service": service["name"], "process": name, "state": load} for name, load in loads.items()]
 
 
 def _row(service: dict[str, Any], one: dict[str, Any], now_ms: int) -> dict[str, str]:

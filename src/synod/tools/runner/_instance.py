@@ -180,7 +180,7 @@ class Instance(uvicorn.Server):
             if self._handover is not None:
                 self._loop.add_reader(self._handover, self._take_over, self._handover)
             run_s = max(service.longest_run_s or 0 for service in services)
-            supervisor.tell("ready", drain_s=drain_s, run_s=run_s, takes_connections=self._handover is not None)
+            supervisor.tell_result("ready", drain_s=drain_s, run_s=run_s, takes_connections=self._handover is not None)
 
     def _take_over(self, handover: socket.socket) -> None:
         """Serve the supervisor's connections. It sends them at most once."""
@@ -297,7 +297,7 @@ def run_instance(options: InstanceOptions, *, socket_fd: int) -> int:
     try:
         app, service = load(options.app, options.name, options.keys, factory=options.factory)
     except Exception as error:
-        supervisor.tell("failed", reason=f"loading the application raised {type(error).__name__}")
+        supervisor.tell_result("failed", reason=f"loading the application raised {type(error).__name__}")
         raise
     enable_loggers_again()
     others = other_services(service)
@@ -313,5 +313,7 @@ def run_instance(options: InstanceOptions, *, socket_fd: int) -> int:
         instance.run(sockets=[listening])
     finally:
         if not instance.started:
-            supervisor.tell("failed", reason="the application's lifespan failed, or it could not join the service")
+            supervisor.tell_result(
+                "failed", reason="the application's lifespan failed, or it could not join the service"
+            )
     return 0 if instance.started else os.EX_SOFTWARE

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from synod.base import SynodError
 from synod.client import SessionInfo, connect
+from synod.formats.services import Load
 from synod.framework.service import SUPERVISOR_PIPE
 from synod.processes import dying_with_parent, parent_environment
 
@@ -56,6 +57,8 @@ class InstanceProcess:
         self.began = time.monotonic()
         self.is_ready = False
         self.extra_start_s = 0.0  # the wait for its views, which does not count toward --start
+        self.load: Load | None = None
+        """Its progress while it loads its copy of the tables. That can last beyond `is_ready`."""
         self.is_stopping = False
         self.failure: str | None = None
         """Why it did not start, if that is known. Callers see this, so it never has the text of an exception."""
@@ -137,6 +140,10 @@ class InstanceProcess:
                     self.settled.set()
                 elif event["event"] == "extend start":
                     self.extra_start_s += event["seconds"]
+                elif event["event"] == "loading":
+                    self.load = Load.of(event)
+                elif event["event"] == "loaded":
+                    self.load = None
                 elif event["event"] == "failed":
                     self.failure = event["reason"]
                 elif event["event"] == "warning":

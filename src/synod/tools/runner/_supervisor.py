@@ -22,6 +22,9 @@ When all instances shut down, the supervisor closes its own copy of the socket f
 the last instance stops accepting them, while requests are still in flight. Otherwise the kernel would accept connections that no
 process serves.
 
+An instance that is started beside a serving one accepts requests only once it has loaded its tables, and fails if that load
+stalls. See `_first_load` in the service's package.
+
 A rolling restart can begin while an earlier one is still draining. The lines `all instances were restarted` and
 `the restart failed` always refer to the latest restart. If draining instances occupy every internal port, the restart
 waits for one of them to exit.
@@ -40,6 +43,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from synod.base import UserError, counted
+from synod.framework.service.owned_keys import PORT_SERVED
 from synod.tools.common import Report
 
 from ._instance_process import InstanceProcess
@@ -59,6 +63,8 @@ CRASH_LOOP_DELAY_S: Final = 0.4
 """The restart delay at the third crash in a row. Until then, callers wait for the next instance instead of getting 503."""
 
 MAINTENANCE: Final = "this machine is in maintenance mode (--instances 0)"
+
+LOAD_POLL_S: Final = 0.25
 
 HEALTHY_S: Final = 10.0
 """Uptime after which a crash no longer increases the restart delay."""
@@ -156,7 +162,7 @@ class Supervisor:
             loop.add_signal_handler(number, self._signalled, managing)
         loop.add_signal_handler(signal.SIGHUP, self.restart_wanted.set)
         if reloads is not None:
-            self._spawn(serve_reloads(reloads, self._restart_on_request, self._warnings))
+            self._spawn(serve_reloads(reloads, self._restart_on_request, self._warnings, self._loads))
         try:
             await asyncio.wait([managing])
             return 0 if managing.cancelled() else managing.result()
@@ -206,6 +212,11 @@ class Supervisor:
     def _warnings(self) -> list[str]:
         return self._failure_warnings or list(dict.fromkeys(text for each in self._serving() for text in each.warnings))
 
+    def _loads(self) -> list[str]:
+        """Describe the progress of each instance that loads its tables."""
+        staying = (each for each in self._running if each.is_alive and not each.is_stopping)
+        return [f"instance {each.pid} is {each.load}" for each in staying if each.load is not None]
+
     def _record_failure(self, failure: str, *, is_crash: bool = False) -> None:
         """Remember why an instance failed. If none is left, tell the cell, and on a machine with a replica, callers too."""
         self.failure = failure
@@ -227,7 +238,8 @@ class Supervisor:
             return False
         self._answer_health_checks()
         release = self._releases.current()
-        process = InstanceProcess([release.python, *self._arguments], self.public, release.directory, release.variables)
+        variables = {**release.variables, PORT_SERVED: "1" if self._serving() else "0"}
+        process = InstanceProcess([release.python, *self._arguments], self.public, release.directory, variables)
         self._running.append(process)
         try:
             await process.start()
@@ -361,7 +373,11 @@ class Supervisor:
         self.requests.add(result)
         result.add_done_callback(self.requests.discard)
         self.restart_wanted.set()
-        return await result
+        failure = await result
+        # An instance that had no predecessor, as with --reload, accepts requests while it loads.
+        while failure is None and any(each.load and not each.load.is_stalled for each in self._serving()):  # noqa: ASYNC110
+            await asyncio.sleep(LOAD_POLL_S)
+        return failure
 
     async def _wait_for_missing(self) -> bool:
         """Return whether the instances that `_fill` starts become ready: a broken release leaves none to replace."""

@@ -41,7 +41,7 @@ _OF_REQUESTS: Final = ("body", "client", "headers", "method", "more_body", "path
 """Names that only the scope and the messages of a request have."""
 
 STARTUP_S: Final = 60.0
-"""Maximum time that a call waits for the instance to join."""
+"""Maximum time that a call waits for the application's lifespan to start."""
 
 
 class _NoRequest(RuntimeError):
@@ -202,6 +202,8 @@ class StartupGate:
         self._task = asyncio.current_task()
         self._end = concurrent.futures.Future[None]()  # callers may have event loops of their own
         self._end.set_running_or_notify_cancel()  # so a caller that gives up cannot cancel it
+        self.is_joining = False
+        """Whether the lifespan has started. No call can delay the rest, which takes as long as the tables need to load."""
 
     @property
     def has_ended(self) -> bool:
@@ -217,10 +219,12 @@ class StartupGate:
         """Wait for the end of the startup.
 
         Raises:
-            UserError: the startup is waiting for this call, or takes longer than `STARTUP_S`.
+            UserError: the startup is waiting for this call, or the lifespan takes longer than `STARTUP_S`.
         """
         if not self._end.done() and asyncio.current_task() is not self._task:
             await asyncio.wait({asyncio.wrap_future(self._end)}, timeout=STARTUP_S)
+            if self.is_joining:
+                await asyncio.wait({asyncio.wrap_future(self._end)})
         if not self._end.done():
             raise UserError(
                 f"the service {self._service} has not started, because the application's lifespan is still starting. "

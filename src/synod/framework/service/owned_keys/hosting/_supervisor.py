@@ -13,12 +13,15 @@ from __future__ import annotations
 import json
 import os
 import sys
-from typing import Final
+from typing import Final, Literal
 
 from synod.client import Cell, State
 
 PIPE: Final = "SYNOD_SUPERVISOR_PIPE"
 """The environment variable with the file descriptor of the instance's socket."""
+
+PORT_SERVED: Final = "SYNOD_SUPERVISOR_PORT_SERVED"
+"""The environment variable that is `1` if another instance serves the public port when this one is started, else `0`."""
 
 
 class Supervisor:
@@ -26,11 +29,15 @@ class Supervisor:
 
     Args:
         pipe: the file descriptor; None if no supervisor has started this process.
+        is_port_served: whether another instance served the public port when this one was started, as in a rolling
+            restart. None if the supervisor does not tell, as up to version 0.6.0.
     """
 
-    def __init__(self, pipe: int | None) -> None:
+    def __init__(self, pipe: int | None, *, is_port_served: bool | None = None) -> None:
         self._pipe = pipe
+        self.is_port_served = is_port_served
         self._has_ended = False
+        self._has_result = False
         self.listening: tuple[str, int] | None = None
         """The address of the public port that the supervisor has opened."""
         self.root_path = ""
@@ -39,17 +46,28 @@ class Supervisor:
     @classmethod
     def of_environment(cls) -> Supervisor:
         """Find the supervisor. Processes that this one starts do not find it."""
-        pipe = os.environ.pop(PIPE, "")
+        pipe, served = os.environ.pop(PIPE, ""), os.environ.pop(PORT_SERVED, "")
         if sys.platform == "win32" or not pipe.isdecimal():
             return cls(None)
         os.set_inheritable(int(pipe), False)
         os.set_blocking(int(pipe), False)  # a supervisor that is paused must not stop the event loop
-        return cls(int(pipe))
+        return cls(int(pipe), is_port_served=served == "1" if served else None)
 
     @property
     def is_there(self) -> bool:
         """Whether a supervisor has started this process, whose public port other instances may share."""
         return self._pipe is not None
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a supervisor waits for the result of this instance's start."""
+        return self.is_there and not self._has_result
+
+    def tell_result(self, event: Literal["ready", "failed"], **details: object) -> None:
+        """Tell the result of the start, unless that is done. The first reason for a failure is the most exact one."""
+        if not self._has_result:
+            self._has_result = True
+            self.tell(event, **details)
 
     def tell(self, event: str, **details: object) -> bool:
         """Tell an event, and return whether that was possible; do nothing without a supervisor."""

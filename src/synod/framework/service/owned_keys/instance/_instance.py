@@ -18,7 +18,7 @@ from functools import cached_property, partial
 from ipaddress import ip_address
 from typing import Any, Final
 
-from synod.base import NoNode, SynodError, UserError, is_loopback
+from synod.base import SynodError, UserError, is_loopback
 from synod.client import Cell, SessionInfo, State, clock_here, find_credentials, is_simulated, parse_hosts
 from synod.client._internal import check_environment, connect_or_local, is_at_edge, is_cell_named, is_hosted_here
 from synod.formats.state import StoredCall
@@ -43,6 +43,7 @@ from synod.system.version import __version__
 
 from ._edge import EdgeLink, check_service, check_state
 from ._editor import Editor
+from ._first_load import FirstLoad, LoadReport, read_instances
 from ._health import Health
 from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
 from ._instance_reports import InstanceReports, address_text
@@ -152,7 +153,7 @@ class LocalInstance:
         self._catalog = catalog
         self.tables: InstanceTables | None = None
         self._views: InstanceViews | None = None
-        """Set this before `start`. Otherwise, the first list loads the views."""
+        self._first_load: FirstLoad | None = None
         self._reports: InstanceReports | None = None
         self._health: Health | None = None
         self._editor: Editor | None = None
@@ -214,6 +215,11 @@ class LocalInstance:
         is_cut_off = cell.state != "connected" and cell.now() >= cell.lease_deadline  # a reconnect does not count
         return self.ownership.is_ready and not (is_cut_off and state is not None and state.url is None)
 
+    def why_loading(self) -> str:
+        """Return why the copy of the tables keeps this instance from being ready; empty if it does not."""
+        instances = self.ownership.directory.instances.values()
+        return "" if self._first_load is None else self._first_load.why_unready(instances)
+
     async def start(self, state: dict[str, Any]) -> None:
         """Join the service: connect, open the internal port, and wait for the first keys.
 
@@ -242,9 +248,10 @@ class LocalInstance:
             await check_environment(cell, ownership.directory.path, f"the service {self.service}")
             await ownership.agree()
             store = await self._open_state(cell)
-            if self._preloads_views():
-                await self.views().wait(self._has_other_instances)
             host = await _own_address(cell, self._host or host_variable())
+            path = ownership.directory.path
+            own = Instance(self.name, public_address=_public_address(host))
+            await self._load_views(own, LoadReport(cell, path, self.name), partial(read_instances, cell, path))
             self._port = InternalPort(self._app, host=host, port=self._internal_ports or 0, state=state)
             await self._port.open()
             peer = self._port.peer
@@ -255,6 +262,7 @@ class LocalInstance:
                 partial(probe, self.peer_client),
                 expects_others=self._expects_others(host),
             )
+            self._publish_copy()  # it may have changed since the entry was made
             if self._model_check is not None:
                 await self._model_check.publish()
             self._reports = InstanceReports(cell, ownership, self._traffic, self.contended)
@@ -288,8 +296,7 @@ class LocalInstance:
                     self.service, store, SESSION_MS / 1000, self._key_table, self._outbox(store)
                 )
                 self.stateful.reader = self._reader
-            if self._preloads_views():
-                self.views()
+            await self._load_views(Instance(self.name), None, _no_instances)
         except BaseException:
             await self.stop()
             raise
@@ -362,16 +369,27 @@ class LocalInstance:
             )
 
     def views(self) -> InstanceViews:
-        """Return the views of a service that has some. The first call starts their engine."""
+        """Return the views of a service that has some."""
         if self._views is None:
             check_view_keys(self._view_specs, self._key_table, self.service)
-            self._views = InstanceViews(self._view_engine())
+            self._views = InstanceViews(
+                self._view_specs,
+                self._view_engine,
+                has_copy=self._state_options is not None and self._state_options.url is None,
+                on_change=self._publish_copy,
+            )
         return self._views
 
-    def _preloads_views(self) -> bool:
-        """A copy of a table without indexes can wait for its first query. PostgreSQL is prepared for scripts too."""
-        is_in_database = self._state_options is not None and self._state_options.url is not None
-        return any(is_in_database or not spec.is_lazy for spec in self._view_specs)
+    async def _load_views(
+        self, own: Instance, report: LoadReport | None, find_others: Callable[[], Awaitable[list[Instance]]]
+    ) -> None:
+        if self._view_specs:
+            self._first_load = FirstLoad(self.views(), own, report, self._publish_copy)
+            await self._first_load.wait(find_others)
+
+    def _publish_copy(self) -> None:
+        if self._first_load is not None:
+            self.ownership.publish_copy(self._first_load.state, self.views().copied)
 
     def _view_engine(self) -> Views:
         options = self._state_options
@@ -382,24 +400,18 @@ class LocalInstance:
             self._view_specs, self.another_client, options, self.service, is_patient=self.stateful is None
         )
 
-    async def _has_other_instances(self) -> bool:
-        """Return whether the service has an instance, before this instance has joined."""
-        with contextlib.suppress(NoNode):
-            return bool(await self.cell.children(f"{self.ownership.directory.path}/instances"))
-        return False
-
     def _described(self, entry: Instance, host: str) -> Instance:
         """Add what operators and other instances need to know of this instance to its entry."""
-        public, state = supervisor.listening, self._state_options
-        if public is not None and ip_address(public[0]).is_unspecified:
-            public = (host, public[1])
+        state = self._state_options
+        if self._first_load is not None:
+            entry = entry._replace(copy=self._first_load.state, copied=self.views().copied)
         return entry._replace(
             link=LINK_VERSION,
             caller_hash=caller_hash(self.cell),
             standby=self.is_standby,
             version=self._version,
             synod=__version__,
-            public_address=address_text(public),
+            public_address=_public_address(host),
             started_ms=clock_here().wall_ms(),
             is_replaceable=self._fenced and state is not None and state.url is None,
             is_atomic=self.is_atomic,
@@ -625,6 +637,8 @@ class LocalInstance:
             await port.close(0.0)
         if self.tables is not None:
             self.tables.close()
+        if self._first_load is not None:
+            await self._first_load.stop()
         if self._views is not None:
             await self._views.stop()
         self.links.close()
@@ -645,6 +659,19 @@ class LocalInstance:
                 if self._ownership is not None:
                     await self._ownership.close()
                 await cell.close()
+
+
+def _public_address(host: str) -> str:
+    """Return the address of the port of `synod run` on this host; empty under another server."""
+    public = supervisor.listening
+    if public is not None and ip_address(public[0]).is_unspecified:
+        public = (host, public[1])
+    return address_text(public)
+
+
+async def _no_instances() -> list[Instance]:
+    """The instances at an edge site have no entries, and those elsewhere serve other callers."""
+    return []
 
 
 def _is_private(cell: Cell) -> bool:

@@ -178,13 +178,15 @@ class InstanceLifecycle:
 
 
 async def respond_to_health_check(lifecycle: InstanceLifecycle, send: Send) -> None:
-    """Respond with 200 if this instance can serve all keys, else with 503. The first check makes the instance join."""
+    """Respond with 200 if this instance can serve all keys and queries, else with 503. The first check makes the instance join."""
     lifecycle.begin()
     instance = lifecycle.instance
     is_ready = instance is not None and instance.is_ready and not supervisor.is_leaving
     if instance is not None and instance.ownership.is_drained and not supervisor.is_there:
         is_ready = False  # a load balancer then leaves this instance out; under `synod run`, others share its port
     body = b"ready\n" if is_ready else b"not ready\n"
+    if instance is not None and is_ready and (why := instance.why_loading()):
+        is_ready, body = False, f"not ready: {why}\n".encode()
     if instance is not None and instance.edge is not None and (why := instance.edge.why_unserved()):
         body = f"not ready: {why}\n".encode()
     await send({"type": "http.response.start", "status": 200 if is_ready else 503, "headers": []})
