@@ -7,7 +7,7 @@ from typing import Any
 
 from synod.base import UserError
 from synod.framework.conversion import DETAILS_SUFFIX, dump, load
-from synod.framework.state import EMPTY, Commit, Seen, decode, encode, origins
+from synod.framework.state import EMPTY, Commit, Seen, check_size, decode, encode, origins
 
 from ._engine import Engine
 from ._record import Record
@@ -22,6 +22,9 @@ def edited_record(schema: Schema, key: str, data: dict[str, Any]) -> bytes:
     schema.fill_ids(key, filled)
     if other := [name for name in data if filled[name] != data[name]]:
         raise UserError(f"the field {other[0]} of {key} must be the ID in that key. Correct it, or leave it out.")
+    if completed := schema.load_completed(key, encode(key, filled)):
+        check_size(key, len(completed[0]))
+        return completed[0]
     record = Record(schema, key, Seen(EMPTY))
     record.put(load(filled, schema.model))
     saved, form = decode(state := record.change() or EMPTY), dump(record.value)

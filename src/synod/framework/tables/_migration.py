@@ -190,7 +190,8 @@ class Migration:
                     f"the function has changed or left out the ID of {key}. This batch was not saved. Change the dict in "
                     "place and return None, or return the whole record. To delete the record, call data.clear()."
                 )
-            load(decode(after := encode(key, form)), schema.model)
+            if (completed := schema.load_completed(key, after := encode(key, form))) is None:
+                load(decode(after), schema.model)
         except Mismatch as cause:
             raise StateMismatch(
                 f"the record {key} still does not fit {schema.name}: {cause}. This batch was not saved. Make the "
@@ -201,4 +202,4 @@ class Migration:
                 raise UserError(
                     f"the function has changed {key} through both its dict and its table. Use only the dict."
                 )
-            record.rewrite(edited_record(schema, key, decode(after)))
+            record.rewrite(completed[0] if completed else edited_record(schema, key, decode(after)))

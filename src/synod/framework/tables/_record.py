@@ -138,16 +138,24 @@ class Record:
 
     def rewrite(self, state: bytes) -> None:
         """Replace the stored fields by those of a state that fits, in the model's form."""
-        self._view = self._view_of(state)
-        self.value = self._view.value
-        self._view.replace(self.value)
+        if exact := self.schema.load_exact(self.key, state):
+            self.value, self._view, self._ids = exact[0], None, None  # nothing of `_base` is kept
+        else:
+            self._view = self._view_of(state)
+            self.value = self._view.value
+            self._view.replace(self.value)
         self._is_rewritten = True
 
     def rewrite_as_shown(self) -> None:
         """Store what the model shows, unless that is stored already. Raise `StateMismatch` if the record does not fit."""
+        if self.exists and (completed := self.schema.load_completed(self.key, self._base)):
+            state, added = completed
+            if added:
+                self.rewrite(state)
+            return
         self.get()
-        if self._view is not None and (state := self._view.fork().as_shown()) is not None:
-            self.rewrite(state)
+        if self._view is not None and (shown := self._view.fork().as_shown()) is not None:
+            self.rewrite(shown)
 
     def delete(self) -> None:
         if self._shared is not None:

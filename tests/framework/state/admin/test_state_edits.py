@@ -21,6 +21,7 @@ from framework.state.state_stores import few_shards, needing, options, zookeeper
 from framework.tables.library_world import Library, Member, in_both, in_cell, library, rival
 from synod.base import BadVersion, NoAuth
 from synod.formats.state import EditOutcome, EditRequest, KeyEdit, digest_of
+from synod.framework.service.owned_keys.transactions import Borrower
 from synod.framework.state.admin import EditTaker, _handoff, submit_edit
 from synod.framework.state.location import Locator
 from synod.wire import ACL, PERM_ADMIN, PERM_ALL, PERM_READ
@@ -283,3 +284,22 @@ async def test_an_unknown_outcome_is_reported_as_such(cell, monkeypatch, fault):
             await submit_edit(cell, "shop", [edit("/items/a", {}, {"n": 1})], by="ann")
         task.cancel()
     assert "Nothing was changed" not in str(unknown.value)
+
+
+@in_cell
+@pytest.mark.parametrize("template", ["/users/{id}", "/{kind}/{id}"])
+async def test_only_a_record_that_a_function_can_hold_is_borrowed(cell, options, monkeypatch, template):
+    """A loan is a request to the key's owner, and an import would make one for each record."""
+    library, borrowed, borrow = Library(), [], Borrower.borrow
+    users = library.app.table("/users/{id}", User)
+    monkeypatch.setattr(Borrower, "borrow", lambda self, key, *rest: borrowed.append(key) or borrow(self, key, *rest))
+
+    @library.app.writes(key=template)
+    async def touch(id: int, kind: str = "users") -> None: ...  # noqa: A002 -- the field's name
+
+    async with library.app:
+        await submit_edit(cell, "library", [edit("/loans/a/1", {}, None)], by="ann")
+        await submit_edit(cell, "library", [edit("/loans/a/2", {}, {"notes": ["x"]})], by="ann")
+        await submit_edit(cell, "library", [edit("/users/1", {}, {"email": "a"})], by="ann")
+        assert (await library.loans.count(), await users.count()) == (1, 1)
+    assert borrowed == ["/users/1"]

@@ -61,7 +61,7 @@ _SPELLINGS: Final[dict[str, Callable[[str], object]]] = {
 def changed_values(table: Schema, key: str, state: bytes) -> str | None:
     """Describe the fields that show another value than queries see. None also for a record that cannot be loaded."""
     try:
-        if table.load_exact(key, state) is not None:
+        if (completed := table.load_completed(key, state)) and _are_defaults(table, completed[1]):
             return None
         stored = decode(table.with_ids(key, state))
         value = load(stored, table.model)
@@ -81,6 +81,12 @@ def changed_values(table: Schema, key: str, state: bytes) -> str | None:
         for place in places[:_FIELDS_SHOWN]
     }
     return "; ".join(f"{name} shows another value {reason}" for name, reason in reasons.items()) or None
+
+
+def _are_defaults(table: Schema, added: dict[str, Any]) -> bool:
+    """Return whether the fields that a record lacks show what queries use for them."""
+    columns = table.spec.columns.values()
+    return all(any(one.names[0] == name and one.default == item for one in columns) for name, item in added.items())
 
 
 def _changed_places(table: Schema, stored: dict[str, Any], value: object) -> list[_Place]:

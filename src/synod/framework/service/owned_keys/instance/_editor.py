@@ -2,6 +2,7 @@
 
 An edit is a transaction without a handler. It borrows its keys from their owners, compares them with what the operator has seen,
 and commits. So it waits for the requests of those keys, ends their pipelines, and is safe for the reasons in `transactions`.
+A record that only its table writes needs no loan, which would cost a request to its owner: it is committed like any other record.
 """
 
 from __future__ import annotations
@@ -11,15 +12,16 @@ import contextlib
 import json
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
 from contextvars import Context
 from typing import Final
 
 from synod.base import BadVersion, NotApplied, UserError, counted, printable
-from synod.formats.state import EditOutcome, EditRequest, KeyEdit, ModelSchema, digest_of
+from synod.formats.state import EditOutcome, EditRequest, KeyEdit, ModelSchema, digest_of, pattern_of
 from synod.framework.conversion import Mismatch, load
 from synod.framework.service.owned_keys.transactions import Borrower, HeldKeys
-from synod.framework.service.routes import Keyed, spell_key
+from synod.framework.service.routes import Keyed, Spelling, spell_key, stored_shape
 from synod.framework.state import EMPTY, Collision, Commit, Seen, StoredEntry, decode
 from synod.framework.state.admin import APPLY_S, EditTaker, distinct_warnings, parse_state, review_members
 from synod.framework.state.location import LocatedStore
@@ -66,7 +68,8 @@ class Editor:
 
     async def _apply(self, request: EditRequest) -> EditOutcome:
         edits = {edit.key: edit for edit in sorted(request.edits, key=lambda edit: edit.key)}  # the order of loans
-        states = {key: self._checked_state(edit) for key, edit in edits.items()}
+        spellings = self._borrower.table.spellings()
+        states = {key: self._checked_state(edit, spellings) for key, edit in edits.items()}
         if request.is_comparison:
             found = zip(
                 edits.values(), await self._store.committer.backend.read([*edits], is_current=True), strict=True
@@ -89,13 +92,13 @@ class Editor:
                     )
         return outcome
 
-    def _checked_state(self, edit: KeyEdit) -> bytes:
+    def _checked_state(self, edit: KeyEdit, spellings: Sequence[Spelling]) -> bytes:
         """Return what to store, or raise `UserError`."""
         key, model = edit.key, ""
         if edit.state is None:
             return EMPTY
         state = parse_state(edit.state, f"the state of {key}")
-        if edit.seen == digest_of(EMPTY) and (spelled := spell_key(self._borrower.table.spellings(), key)) != key:
+        if edit.seen == digest_of(EMPTY) and (spelled := spell_key(spellings, key)) != key:
             raise UserError(f"no request would find {key}, because the service spells that key {spelled}.")
         try:
             if (schema := self._schema_of(key)) is not None:
@@ -117,9 +120,11 @@ class Editor:
         held, is_settled, committer = HeldKeys(self._borrower, "", (), APPLY_S, {}), True, self._store.committer
         try:
             await self._store.join()
-            if is_check:
+            if is_check or not self._needs_loans(edits):
                 found = await committer.backend.read([*edits], is_current=True) if edits else []
-                commit = Commit(dict(zip(edits, found, strict=True)), {key: Seen(states[key]) for key in edits})
+                reads = dict(zip(edits, found, strict=True))
+                written = [key for key in edits if not states[key] == reads[key].state == EMPTY]
+                commit = Commit(reads, {key: Seen(states[key]) for key in written})
             else:
                 borrowed = [(await held.use(key, Keyed(), may_restart=False), states[key]) for key in edits]
                 commit = StoredEntry(committer, "", None, None).commit_of(None, None, (), borrowed)
@@ -143,6 +148,15 @@ class Editor:
             return EditOutcome(warning="\n".join(distinct_warnings(warnings)), claims=claims)
         finally:
             held.release(is_settled=is_settled)
+
+    def _needs_loans(self, keys: Iterable[str]) -> bool:
+        """Return whether a route or a function can hold one of these keys. Each table has one rule of its own."""
+        rules = Counter(stored_shape(rule.key) for rule in self._borrower.table.rules if rule.has_state)
+        patterns = [(pattern_of([shape]), count) for shape, count in rules.items()]
+        return any(
+            self._schema_of(key) is None or sum(count for pattern, count in patterns if pattern.fullmatch(key)) > 1
+            for key in keys
+        )
 
     def _is_same(self, edit: KeyEdit, state: bytes, stored: bytes) -> bool:
         """A generated default, such as the present time, differs at each import, so it is not compared."""
