@@ -5,6 +5,7 @@
 import hashlib
 from decimal import Decimal
 from typing import Annotated, Literal
+from uuid import uuid4
 
 import pydantic
 import pytest
@@ -158,3 +159,49 @@ class Tag:
 )
 def test_only_validators_that_respell_a_value_apply(model, name, given, meant):
     assert field_value(model, name, given, is_item=name == "pair") == meant
+
+
+class Lossy(BaseModel):
+    name: Annotated[str, AfterValidator(lambda name: "".join(filter(str.isalpha, name)) or "untitled")]
+    email: Annotated[str, AfterValidator(str.strip)] = ""
+    phone: Annotated[str, AfterValidator(lambda phone: "".join(filter(str.isdigit, phone)))] = ""
+    role: Annotated[str, AfterValidator(lambda role: "admin" if role.lower() == "admin" else "member")] = "member"
+    public: Annotated[bool, BeforeValidator(lambda given: given in (True, "on"))] = False
+    tags: Annotated[list[str], AfterValidator(lambda tags: [tag for tag in tags if tag == "vip"] or ["new"])] = ["new"]
+
+
+@in_cell
+async def test_the_fallback_of_a_validator_matches_no_record(options):
+    release = Release(Lossy, options)
+    async with release.app.connect():
+        await release.add(Lossy(name="?"))
+        for filters in (
+            {"email": " "},
+            {"phone": "nobody"},
+            {"role": "owner"},
+            {"public": "true"},
+            {"tags__contains": "x"},
+        ):
+            assert await release.names(**filters) == [], filters
+        assert await release.members.get("123") is None
+        assert await release.names(role="MEMBER", public="false") == ["untitled"]
+
+
+def decoded(text):
+    return text.rpartition(":")[2]
+
+
+class Encoded(Before):
+    email: Annotated[str, BeforeValidator(decoded), pydantic.PlainSerializer(lambda text: f"v1:{text}")]
+    salted: Annotated[str, BeforeValidator(decoded), pydantic.PlainSerializer(lambda text: f"{uuid4()}:{text}")] = "a"
+
+
+@in_cell
+async def test_a_text_that_is_stored_encoded_is_found_or_gets_a_warning(options, caplog):
+    release = Release(Encoded, options)
+    async with release.app.connect():
+        await release.add(Encoded(name="ann", email="a@x"))
+        assert await release.names(email="a@x") == ["ann"]
+        assert "filters and unique= miss it" not in caplog.text
+        await release.names(salted="a")
+        assert "Encoded.salted is encoded differently at each save" in caplog.text

@@ -40,7 +40,7 @@ def _finding(row: Document) -> Finding:
             f"{name}:{template}:{row['model']}",
             ["Records of {0} in {1} load with other values than are stored", template, name],
             [
-                ["In the record {0}, {1}", row["key"][:200], row["reason"]],
+                ["In the record {0}, {1}.", row["key"][:200], row["reason"]],
                 ["Queries and unique values can miss such records."],
             ],
             [

@@ -7,9 +7,10 @@
     decodes bytes, as that of `Base64Bytes` does       the value stays as it is
     rejects the value                                  the value stays as it is
     changes its own result again, as a hash does       the value stays as it is
-    returns None                                       the value stays as it is
+    returns None, or what it returns for nonsense      the value stays as it is
 
-The last row keeps a search for an empty token from finding every record that has no token.
+The last row keeps a search for a blank token from finding every record that has no token. It also covers a fallback, such as the
+role "member" for any unknown role.
 """
 
 # ruff: noqa: ANN401 -- a value can have any type
@@ -23,11 +24,14 @@ import json
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from ._dump import dump
+from ._dump import Record, dump, serialize_field
 from ._fields import alternatives, stored_fields
 from ._load import load
+from ._round_trip import fields_with_serializers
+from ._warnings import warn_once
 
 _TEXT_OPTIONS: Final = ("to_lower", "to_upper", "strip_whitespace")
+_NONSENSE: Final = ("", "\ue000")  # a character for private use, which is neither a letter nor a digit
 _NOT_SCHEMAS: Final = ("default", "metadata", "serialization", "expected", "members")
 
 
@@ -38,16 +42,46 @@ def field_value(model: type, name: str, given: object, *, is_item: bool = False)
     """
     if given is None or (convert := _converter(model, name)) is None:
         return given
-
-    def converted(value: object) -> object:
-        [result] = convert([value]) if is_item else [convert(value)]
-        return result
-
     with contextlib.suppress(Exception):  # a validator may raise anything
-        value = converted(copy.copy(given))
-        if (form := dump(value)) not in (None, dump(given)) and dump(converted(json.loads(json.dumps(form)))) == form:
+        form = dump(value := _converted(convert, copy.copy(given), is_item=is_item))
+        is_respelled = str(form).lower() == str(given).strip().lower() != ""
+        is_fallback = form in _fallbacks(model, name, is_item=is_item) and not is_respelled
+        is_stable = dump(_converted(convert, json.loads(json.dumps(form)), is_item=is_item)) == form
+        if form != dump(given) and is_stable and not is_fallback:
             return value
     return given
+
+
+def encoded_text(model: Any, name: str, value: object) -> str | None:
+    """Return the text that a field stores for a text, if its serializer encodes that and its validator decodes it again."""
+    if type(value) is not str or name not in [field for _, field in fields_with_serializers(model)]:
+        return None
+    with contextlib.suppress(Exception):  # the same for a serializer
+        record, convert = Record(model.model_construct(**{name: value})), _converter(model, name)
+        serialize_field(record, "first", name)
+        serialize_field(record, "second", name)
+        if convert is not None and type(text := record["first"]) is str and text != value and convert(text) == value:
+            if text != record["second"]:
+                cure = "Store a hash of the value in a field of its own, and use that"
+                warn_once(model, name, f"is encoded differently at each save, so filters and unique= miss it. {cure}")
+            return text
+    return None
+
+
+def _converted(convert: Callable[[Any], Any], value: object, *, is_item: bool) -> object:
+    [result] = convert([value]) if is_item else [convert(value)]
+    return result
+
+
+@functools.lru_cache(maxsize=4096)
+def _fallbacks(model: type, name: str, *, is_item: bool) -> list[object]:
+    """Return the JSON forms that a field gives to values which mean nothing."""
+    convert, forms = _converter(model, name), list[object]([None])
+    assert convert is not None
+    for nonsense in _NONSENSE:
+        with contextlib.suppress(Exception):
+            forms.append(dump(_converted(convert, nonsense, is_item=is_item)))
+    return forms
 
 
 @functools.lru_cache(maxsize=4096)  # more fields than an application has

@@ -202,11 +202,13 @@ class Record:
         """
         if self.value is None:  # a request has changed its own key through `synod.state()`
             return state
-        view = self._view_of(state)
+        loaded = self.schema.load(self.key, state)
         for name in attribute_names(type(self.value)):
-            if isinstance(item := getattr(view.value, name, ()), _SCALARS) and item != getattr(self.value, name, ()):
+            if isinstance(item := getattr(loaded, name, ()), _SCALARS) and item != getattr(self.value, name, ()):
                 object.__setattr__(self.value, name, item)
-        return view.as_shown() or state
+        if dump(loaded) == decode(state):  # the usual case, which needs no view
+            return state
+        return self._view_of(state).as_shown() or state
 
     def showed(self, claim: Claim) -> bool:
         """Return whether the record had a unique value when it was loaded, even if it was stored in another spelling."""
