@@ -64,6 +64,7 @@ class _Unread:
     Attributes:
         backlog: None until the keys are listed.
         total: the number of keys in that listing.
+        hot: the keys that each pass repeats, until the view is whole.
         is_whole: whether the latest round has left the view at a moment between two commits.
     """
 
@@ -71,6 +72,7 @@ class _Unread:
         self.backlog: dict[str, None] | None = None
         self.due: dict[str, None] = {}
         self.total = 0
+        self.hot: list[str] = []
         self.is_whole = False
 
     @property
@@ -277,7 +279,7 @@ class CopyFeed(Generic[View]):
     async def _read_whole(self, view: View, unread: _Unread) -> AsyncGenerator[Page]:
         """Read the due keys of a view, and those that are written meanwhile, until the view is whole, or give up."""
         self._note_due(self._marks.take_all())
-        is_whole, repeated, give_up_at = not unread.due, list[str](), 0.0
+        is_whole, give_up_at = not unread.due, 0.0
         for number in range(_PASSES_MAX):
             if is_whole or (number > 1 and self._clock() > give_up_at):
                 break
@@ -285,8 +287,8 @@ class CopyFeed(Generic[View]):
             *first_pages, last_page = pages_of(stale)
             for keys in first_pages:
                 yield await self._marks.read(keys)
-            repeated = [*dict.fromkeys((*last_page, *repeated))][:PAGE_ROWS]
-            page = await self._marks.read(repeated)
+            unread.hot = [*dict.fromkeys((*last_page, *unread.hot))][:PAGE_ROWS]
+            page = await self._marks.read(unread.hot)
             self._note_due(marked := self._marks.take_early())
             written = dict.fromkeys(filter(view.pattern.fullmatch, marked))
             if number and written.keys().isdisjoint(stale):
@@ -298,4 +300,6 @@ class CopyFeed(Generic[View]):
                 unread.due = {key: None for key in written if key not in simultaneous}
                 is_whole = not unread.due
             give_up_at = give_up_at or self._clock() + _PASSES_S
+        if is_whole:
+            unread.hot = []
         unread.is_whole = is_whole and not self._marks.has_gap  # without a watch, a write leaves no event
