@@ -23,7 +23,7 @@ the last instance stops accepting them, while requests are still in flight. Othe
 process serves.
 
 An instance that is started beside a serving one accepts requests only once it has loaded its tables, and fails if that load
-stalls. See `_first_load` in the service's package.
+stalls.
 
 A rolling restart can begin while an earlier one is still draining. The lines `all instances were restarted` and
 `the restart failed` always refer to the latest restart. If draining instances occupy every internal port, the restart
