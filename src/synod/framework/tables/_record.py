@@ -203,7 +203,7 @@ class Record:
         if self.value is None:  # a request has changed its own key through `synod.state()`
             return state
         loaded = self.schema.load(self.key, state)
-        for name in attribute_names(type(self.value)):
+        for name in attribute_names(self.value.__class__):
             if isinstance(item := getattr(loaded, name, ()), _SCALARS) and item != getattr(self.value, name, ()):
                 object.__setattr__(self.value, name, item)
         if dump(loaded) == decode(state):  # the usual case, which needs no view

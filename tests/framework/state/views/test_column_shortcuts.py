@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from framework.state.views.test_view_spellings import SPELLINGS
+from framework.state.views.stored_spellings import SPELLINGS
 from framework.state.views.view_values import UNPARSABLE, VALID
 from synod.framework.state.views import _limits
 from synod.framework.state.views._column_shortcuts import SHORTCUTS, column_values

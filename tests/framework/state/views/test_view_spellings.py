@@ -13,46 +13,13 @@ import pytest
 
 import synod
 from framework.state.state_databases import server, sql, url
+from framework.state.views.stored_spellings import SPELLINGS
 from synod.framework.state import BadQuery
 from synod.framework.state._encoding import to_text
 from synod.framework.state.location import read_schemas
 from synod.framework.state.views import TableSpec
 from synod.framework.state.views._view_postgres_sql import CREATE_FUNCTIONS, expression_of
 
-ID = "12345678-1234-5678-1234-56781234ABCD"
-NUMBERS = [5, " 5 ", "+5", "1_000", "5.00", "005", "-0", "\u00a07\n", 1e18, -3.0]
-SPELLINGS = {
-    "number": (int, [*NUMBERS, True, False]),
-    "weight": (float, [*NUMBERS, ".5", "5.", "1E5", "-1_0.25e-1", True]),
-    "price": (Decimal, [*NUMBERS, ".5", "5."]),
-    "is_new": (bool, [True, "Yes", "ON", "t", "y", "1", 1, 1.0, "TRUE", False, 0, -0.0, "n", "OFF", "f", "no"]),
-    "owner": (UUID, [ID, ID.lower(), ID.replace("-", ""), f"{{{ID}}}", f"urn:uuid:{ID}", str(UUID(int=1))]),
-    "at": (
-        dt.datetime,
-        [
-            *("2030-01-01T10:00:01.4417230Z", "2030-01-01T10:00:12.083412577Z", "2030-01-01t10:00z", "2030-01-01"),
-            *("2030-01-01_10:00:00,9999999+0530", "2030-01-01 10:00\u221205:00", "2030-01-01T10:00:00-00:00"),
-            *("2030-01-01T10:00:03Z", "2030-01-01T10:00:04.000Z", "2030-01-01T10:00:05.012Z"),
-            *(0, -1.25, "1700000000", 1700000000.1234567, 20_000_000_000, 20_000_000_001, 1700000000123, "1.5e3"),
-            *(253402300799999, -62135596800000, "-20000000001.25"),
-        ],
-    ),
-    "day": (dt.date, ["2030-01-01", "2030-01-01T00:00:00+05:00", "2030-01-02 00:00z", 86400, "86400000000"]),
-    "opens": (
-        dt.time,
-        ["10:00", "10:00:07", "10:00:00,5z", "10:00:00.1234567+0530", "10:00-00:00", "09:00:00.000", 3600.5],
-    ),
-    "takes": (
-        dt.timedelta,
-        [
-            *(90, 0.5, "PT1H", "P1Y2M3W4DT5H6M7.5S", "-P1D", "+P1,5D", "PT0.0000015S", "1 day, 10:00:00", "1d"),
-            *("2 DAYS", "-1 day, 23:00:00", "10:00", "100:00:00", "1:00:00.1234567"),
-        ],
-    ),
-    "codes": (list[int], [[], NUMBERS]),
-    "owners": (list[UUID], [[ID, ID.replace("-", "")]]),
-    "flags": (list[bool], [["yes"], [0]]),
-}
 Thing = pydantic.create_model(
     "Thing", id=(int, ...), **{name: (kind | None, None) for name, (kind, _) in SPELLINGS.items()}
 )
