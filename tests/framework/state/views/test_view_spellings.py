@@ -5,8 +5,7 @@
 import datetime as dt
 import json
 import random
-from decimal import Decimal
-from uuid import UUID, uuid4
+from uuid import uuid4
 
 import pydantic
 import pytest
