@@ -85,7 +85,14 @@ def published(synod_cell):
     """Return what an instance has published about its tables. A changed digest would count as a changed model."""
     cell = synod_cell.connect_blocking()
     found = {name: json.loads(cell.get(f"/state/bank/{name}")[0]) for name in ("schemas", "lifetimes", "shapes")}
-    return found | {"schemas": found["schemas"]["models"]}
+    models = found["schemas"]["models"]
+    for model in models:  # 0.7.0 has added the first two members, and no longer publishes the class's documentation
+        assert model.pop("changed", None) is None
+        model["schema"].pop("x-version", None)
+        for schema in (model["schema"], *model["schema"].get("$defs", {}).values()):
+            schema.pop("title", None)
+            schema.pop("description", None)
+    return found | {"schemas": models}
 
 
 @pytest.mark.parametrize(("store", "first", "second"), DEPLOYS)
