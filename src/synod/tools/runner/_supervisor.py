@@ -375,7 +375,7 @@ class Supervisor:
         self.restart_wanted.set()
         failure = await result
         # An instance that had no predecessor, as with --reload, accepts requests while it loads.
-        while failure is None and any(each.load and not each.load.is_stalled for each in self._serving()):  # noqa: ASYNC110
+        while failure is None and any(each.load and not each.load.is_stalled for each in self._serving()):  # noqa: ASYNC110 -- a load can finish, stall or end with its instance
             await asyncio.sleep(LOAD_POLL_S)
         return failure
 

@@ -115,7 +115,7 @@ async def wait_for_health(client, status):
 
 async def wait_for_entries(cell, condition):
     async with asyncio.timeout(PATIENCE_S / 4), synod.connect(cell.hosts) as client:
-        while not condition(await _first_load.read_instances(client, "/shards/shop")):  # noqa: ASYNC110
+        while not condition(await _first_load.read_instances(client, "/shards/shop")):  # noqa: ASYNC110 -- it polls the cell
             await asyncio.sleep(0.01)
 
 
