@@ -31,11 +31,11 @@ class Links:
     """The links of one system; a context manager that runs them in a thread.
 
     Args:
-        round_trip_s: of each long link.
+        round_trip_s: of each long link. A change of the attribute applies to the data that is sent after it.
     """
 
     def __init__(self, round_trip_s: float) -> None:
-        self._delay_s = round_trip_s / 2
+        self.round_trip_s = round_trip_s
         self._servers: list[asyncio.Server] = []
         self._is_up = asyncio.Event()
         self._is_up.set()
@@ -101,15 +101,18 @@ class Links:
     ) -> None:
         """Forward one direction in order. Empty data in the queue stands for the end of the connection."""
         under_way: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue()
-        delay_s = self._delay_s if is_long else 0.0
+
+        def delay_s() -> float:
+            return self.round_trip_s / 2 if is_long else 0.0
+
         if first:
-            under_way.put_nowait((self._loop.time() + delay_s, first))
+            under_way.put_nowait((self._loop.time() + delay_s(), first))
 
         async def take() -> None:
             with contextlib.suppress(OSError):
                 while data := await source.read(RECEIVE_BYTES):
-                    under_way.put_nowait((self._loop.time() + delay_s, data))
-            under_way.put_nowait((self._loop.time() + delay_s, b""))
+                    under_way.put_nowait((self._loop.time() + delay_s(), data))
+            under_way.put_nowait((self._loop.time() + delay_s(), b""))
 
         async def deliver() -> None:
             while True:
@@ -117,7 +120,7 @@ class Links:
                 await asyncio.sleep(due - self._loop.time())
                 if is_long and not self._is_up.is_set():
                     await self._is_up.wait()
-                    await asyncio.sleep(delay_s)
+                    await asyncio.sleep(delay_s())
                 if not data or target.is_closing():
                     target.close()
                     return
