@@ -2,12 +2,14 @@
 
 # ruff: noqa: F401, F811 -- imported fixtures
 
+from types import SimpleNamespace
+
 import pytest
 
 import synod
 from framework.state.postgres.postgres_world import HUNDRED, ONE, TWO, opened, proxy
 from framework.state.state_databases import server, url
-from synod.framework.state import EMPTY, Conflict, Plan, Seen, guard_of
+from synod.framework.state import EMPTY, Conflict, Plan, Proof, Seen, guard_of
 from synod.framework.state.location import Locator, StateOptions, open_store
 
 KEY, OTHER = "/seats/1", "/seats/2"
@@ -20,8 +22,12 @@ async def backend_of(opened, **options):
 
 
 async def plan_for(backend, key, state, guards=()):
+    """Return a write that depends on queries of some tables, which only their guards vouch for."""
     [seen] = await backend.read([key])
-    return Plan({key: seen}, {key: Seen(state)}, await backend.guards(guards), [], [], [], set())
+    searches = [SimpleNamespace(guard=guard, proof=Proof(guard, may_expire=False)) for guard in guards]
+    for search in searches:
+        search.proof.versions = await backend.guards([search.guard])
+    return Plan({key: seen}, {key: Seen(state)}, searches, [], [], [], set())
 
 
 async def state_of(backend, key):

@@ -312,9 +312,9 @@ async def test_an_instance_without_tables_advances_the_guards_once_there_are_tab
     await put(store, a=ONE)
     entry = await store.load("a", OWNER, None)
     async with opened(options, synod_cell, has_tables=True) as with_tables:
-        before = await with_tables.committer.backend.guards([guard_of("a")])
+        before = await with_tables.committer.backend.queries.versions([guard_of("a")])
         await entry.save(TWO, None)
-        assert await with_tables.committer.backend.guards([guard_of("a")]) != before
+        assert await with_tables.committer.backend.queries.versions([guard_of("a")]) != before
 
 
 @in_znodes

@@ -66,6 +66,8 @@ class _Unread:
         total: the number of keys in that listing.
         hot: the keys that each pass repeats, until the view is whole.
         is_whole: whether the latest round has left the view at a moment between two commits.
+        zxid: the copy has every write to the view up to this one.
+        has_lifetimes: whether it has ever had a key with a lifetime.
     """
 
     def __init__(self) -> None:
@@ -73,7 +75,8 @@ class _Unread:
         self.due: dict[str, None] = {}
         self.total = 0
         self.hot: list[str] = []
-        self.is_whole = False
+        self.is_whole = self.has_lifetimes = False
+        self.zxid = -1
 
     @property
     def is_loading(self) -> bool:
@@ -115,7 +118,7 @@ class CopyFeed(Generic[View]):
         self._rounds = Rounds[_Barrier](name)
         store = self._location.store
         assert isinstance(store, CellStore)
-        self._marks = Marks(store, connect, self._is_followed, self._all_keys, self._rounds.wake)
+        self._marks = Marks(store, connect, self._is_followed, self._all_keys, self._rounds.wake, self._note_lifetime)
 
     async def batches(self, rest_s: float) -> AsyncGenerator[tuple[View, Page]]:
         """Yield a view, and some of its keys with their states. A state may be the one that the consumer has.
@@ -166,6 +169,20 @@ class CopyFeed(Generic[View]):
         """Return whether a view is followed, and not all of its listed keys were read."""
         return view in self._views and self._views[view].is_loading
 
+    def has(self, view: View, zxid: int) -> bool:
+        """Return whether the consumer has every write to a view up to a zxid, and no expiry can be missing."""
+        unread = self._views.get(view)
+        return unread is not None and zxid <= unread.zxid and not unread.has_lifetimes
+
+    def has_lifetimes(self, view: View) -> bool:
+        """Return whether a followed view has ever had a key with a lifetime."""
+        return self._views[view].has_lifetimes
+
+    def _note_lifetime(self, key: str) -> None:
+        for view, unread in self._views.items():
+            if not unread.has_lifetimes and view.pattern.fullmatch(key):
+                unread.has_lifetimes = True
+
     def counts(self) -> tuple[int, int]:
         """Return how many of the listed keys were read, and how many there are."""
         total = sum(unread.total for unread in self._views.values())
@@ -195,7 +212,7 @@ class CopyFeed(Generic[View]):
             if keys is None:
                 await self._location.begin_scan()
                 for unread in self._views.values():
-                    unread.backlog, unread.total = None, 0
+                    unread.backlog, unread.total, unread.zxid = None, 0, -1
             else:
                 self._note_due(keys)
             async with contextlib.aclosing(self._read_views(barriers)) as batches:
@@ -204,6 +221,9 @@ class CopyFeed(Generic[View]):
                         await self._location.confirm_deletions()
                     if page:
                         yield view, page
+        for unread in self._views.values():
+            if not unread.is_loading and not unread.due:
+                unread.zxid = self._marks.zxid
         await self._location.check_if_due()
 
     def _note_due(self, keys: Iterable[str]) -> None:

@@ -12,6 +12,7 @@ its queries on a state in PostgreSQL    `_view_postgres`, `_view_postgres_sql`
 the spellings that a model loads        `_spellings`
 a table's columns and IDs               `_table_spec`
 a table's query, in Python and in SQL   `_selection`, `_selection_sql`
+the guards of its indexed values        `_value_guards`
 """
 
 from __future__ import annotations
@@ -23,18 +24,21 @@ from ._selection_sql import count, duplicates, select
 from ._spellings import respell
 from ._table_spec import TableSpec, escape_id
 from ._unique_values import Claim, unique_claims
+from ._value_guards import IndexedTable, ValueGuards
 from ._view_postgres import PostgresViews
 from ._view_query import LoadProgress, Query, Views, ViewSpec, cursor_of
 from ._view_sqlite import SqliteViews
 
 __all__ = [
     "Claim",
+    "IndexedTable",
     "LoadProgress",
     "PostgresViews",
     "Query",
     "Selection",
     "SqliteViews",
     "TableSpec",
+    "ValueGuards",
     "ViewSpec",
     "Views",
     "count",
