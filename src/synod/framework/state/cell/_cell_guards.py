@@ -26,6 +26,7 @@ from typing import Final, NamedTuple
 from synod.base import NodeExists, NoNode, SynodError
 from synod.framework.state import (
     GUARDS,
+    VALUE_GUARDS,
     Backend,
     Conflict,
     Fence,
@@ -57,6 +58,9 @@ NARROW_MAX: Final = 256
 
 _BLOCK: Final = 64
 """So many narrow guards have one parent. Their names are stored, so this must never change."""
+
+_LAZY_BLOCKS: Final = 16
+"""Once so many blocks of value guards exist, the rest are created together. A small service or a test never needs all."""
 
 _LISTING_S: Final = 1.0
 _MIXED_WARNING_S: Final = 600.0
@@ -211,7 +215,10 @@ class CellGuards:
             self._directories.update(await self._cell.children(self.root, timeout=REQUEST_S))
         except NoNode:
             await self._cell.ensure_path(self.root, timeout=REQUEST_S)
-        missing = {*map(_directory_of, guards)} - self._directories
+        wanted, blocks = {*map(_directory_of, guards)}, {*map(_directory_of, VALUE_GUARDS[::_BLOCK])}
+        if len(blocks & self._directories) >= _LAZY_BLOCKS:
+            wanted |= blocks
+        missing = wanted - self._directories
         for error in await asyncio.gather(*map(self._create_directory, sorted(missing)), return_exceptions=True):
             if error is not None:
                 raise error

@@ -14,14 +14,11 @@ from typing import Any, Final, NamedTuple
 
 import xxhash
 
-from synod.framework.state import EMPTY, GUARDS, Search, decode, guard_of
+from synod.framework.state import EMPTY, GUARDS, VALUE_GUARDS, Search, decode, guard_of
 from synod.system.version import __version__
 
 from ._columns import column_value
 from ._table_spec import TableSpec
-
-VALUE_GUARDS: Final = 4096
-"""All tables share them. Their numbers follow the `GUARDS`, and as many guards for all narrow writes to a table."""
 
 _VALUES_MAX: Final = 32
 """A query with more combinations of values depends on its whole table."""
@@ -117,7 +114,7 @@ def _guards(spec: TableSpec, prefix: _Prefix, values: Mapping[str, Collection[ob
     """Yield the guard of each combination of values."""
     for texts in itertools.product(*[map(_text, values[name]) for name in prefix]):
         encoded = "\0".join((spec.shape, *prefix, *texts)).encode("utf-8", "surrogatepass")
-        yield 2 * GUARDS + xxhash.xxh32_intdigest(encoded) % VALUE_GUARDS
+        yield VALUE_GUARDS[xxhash.xxh32_intdigest(encoded) % len(VALUE_GUARDS)]
 
 
 def _text(value: Any) -> str:  # noqa: ANN401 -- text or a number
