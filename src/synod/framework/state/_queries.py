@@ -7,7 +7,7 @@ prove a result by guards, with the functions at the end of this module.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Hashable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from synod.base import NotApplied
@@ -62,6 +62,11 @@ class Proof:
     def guards(self) -> tuple[int, ...]:
         """The guards that the commit checks. A write that replaces an expired record cannot know its values."""
         return self.table_guards if self._is_wide or self.may_expire else self.value_guards or self.table_guards
+
+    @property
+    def kind(self) -> Hashable:
+        """Is equal for queries whose proofs the same writes would void, if none was widened."""
+        return self.value_guards or self.table_guards
 
     def widen(self) -> None:
         """Depend on all writes to the table, and on no write to another table."""

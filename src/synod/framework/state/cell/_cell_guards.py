@@ -19,7 +19,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import math
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -94,7 +93,8 @@ class CellGuards:
         self._directories: set[str] = set()  # the names below `root` that are known to exist
         self._alike: tuple[Member, int] | None = None  # a version of `clients` at which all had this signature
         self._announced: set[int] = set()  # the guards of tables that this process has advanced since that listing
-        self._list_at, self._warn_at = 0.0, math.inf
+        self._is_mixed = False  # whether the latest listing had another signature
+        self._list_at = self._warn_at = 0.0
 
     def path_of(self, guard: int) -> str:
         """Return the znode of a guard."""
@@ -119,6 +119,8 @@ class CellGuards:
         proof = search.proof
         if (narrowing := self._membership.narrowing) is not None:
             proof.table_guards, proof.value_guards = narrowing.of_query(search)
+        if self._is_mixed:  # every write voids the proof anyway, so all queries of a table are crowded together
+            proof.value_guards = ()
         if not proof.may_expire:
             guards = [*{*proof.table_guards, *proof.value_guards}]  # both, in case that the proof is widened
             member, found = await self._read_guards(guards, is_current=False)
@@ -190,9 +192,9 @@ class CellGuards:
         own = f"{WITH_TABLES}{signature}."
         others = [name for name in names if name.startswith(WITH_TABLES) and not name.startswith(own)]
         if not others:
-            self._alike, self._warn_at = (member, stat.version), math.inf
-        elif self._warn_at == math.inf:
-            self._warn_at = self._now() + _MIXED_WARNING_S
+            self._alike, self._is_mixed = (member, stat.version), False
+        elif not self._is_mixed:
+            self._is_mixed, self._warn_at = True, self._now() + _MIXED_WARNING_S
         elif self._now() >= self._warn_at:
             self._warn_at = self._now() + 6 * _MIXED_WARNING_S
             _log.warning(
