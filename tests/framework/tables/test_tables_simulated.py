@@ -44,7 +44,12 @@ RACES = {
     "lost-reply-and-session": (outage(3.5, is_applied=True, steps="delete c1"), "unknown outcomes", SHORT_SESSIONS),
     "proved-by-its-value": (outage(3.5, is_applied=True), "lost responses of applied commits", SHORT_SESSIONS),
     "phantom": (race("add c1", f"{BOOK_1}, wait", BOOK_2), PHANTOM, {}),
-    "late-phantom": (race("add c1", BOOK_1, BOOK_2, point=AFTER_QUERY), PHANTOM, {}),
+    "late-phantom": (race("add c1", BOOK_1, BOOK_2, point=BEFORE_WRITE), PHANTOM, {}),
+    "phantom-after-a-repeat": (  # a commit repeats every query of records with lifetimes
+        race("add c1", "count l 0, add l1 0", "count l 0, add l2 0", point=AFTER_QUERY),
+        PHANTOM,
+        {},
+    ),
     "phantom-in-a-group": (one_group(BOOK_1, BOOK_2), PHANTOM, {}),
     "loser-in-a-group": (one_group("bump c1", "bump c1", rival="add c1 1"), RESTART, {}),
     "torn-read": (race("add c1", "get c1, wait, get c2", "bump c1, bump c2"), RESTART, {}),
