@@ -1,7 +1,9 @@
 """A service with tables in the simulator: three real instances and a script, whose transactions record each step.
 
-The tables `s` and `l` have an index and a unique name, and the records of `l` expire. The table `c` has neither. A transaction is
-a program such as "count s 0, add s1 0 x". Each write names its transaction, except that of `flip`.
+The tables `s` and `l` have an index and a unique name, and the records of `l` expire. The table `c` has neither. The table `o`
+has an index, and a lifetime only in an older release. `item_steps` has the table `m` with its steps, and the releases.
+
+A transaction is a program such as "count s 0, add s1 0 x". Each write names its transaction, except that of `flip`.
 
     step                     what it does
     -----------------------  --------------------------------------------------------------------------
@@ -40,7 +42,7 @@ No state that has existed makes a handler react, so no caller may ever see the r
     call             as a sent transaction function
     read             in a GET, outside a transaction, so it has only one step
 
-`table_scenarios` has the callers and the faults, and `table_history` checks the result.
+`table_scenarios` and `index_rounds` have the callers and the faults, and `table_history` checks the result.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ import asyncio
 import contextlib
 import itertools
 import math
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
@@ -62,6 +64,7 @@ from framework.state.saving.state_history import EMPTY, Attempt, Request
 from framework.state.simulated_service import Instances, postpone_faults, repeatable_writes, until_no_call_is_stored
 from framework.state.stored_calls.simulated_bank import DRAIN_S, _use_one_bucket_per_shard
 from framework.state.transactions.simulated_transactions import DeclinedError, Hook, Network
+from framework.tables.item_steps import CURRENT, ITEM_STEPS, ItemSteps, Release
 from framework.tables.table_history import EXPIRING, LIFETIME_S, TAKEN, Fields, TableTransaction, violation_in
 from synod.base import STATE_BUCKETS
 from synod.core.tree import _reaper
@@ -74,7 +77,7 @@ from synod.sim import Outcome, Plan, Simulation, run
 
 NAME = "hall"
 SCRIPT = INSTANCES
-"""The number of the script, where that of an instance is expected."""
+"""The number of the script, where that of an instance is expected. Guests are further scripts, with the next numbers."""
 
 BEFORE_WRITE = "before a group is sent to the cell"
 AFTER_QUERY = "after a commit has repeated a query"
@@ -220,6 +223,7 @@ class Hall:
         traps: what the next commit runs once, at `BEFORE_WRITE` or `AFTER_QUERY`.
         copy_delay_s_max: how long a copy may wait between learning which keys have changed and reading them. It then gets
             only a part of the commits in between.
+        releases: what a process declares at its next start, by its number, unless that is `CURRENT`.
     """
 
     def __init__(self, world: Simulation, *, session_ms: int, has_sites: bool = False) -> None:
@@ -229,14 +233,16 @@ class Hall:
         self.requests: list[Request] = []
         self.traps: dict[str, Callable[[], Awaitable[None]]] = {}
         self.copy_delay_s_max = 0.0
+        self.releases: dict[int, Release] = {}
         self.instances = Instances(world, INSTANCES, self.service)
         self.network = Network(world, self.instances, Counter())
         self._session_ms, self._has_sites = session_ms, has_sites
         self._transactions: list[TableTransaction] = []
         self._senders: dict[int, TableTransaction] = {}  # by the number of the call
-        self._for_script: list[tuple[Request, Attempt]] = []
+        self._for_script: dict[int, list[tuple[Request, Attempt]]] = defaultdict(list)
+        self._dismissed: set[int] = set()
         self._functions: dict[int, Callable] = {}
-        self.processes = [*self.instances.processes, world.process(self._script, forever=True)]
+        self.processes = [*self.instances.processes, world.process(self._script, SCRIPT, forever=True)]
         world.at_end(self._check)
 
     # -- the service ----------------------------------------------------------------------------------------
@@ -303,6 +309,8 @@ class Hall:
                 case "wait":
                     if (hook := self.hooks.pop(request.number, None)) is not None:
                         await hook(instance)
+                case _ if name in ITEM_STEPS:
+                    await getattr(ItemSteps(items, release, transaction), name)(*words)
                 case _:
                     await getattr(steps, name)(*words)
 
@@ -312,7 +320,10 @@ class Hall:
         service = synod.Service(NAME, route, **options)
         plan = self.world._world.plan  # at the first feature level, no znode can expire, and such a table is refused
         ttl_s = None if plan.versions or plan.late_starts else LIFETIME_S
+        release = self.releases.get(instance, CURRENT)
+        items = service.table("/m/{rack}/{slot}", release.model, index=[*release.index])
         tables = {
+            "o": service.table("/o/{id}", Row, index=["group"], ttl_s=ttl_s if release.leaves_lifetimes else None),
             "s": service.table("/s/{id}", Row, index=["group"], unique=["name"]),
             "l": service.table("/l/{id}", Row, index=["group"], unique=["name"], ttl_s=ttl_s),
             "c": service.table("/c/{id}", Row),
@@ -358,12 +369,27 @@ class Hall:
             self.seen["unknown outcomes"] += 1
         attempt.returned = self.world.now
 
-    async def _script(self) -> None:
-        await until(lambda: self._for_script)
-        async with self.service(SCRIPT).connect(), asyncio.TaskGroup() as tasks:
-            while True:
-                await until(lambda: self._for_script)
-                tasks.create_task(self._call(SCRIPT, *self._for_script.pop(0)))
+    async def _script(self, number: int) -> None:
+        waiting = self._for_script[number]
+
+        async def has_request() -> bool:
+            await until(lambda: waiting or number in self._dismissed)
+            return number not in self._dismissed
+
+        if await has_request():
+            async with self.service(number).connect(), asyncio.TaskGroup() as tasks:
+                while await has_request():
+                    tasks.create_task(self._call(number, *waiting.pop(0)))
+
+    def invite(self, release: Release) -> int:
+        """Start a guest, which joins at its first request. Return its number."""
+        self.releases[number := len(self.processes)] = release
+        self.processes.append(self.world.process(self._script, number, forever=True))
+        return number
+
+    def dismiss(self, guest: int) -> None:
+        """Let a guest finish its transactions, and leave."""
+        self._dismissed.add(guest)
 
     def _begin(self, attempt: Attempt) -> TableTransaction:
         self._transactions.append(TableTransaction(len(self._transactions), began=self.world.now))
@@ -382,14 +408,14 @@ class Hall:
         return self.requests[-1]
 
     async def attempt(self, client: PeerClient, request: Request, at: int, timeout_s: float = 60.0) -> Attempt:
-        """Send a request to an instance once, or pass it to the script."""
+        """Send a request to an instance once, or pass it to a script. `at` may be the number of a guest."""
         request.attempts.append(attempt := Attempt(self.world.now))
         self.seen["attempts"] += 1
         self.seen["attempts during the plan"] += not self.world._world.healed
         with contextlib.suppress(Broken, NotSent, TimeoutError):
             async with asyncio.timeout(timeout_s):
                 if request.kind == "script":
-                    self._for_script.append((request, attempt))
+                    self._for_script[max(at, SCRIPT)].append((request, attempt))
                     await until(lambda: attempt.returned < math.inf)
                 elif request.kind == "function":
                     port, path = self.instances.ports[at], b"/function?%d" % request.number
@@ -412,6 +438,11 @@ class Hall:
         await until_no_call_is_stored(self.world, NAME)
         self.record("no call is stored", [("get", key, EMPTY) for key in keys])
         self.seen["call"] += sum(self._senders[int(key[1:])].writes.get(key) == "sent" for key in keys)
+
+    def latest_state(self, key: str) -> str:
+        """Return the state that a key probably has. This only helps callers to aim."""
+        writers = [one for one in self._transactions if key in one.writes and one.acknowledged < math.inf]
+        return max(writers, key=lambda one: one.ended).writes[key] if writers else EMPTY
 
     def record(self, what: str, steps: list[tuple]) -> None:
         """Add what an operator has just seen or changed to the history."""
@@ -441,6 +472,8 @@ class Hall:
             if step[0] == other[0] and step[0] in ("find", "count") and step != other:
                 is_new = step[-1] < other[-1] if step[0] == "count" else dict(other[-1]).keys() - dict(step[-1])
                 return "refused phantoms" if is_new else "other restarts"
+            if step[0] == other[0] and step[0] in ("select", "tally") and step != other:
+                return "refused queries of items"
             if step[0] == "get" and step != other:
                 deleters = [one for one in self._transactions if one.writes.get(step[1]) == EMPTY]
                 is_gone = step[1][0] == EXPIRING and other[-1] == EMPTY

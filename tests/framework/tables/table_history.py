@@ -26,11 +26,18 @@ from typing import NamedTuple
 from framework.state.saving.state_history import EMPTY, Attempt, Request
 from framework.state.transactions import transaction_history
 from framework.state.transactions.transaction_history import Transaction
+from framework.tables.item_values import ITEMS, matches
 
 EXPIRING = "l"
-"""A key is the letter of its table and a digit. The records of this table have a lifetime."""
+"""A key is the letter of its table and its ID. The records of this table have a lifetime."""
+
+LEFTOVER = "o"
+"""Only an older release writes this table, and only that release gives it a lifetime."""
 
 LIFETIME_S = 1.0
+
+EXPIRY_S = LIFETIME_S + 1.1
+"""The cell ends lifetimes once a second."""
 
 _FAST_CLOCK = 0.9
 """The clocks of replicas drift."""
@@ -82,6 +89,13 @@ class Replay:
     def count(self, table: str, group: int) -> int:
         return len(self.find(table, group, None))
 
+    def select(self, filters: tuple[str, ...], limit: int | None) -> list[tuple[str, str]]:
+        items = [(key, state) for key, state in self._states(ITEMS) if all(matches(key, state, one) for one in filters)]
+        return sorted(items)[:limit]
+
+    def tally(self, filters: tuple[str, ...]) -> int:
+        return len(self.select(filters, None))
+
     def mark(self) -> None:
         self._marks.append({**self.writes})
 
@@ -89,12 +103,15 @@ class Replay:
         self.writes = self._marks.pop()
 
     def has_duplicate(self) -> bool:
-        records = [(key, state) for key, state in self.writes.items() if ":" in state]
+        records = [(key, state) for key, state in self.writes.items() if key[0] != ITEMS and ":" in state]
         return any(self.is_taken(key, fields_of(state).name) for key, state in records)
 
     def _records(self, table: str) -> list[tuple[str, Fields]]:
+        return [(key, fields_of(state)) for key, state in self._states(table)]
+
+    def _states(self, table: str) -> list[tuple[str, str]]:
         states = (self._stored | self.writes).items()
-        return [(key, fields_of(state)) for key, state in states if key[0] == table and state != EMPTY]
+        return [(key, state) for key, state in states if key[0] == table and state != EMPTY]
 
 
 @dataclass
@@ -163,7 +180,7 @@ def _attempts_of(request: Request, executions: list[TableTransaction], *, is_dec
 def _expiries_of(request: Request, executions: list[TableTransaction]) -> Iterator[Request]:
     for one in executions:
         for key, state in one.writes.items():
-            if key[0] == EXPIRING and state != EMPTY:
+            if key[0] in (EXPIRING, LEFTOVER) and state != EMPTY:
                 expiry = Transaction(-1, {key: state}, {key: EMPTY})
                 attempt = Attempt(one.ended + _FAST_CLOCK * LIFETIME_S, executions=[expiry])
                 yield Request(request.number, key, "expiry", False, [attempt])

@@ -1,8 +1,10 @@
 """The callers and faults of `simulated_tables`: random histories, and a script for each rule that makes a commit safe.
 
 A random history has bursts of random programs for a few keys. Besides the faults of the seed's plan, one request of each burst
-meets one of `FAULTS` just before its commit. A torn history has no faults. Its transactions read beside a stream of commits,
-through slow copies, and react to what they see. A script only arranges a race. Whether the result is correct is left to the checker.
+meets one of `FAULTS` just before its commit. The rounds of `index_rounds` lie around the bursts.
+
+A torn history has no faults. Its transactions read beside a stream of commits, through slow copies, and react to what they see.
+A script only arranges a race. Whether the result is correct is left to the checker.
 
 `cd tests; python -m framework.tables.table_scenarios 0 300` runs seeds by hand and prints those that fail.
 """
@@ -22,8 +24,9 @@ from framework.state.saving.simulated_world import CALM_CELL, INSTANCES, SESSION
 from framework.state.saving.state_history import Attempt, Request
 from framework.state.simulated_service import print_failures
 from framework.state.transactions.transaction_scenarios import _inject
+from framework.tables.index_rounds import EPISODES, ITEM_KEYS, Rounds, random_fields
 from framework.tables.simulated_tables import BEFORE_WRITE, NAME, POINTER, REACTIONS, RELAYED, Hall, run_hall
-from framework.tables.table_history import LIFETIME_S, TAKEN, Fields
+from framework.tables.table_history import EXPIRY_S, TAKEN, Fields
 from synod.framework.service.peers import PeerClient
 from synod.framework.state.admin import StateAdmin, parse_lines
 from synod.sim import Outcome, Plan
@@ -36,22 +39,32 @@ STEPS = (*READS, "add", "put", "bump", "delete", "flip", "rename", "rename", "ta
 KINDS = ("post", "post", "post", "function", "script")
 FAULTS = ("lost reply", "recreation", "expiry", "lost reply", "lost commit", "slow commit", "lost response", "pause")
 FAULTS += ("kill", "shutdown", "isolate")
+COMMIT_FAULTS = tuple(fault for fault in FAULTS if fault not in ("recreation", "expiry"))
+"""Any request can meet these. The others need a record of their own."""
 
 BURSTS = 2
 BURST_REQUESTS = 6
+RACES = 4
 FAULTS_S = 4.0
-
-EXPIRY_S = LIFETIME_S + 1.1
-"""The cell ends lifetimes once a second."""
 
 # -- random histories -------------------------------------------------------------------------------------------
 
 
 def run_random(seed: int, plan: Plan | None = None) -> tuple[Outcome, Counter[str]]:
     """Run one random history. Without a plan, the seed draws the cell's faults."""
+    parts = _parts(seed)
     return run_hall(
-        lambda hall: hall.world.process(_callers, hall), seed, plan, faults_s=FAULTS_S, session_ms=SESSION_MS
+        lambda hall: hall.world.process(_callers, hall, parts), seed, plan, faults_s=FAULTS_S, session_ms=SESSION_MS
     )
+
+
+def _parts(seed: int) -> list[str]:
+    """Return the bursts and rounds of a history. Its episode is followed by two races."""
+    rng = random.Random(f"{seed}/parts")
+    parts = [*["burst"] * BURSTS, *["race"] * (RACES - 2), "crowd"]
+    rng.shuffle(parts)
+    place = rng.randrange(len(parts) + 1)
+    return [*parts[:place], EPISODES[seed % len(EPISODES)], "race", *parts[place:], "race"]
 
 
 def _step(rng: random.Random, table: str, names: tuple[str, ...] = STEPS) -> str:
@@ -84,27 +97,39 @@ def _program(rng: random.Random, favorite: str) -> str:
     return ", ".join([*steps, "wait", *["reject"] * (rng.random() < 0.1)])
 
 
-async def _callers(hall: Hall) -> None:
+async def _callers(hall: Hall, parts: list[str]) -> None:
     """After the bursts, the stored calls must drain, and a transaction must be able to read everything."""
     rng, client = hall.world.rng, PeerClient()
     await hall.instances.started()
-    await hall.attempt(client, hall.request("add s1 0 x, add s2 1 y, add l1 0 x"), 0, 3.0)
-    while hall.seen["bursts"] < BURSTS:  # the plan may kill this process too
-        favorite, fault = rng.choice("sssllc"), FAULTS[(BURSTS * hall.world.seed + hall.seen["bursts"]) % len(FAULTS)]
-        hall.seen["bursts"] += 1
-        kinds = [rng.choice(KINDS[:-1]), *rng.choices(KINDS, k=BURST_REQUESTS - 1)]
-        requests = [
-            hall.request(_program(rng, favorite), kind, has_key=kind == "post" and rng.random() < 0.5) for kind in kinds
-        ]
-        if fault in ("recreation", "expiry"):
-            await _prepare(hall, client, fault, requests[0])
-        elif fault == "lost reply":
-            hall.hooks[requests[0].number] = partial(_lose_reply, hall)
-        else:
-            hall.hooks[requests[0].number] = partial(_inject, hall, fault)
-        await asyncio.gather(*(_send(hall, client, request, favorite) for request in requests))
+    rounds = Rounds(hall, client, lambda request: _add_fault(hall, rng.choice(COMMIT_FAULTS), request))
+    items = [f"stock {key} {random_fields(rng)}" for key in ITEM_KEYS[:-1]]
+    await hall.attempt(
+        client, hall.request(", ".join(["add s1 0 x, add s2 1 y, add l1 0 x", *items])), rounds.mover, 3.0
+    )
+    while parts:  # the plan may kill this process too
+        part = parts.pop(0)
+        await (_burst(hall, client) if part == "burst" else rounds.play(part))
     await hall.drain_calls()
-    await hall.insist(client, AUDIT, 0)
+    await hall.insist(client, f"{AUDIT}, list", 0)
+
+
+async def _burst(hall: Hall, client: PeerClient) -> None:
+    rng = hall.world.rng
+    favorite, fault = rng.choice("sssllc"), FAULTS[(BURSTS * hall.world.seed + hall.seen["bursts"]) % len(FAULTS)]
+    hall.seen["bursts"] += 1
+    kinds = [rng.choice(KINDS[:-1]), *rng.choices(KINDS, k=BURST_REQUESTS - 1)]
+    requests = [
+        hall.request(_program(rng, favorite), kind, has_key=kind == "post" and rng.random() < 0.5) for kind in kinds
+    ]
+    if fault in COMMIT_FAULTS:
+        _add_fault(hall, fault, requests[0])
+    else:
+        await _prepare(hall, client, fault, requests[0])
+    await asyncio.gather(*(_send(hall, client, request, favorite) for request in requests))
+
+
+def _add_fault(hall: Hall, fault: str, victim: Request) -> None:
+    hall.hooks[victim.number] = partial(_lose_reply, hall) if fault == "lost reply" else partial(_inject, hall, fault)
 
 
 async def _lose_reply(hall: Hall, _instance: int) -> None:
