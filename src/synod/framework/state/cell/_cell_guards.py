@@ -7,8 +7,8 @@ A writer may advance narrow guards only while every process that can run queries
 its signature in its name below `clients`, and advances the version of `clients` before its first query. 0.6.0 does the latter
 too. So the writer lists them, and its commits check that version.
 
-A process that has lost its session is no longer listed, and 0.6.0 may still check the guard of a table for it. So the first
-commit to each table after a listing also advances that guard.
+A process that has lost its session is no longer listed, and 0.6.0 may still check the guard of a table for it. So a narrow
+commit also advances that guard, unless it has moved since the last process joined or left.
 
 A query reads its guards first. If the copy already has their latest change, the query runs without a barrier, and its commit
 checks these versions without reading them again.
@@ -41,7 +41,7 @@ from synod.framework.state import (
     renew_proofs,
     voided_proofs,
 )
-from synod.wire import Create
+from synod.wire import Create, Stat
 
 from ._batches import REQUEST_S, Found
 from ._cell_store import CellStore
@@ -73,6 +73,19 @@ class Advance(NamedTuple):
     clients: Fence | None = None
 
 
+class _Alike(NamedTuple):
+    """A listing of the clients in which all had the signature of this process.
+
+    Attributes:
+        clients: the znode's `Stat` at that moment.
+        moved: the guards of tables that are known to have moved since then.
+    """
+
+    member: Member
+    clients: Stat
+    moved: set[int]
+
+
 class CellGuards:
     """The `QueryChecks` of a state in the cell. The version of a guard is a `Member` and the version of the guard's znode.
 
@@ -91,8 +104,7 @@ class CellGuards:
         self.root, self.clients_path = f"{store.layout.root}/guards", f"{store.layout.root}/clients"
         self._now = asyncio.get_running_loop().time
         self._directories: set[str] = set()  # the names below `root` that are known to exist
-        self._alike: tuple[Member, int] | None = None  # a version of `clients` at which all had this signature
-        self._announced: set[int] = set()  # the guards of tables that this process has advanced since that listing
+        self._alike: _Alike | None = None
         self._is_mixed = False  # whether the latest listing had another signature
         self._list_at = self._warn_at = 0.0
 
@@ -168,23 +180,27 @@ class CellGuards:
             narrow.update(narrowing.of_write(key, plan.base[key].state, new.state))
         if narrow == tables or len(narrow) > NARROW_MAX:
             return Advance(tables)
-        if (self._alike is None or self._alike[0] != member) and self._now() >= self._list_at:
+        if (self._alike is None or self._alike.member != member) and self._now() >= self._list_at:
             await self._list_clients(member, narrowing.signature)
-        if self._alike is None or self._alike[0] != member:
+        if (alike := self._alike) is None or alike.member != member:
             return Advance(tables)
-        return Advance(narrow | (tables - self._announced), (self.clients_path, self._alike[1]))
+        if unmoved := [*tables - alike.moved]:  # if every process advanced them, each would void all proofs once more
+            for guard, value in (await self._read_guards(unmoved, is_current=False))[1].items():
+                if value is not None and value[1] > 0 and value[4] > alike.clients.pzxid:
+                    alike.moved.add(guard)
+        return Advance(narrow | (tables - alike.moved), (self.clients_path, alike.clients.version))
 
     def note_saved(self, advance: Advance) -> None:
         """Note that a commit has applied."""
-        if advance.clients is not None:
-            self._announced.update(guard for guard in advance.guards if guard < GUARDS)
+        if advance.clients is not None and self._alike is not None:
+            self._alike.moved.update(guard for guard in advance.guards if guard < GUARDS)
 
     def forget_clients(self) -> None:
         """List the clients again before the next narrow commit."""
         self._alike, self._list_at = None, 0.0
 
     async def _list_clients(self, member: Member, signature: str) -> None:
-        self._alike, self._announced, self._list_at = None, set(), self._now() + _LISTING_S
+        self._alike, self._list_at = None, self._now() + _LISTING_S
         try:
             names, stat = await self._cell.children_stat(self.clients_path, timeout=REQUEST_S)
         except SynodError:  # the commit meets the same trouble, and reports it
@@ -192,7 +208,7 @@ class CellGuards:
         own = f"{WITH_TABLES}{signature}."
         others = [name for name in names if name.startswith(WITH_TABLES) and not name.startswith(own)]
         if not others:
-            self._alike, self._is_mixed = (member, stat.version), False
+            self._alike, self._is_mixed = _Alike(member, stat, set()), False
         elif not self._is_mixed:
             self._is_mixed, self._warn_at = True, self._now() + _MIXED_WARNING_S
         elif self._now() >= self._warn_at:
