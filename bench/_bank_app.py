@@ -31,7 +31,7 @@ def _api(deposit: Add, pay: Callable[[str, str], Awaitable[int]]) -> FastAPI:
     return api
 
 
-def _checked(balance: int) -> int:
+def checked(balance: int) -> int:
     if balance < BALANCE_MIN:
         raise ValueError("the account has reached its overdraft limit")
     return balance
@@ -42,7 +42,7 @@ async def service(setup: Setup, **options: bool) -> object:
 
     def book(amount: int) -> int:
         account = synod.state()
-        account["balance"] = _checked(account.get("balance", 0) + amount)
+        account["balance"] = checked(account.get("balance", 0) + amount)
         return account["balance"]
 
     async def deposit(_name: str) -> int:
@@ -82,14 +82,14 @@ async def select_for_update(setup: Setup) -> object:
 
     async def deposit(name: str) -> int:
         async with pool.acquire() as connection, connection.transaction():
-            balance = _checked(await connection.fetchval(lock_one, name) + 1)
+            balance = checked(await connection.fetchval(lock_one, name) + 1)
             await connection.execute(update, name, balance)
         return balance
 
     async def pay(name: str, to: str) -> int:
         async with pool.acquire() as connection, connection.transaction():
             before = dict(await connection.fetch(lock_two, name, to))
-            balance = _checked(before[name] - 1)
+            balance = checked(before[name] - 1)
             await connection.executemany(update, [(name, balance), (to, before[to] + 1)])
         return balance
 

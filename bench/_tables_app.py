@@ -1,6 +1,7 @@
 """The routes that `bench.tables` loads, with tables and with SQL. `_state_app` serves them.
 
-The accounts are those of `_bank_app`. `GET /runs` says how often this instance has run each handler.
+The accounts are those of `_bank_app`, and `_library_app` has further routes.
+`GET /runs` says how often this instance has run each handler.
 """
 
 from __future__ import annotations
@@ -8,8 +9,7 @@ from __future__ import annotations
 import asyncio
 import functools
 from collections import Counter
-from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Final
 from uuid import uuid4
 
 from fastapi import FastAPI, Request
@@ -17,7 +17,8 @@ from pydantic import BaseModel, Field
 
 import synod
 
-from ._bank_app import ACCOUNTS, BALANCE_MIN
+from ._bank_app import ACCOUNTS, checked
+from ._library_app import Handler, on_sql, on_tables
 from ._state_app import Setup, postgres_pool
 
 BATCH: Final = 500
@@ -27,9 +28,9 @@ _PATHS: Final = {
     "show": "GET /items/{sku}",
     **{name: f"POST /items/{{sku}}/{name}" for name in ("add", "once", "tip", "pay", "slow")},
     **{name: f"POST /{name}" for name in ("visit", "book", "number", "batch", "login")},
+    **{name: f"POST /{name}" for name in ("signup", "borrow", "post", "fill")},
+    **{name: f"GET /{name}" for name in ("newest", "dump", "catch_up")},
 }
-
-Handler = Callable[..., Awaitable[Any]]
 
 
 class Account(BaseModel):
@@ -37,9 +38,7 @@ class Account(BaseModel):
     count: int = 0
 
     def change(self, amount: int) -> Account:
-        if self.count + amount < BALANCE_MIN:
-            raise ValueError("the account has reached its overdraft limit")
-        self.count += amount
+        self.count = checked(self.count + amount)
         return self
 
 
@@ -48,7 +47,7 @@ class Visit(BaseModel):
     slot: int = -1
 
 
-def _add_routes(api: FastAPI, handlers: list[Handler], **aliases: Handler) -> None:
+def add_routes(api: FastAPI, handlers: list[Handler], **aliases: Handler) -> None:
     runs = Counter[str]()
 
     def counted(name: str, handler: Handler) -> Handler:
@@ -110,7 +109,7 @@ async def tables(setup: Setup) -> object:
     async def login() -> None:
         await sessions.add(Visit())
 
-    _add_routes(api, [show, add, pay, visit, book, number, slow, batch, login], once=add, tip=add)
+    add_routes(api, [show, add, pay, visit, book, number, slow, batch, login, *on_tables(app)], once=add, tip=add)
     return app
 
 
@@ -181,5 +180,5 @@ async def sql(setup: Setup) -> object:
         return count
 
     api = FastAPI()
-    _add_routes(api, [show, add, once, tip, pay, visit, book, number])
+    add_routes(api, [show, add, once, tip, pay, visit, book, number, *await on_sql(pool)])
     return api

@@ -1,10 +1,13 @@
-"""Tables beside the same FastAPI routes in SQL: `python -m bench.tables`.
+"""Tables beside the same FastAPI routes in SQL and with SQLAlchemy: `python -m bench.tables`.
 
 Each application has three instances, and callers are spread over them as by a plain load balancer. Tables keep their records in a
-cell of three replicas, or in PostgreSQL. The SQL routes use asyncpg and one PostgreSQL server with default settings. Nothing uses
-TLS. The applications take short turns, and a ratio is taken within each round, so that drift of the machine cancels. Above 1,
-tables are better. The CPU time is that of the instances and all their servers, for each request of a row, including the
-writes beside it. At the end, the money is audited, and no slot or number may have been given out twice.
+cell of three replicas, or in PostgreSQL. The SQL routes use asyncpg, and those of SQLAlchemy use its async ORM. Each has one
+PostgreSQL server with default settings. Nothing uses TLS. The applications take short turns, and a ratio is taken within each
+round, so that drift of the machine cancels. Above 1, the application of the line is better. The CPU time is that of the instances
+and all their servers, for each request of a row, including the writes beside it.
+
+At the end, the money and the library's records are audited, and no slot or number may have been given out twice. The audit
+also lets requests compete for addresses, books and loans, which shows that each application has the locks that it needs.
 
 `--progress` measures other rows, which show that slow and large transactions neither starve nor stop the others.
 """
@@ -19,6 +22,7 @@ import tempfile
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
+from importlib import metadata
 from pathlib import Path
 from statistics import median
 from typing import Final
@@ -33,9 +37,13 @@ from .figures._rounds import Effort, Result, require, take_turns
 
 INSTANCES: Final = 3
 SQL: Final = "SQL"
+ORM: Final = "SQLAlchemy"
 IN_CELL: Final = "Tables in the cell"
 IN_POSTGRES: Final = "Tables in PostgreSQL"
-SYSTEMS: Final = {"sql": SQL, "cell": IN_CELL, "postgres": IN_POSTGRES}
+SYSTEMS: Final = {"sql": SQL, "orm": ORM, "cell": IN_CELL, "postgres": IN_POSTGRES}
+PEERS: Final = (SQL, ORM)
+_APPS: Final = {SQL: "bench._tables_app:sql", ORM: "bench._orm_app:orm"}
+_TABLES_APP: Final = "bench._tables_app:tables"
 
 Rows = Mapping[str, Sequence[Callers]]
 
@@ -47,6 +55,10 @@ ROWS: Final[Rows] = {
     "Transfer among 1,000 records": [Callers("pay")],
     "Transfer among 4 records": [Callers("pay", among=4)],
     "One popular record, 64 callers": [Callers("tip", 64, among=1)],
+    "Sign-up with a unique address": [Callers("signup")],
+    "Borrow: two queries and two writes": [Callers("borrow")],
+    "List of the newest 20 posts": [Callers("newest")],
+    "Mix of reads, lists and writes": [Callers("mix")],
     "Read, 96 callers": [Callers("show", 96)],
     "Write, 96 callers": [Callers("add", 96)],
     "Write with an `Idempotency-Key`, 96 callers": [Callers("once", 96)],
@@ -90,7 +102,7 @@ PROGRESS: Final[Rows] = {
     ],
 }
 
-FULL: Final = Effort(turns=5, turn_s=0.8, size=1_000)
+FULL: Final = Effort(turns=5, turn_s=0.6, size=1_000)
 SMOKE: Final = Effort(turns=1, turn_s=0.2, size=20)
 PROGRESS_EFFORT: Final = Effort(turns=1, turn_s=25.0, size=1_000)
 """The others keep writing for as long as two attempts of the slowest handler take."""
@@ -102,22 +114,25 @@ def compare(
     """Measure, and audit. A case is named `ROW: SYSTEM`."""
     with ExitStack() as running:
         cell, environment = running.enter_context(patient_cell(directory / "synod"))
-        postgres, versions = None, {}
-        if {SQL, IN_POSTGRES} & {*systems}:
-            require(Postgres.missing())
-            postgres = running.enter_context(Postgres(directory / "postgres", 1))
-            versions = {"PostgreSQL": postgres.version()}
-        servers = {SQL: {"store": postgres}, IN_CELL: {"cell": cell}, IN_POSTGRES: {"cell": cell, "store": postgres}}
-        banks = {}
+        uses_library = any(callers.uses_library for groups in rows.values() for callers in groups)
+        banks, versions = {}, {}
         for number, system in enumerate(systems):
-            app = f"bench._tables_app:{'sql' if system == SQL else 'tables'}"
-            front = Instance(
-                directory / f"bank{number}", app, count=INSTANCES, environment=environment, **servers[system]
-            )
-            banks[system] = bank = Bank(running.enter_context(front), effort.size)
-            if system != SQL:
+            servers = {} if system in PEERS else {"cell": cell}
+            if system != IN_CELL:
+                require(Postgres.missing())
+                servers["store"] = running.enter_context(Postgres(directory / f"postgres{number}", 1))
+                versions["PostgreSQL"] = servers["store"].version()
+            if system == ORM:
+                versions[ORM] = metadata.version("sqlalchemy")
+            app = _APPS.get(system, _TABLES_APP)
+            front = Instance(directory / f"bank{number}", app, count=INSTANCES, environment=environment, **servers)
+            banks[system] = bank = Bank(running.enter_context(front), effort.size, has_copies=system not in PEERS)
+            if system not in PEERS:
                 asyncio.run(settled_table(cell.hosts, front.name, INSTANCES))
             audit(front, bank.books)  # creates the accounts, so that every measured write is an update
+            if uses_library:
+                bank.library.fill(front.ports[0])
+                bank.catch_up()
         results = {}
         for title, groups in rows.items():
             print(title, file=sys.stderr)
@@ -131,6 +146,8 @@ def compare(
                 print(f"{system}, {count} times, {error}", file=sys.stderr)
             audit(bank.front, bank.books)
             bank.check_grants()
+            if uses_library:
+                bank.library.audit(bank.front.ports)
         return Result(results, versions, sum(bank.errors.total() for bank in banks.values()))
 
 
@@ -139,8 +156,7 @@ def compare_counts(directory: Path, effort: Effort) -> Result:
     with ExitStack() as running:
         (cell, environment), banks = running.enter_context(patient_cell(directory / "synod")), {}
         for count in COUNTS:
-            app = "bench._tables_app:tables"
-            front = Instance(directory / f"bank{count}", app, count=count, environment=environment, cell=cell)
+            front = Instance(directory / f"bank{count}", _TABLES_APP, count=count, environment=environment, cell=cell)
             banks[str(count)] = bank = Bank(running.enter_context(front), effort.size)
             asyncio.run(settled_table(cell.hosts, front.name, count))
             audit(front, bank.books)
@@ -153,28 +169,35 @@ def compare_counts(directory: Path, effort: Effort) -> Result:
         return Result(results, {}, sum(bank.errors.total() for bank in banks.values()))
 
 
+def _ratio(above: Sequence[Mapping[str, float]], below: Sequence[Mapping[str, float]], figure: str) -> str:
+    """Return the median of the ratios within each round, or nothing if one of the applications has not run."""
+    if not (above and below):
+        return ""
+    return two_digits(median(one[figure] / other[figure] for one, other in zip(above, below, strict=True)))
+
+
 def markdown(result: Result) -> str:
     """Return a table with a line for each case. Rates and CPU times are medians of the turns."""
     lines = []
     for case, turns in result.turns.items():
         title, _, system = case.rpartition(": ")
         figures = {name: [turn[name] for turn in turns] for name in turns[0]}
-        rate = cpu = ""
-        if base := result.turns.get(f"{title}: {SQL}"):
-            rate = two_digits(median(own["rate"] / sql["rate"] for own, sql in zip(turns, base, strict=True)))
-            cpu = two_digits(median(sql["cpu_us"] / own["cpu_us"] for own, sql in zip(turns, base, strict=True)))
+        peers = [result.turns.get(f"{title}: {peer}", ()) for peer in PEERS]
+        rates = [_ratio(turns, peer, "rate") for peer in peers]
+        cpus = [_ratio(peer, turns, "cpu_us") for peer in peers]
         others = two_digits(median(figures["others_rate"])), two_digits(max(figures["others_slowest_ms"]))
         lines.append(
             [
                 title,
                 system,
-                *(two_digits(median(figures["rate"])), rate, two_digits(median(figures["cpu_us"])), cpu),
+                *(two_digits(median(figures["rate"])), *rates, two_digits(median(figures["cpu_us"])), *cpus),
                 *(two_digits(max(figures["slowest_ms"])), str(sum(figures["failures"]))),
                 f"{median(figures['runs']):.2f}",
                 *(others if any(figures["others_rate"]) else ("", "")),
             ]
         )
-    head = ["Row", "Application", "Per second", "Ratio", "CPU time, µs", "Ratio", "Slowest, ms", "Failures"]
+    ratios = [f"Ratio to {peer}" for peer in PEERS]
+    head = ["Row", "Application", "Per second", *ratios, "CPU time, µs", *ratios, "Slowest, ms", "Failures"]
     return table([*head, "Runs per request", "Others per second", "Their slowest, ms"], lines)
 
 
@@ -184,8 +207,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
         prog="python -m bench.tables", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--smoke", action="store_true", help="only check that everything can be measured")
-    parser.add_argument("--progress", action="store_true", help="slow and large transactions, without SQL")
-    parser.add_argument("--rows", default="", help="only rows that match this regular expression")
+    parser.add_argument("--progress", action="store_true", help="slow and large transactions, without the peers")
+    parser.add_argument("--rows", default="", help="only rows that match this regular expression, in any case")
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, help="the default is all that are installed")
     parser.add_argument("--turns", type=int, help=f"of each case; the default is {FULL.turns}")
     parser.add_argument("--seconds", type=float, help=f"of a turn; the default is {FULL.turn_s}")
@@ -196,12 +219,14 @@ def main(arguments: Sequence[str] | None = None) -> None:
     rows = {
         title: row
         for title, row in (PROGRESS if options.progress else ALL_ROWS).items()
-        if re.search(options.rows, title)
+        if re.search(options.rows, title, re.IGNORECASE)
     }
     if not options.systems and (need := Postgres.missing()):
         print(f"PostgreSQL is skipped: it needs {need}", file=sys.stderr)
         options.systems = ["cell"]
-    systems = [SYSTEMS[name] for name in options.systems or SYSTEMS if not (options.progress and name == "sql")]
+    systems = [
+        SYSTEMS[name] for name in options.systems or SYSTEMS if not (options.progress and SYSTEMS[name] in PEERS)
+    ]
     with tempfile.TemporaryDirectory(prefix="synod-bench-", dir=options.data) as name:
         Path(name).chmod(0o711)  # PostgreSQL may run as another user
         result = compare(Path(name), effort, rows, systems)

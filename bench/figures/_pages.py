@@ -25,6 +25,7 @@ _IN_THE_MANUAL: Final = frozenset(
         "memory per item",
         "tables in the cell",
         "tables in postgresql",
+        "round trips",
         "conditions",
     }
 )

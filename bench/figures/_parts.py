@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 import synod.wire
-from bench import tables
+from bench import round_trips, tables
 from bench._edge_costs import edge_costs
 from bench._proc import disk
 from bench._report import machine
@@ -39,6 +39,7 @@ PARTS: Final = {
     "transfers": (_transfers.compare, Effort(turns=9, turn_s=0.6, size=1_000)),
     "tables": (tables.compare, tables.FULL),
     "instances": (tables.compare_counts, tables.FULL),
+    "roundtrips": (round_trips.compare, round_trips.FULL),
     "lists": (_lists.compare, Effort(turns=5, turn_s=0.6, size=200_000)),
     "timers": (_services.stored_calls, Effort(turns=3, turn_s=3, size=10_000)),
     "requests": (_requests.compare, Effort(turns=5, turn_s=0.4, jvm_warm_s=20)),
@@ -47,8 +48,8 @@ PARTS: Final = {
     "join": (_services.joining, Effort(turns=1, size=10_000)),
     "memory": (_cell.memory, Effort(turns=1, size=100_000)),
 }
-ANY_BUILD: Final = {"transfers", "lists", "edge"}
-"""The parts whose table names the build. The others are published only for the compiled build."""
+ANY_BUILD: Final = {"transfers", "lists", "edge", "roundtrips"}
+"""The parts whose table names the build, or does not depend on it. The others are published only for the compiled build."""
 PART_S_MAX: Final = 1_500
 
 

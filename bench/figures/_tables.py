@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from statistics import median
+from typing import Final
 
+from bench import round_trips
 from bench import tables as records
 from bench._state_report import CELL
 from bench._timers_cost import ROUTES
@@ -14,6 +16,8 @@ from ._results import Part
 from ._services import IDEMPOTENT, STORES
 
 Table = Sequence[Sequence[str | float]]
+
+_NOT_MEASURED: Final = "not measured"
 
 
 class Verbatim(str):
@@ -33,6 +37,7 @@ def tables(parts: Mapping[str, Part]) -> dict[str, Table]:
         "instances": _relative(
             parts["instances"], "Instances", {"cpu_us": "CPU time of a write, µs", "rate": "Writes per second"}
         ),
+        "round trips": _round_trips(parts.get("roundtrips")),
         "state": _state(parts["state"]),
         "popular key": _popular_key(parts["popular"]),
         "transfers": _transactions(parts["transfers"]),
@@ -100,7 +105,7 @@ def _memory(memory: Part) -> dict[str, Table]:
     rows = []
     for size in ("empty", "filled", "large"):
         cases = [f"{size}: {name}" for name in _cell.SYSTEMS]
-        figures = [memory.median(case, "mib") if case in memory.cases else "not measured" for case in cases]
+        figures = [memory.median(case, "mib") if case in memory.cases else _NOT_MEASURED for case in cases]
         rows.append([_count(memory.median(cases[0], "znodes")), *figures])
     items = {
         "session": "A session with TLS",
@@ -165,22 +170,41 @@ def _popular_key(part: Part) -> Table:
 
 
 def _records(part: Part) -> dict[str, Table]:
-    systems = records.IN_CELL, records.IN_POSTGRES
+    def ratio(case: str, base: str, figure: str) -> str | float:
+        return part.ratio(case, base, figure) if {case, base} <= part.cases.keys() else _NOT_MEASURED
 
     def row(title: str, system: str) -> list[str | float]:
-        case, base = f"{title}: {system}", f"{title}: {records.SQL}"
-        figures = part.median(case), part.ratio(case, base), part.ratio(base, case, "cpu_us")
-        return [title, *figures, max(part.cases[case]["slowest_ms"]), part.median(case, "runs")]
+        case, peers = f"{title}: {system}", [f"{title}: {peer}" for peer in records.PEERS]
+        if case not in part.cases:
+            return [title, *[_NOT_MEASURED] * len(head)]
+        rates, cpus = [ratio(case, peer, "rate") for peer in peers], [ratio(peer, case, "cpu_us") for peer in peers]
+        return [title, part.median(case), *rates, *cpus, max(part.cases[case]["slowest_ms"]), part.median(case, "runs")]
 
-    head = "Requests per second", "Relative to SQL", "Requests per CPU second, relative to SQL", "Slowest, ms"
-    alone = [
-        [title, *(1_000 / part.median(f"{title}: {system}") for system in records.SYSTEMS.values())]
-        for title in records.ALONE
+    def latency_ms(case: str) -> str | float:
+        return 1_000 / part.median(case) if case in part.cases else _NOT_MEASURED
+
+    head = [
+        "Requests per second",
+        *(f"Relative to {peer}" for peer in records.PEERS),
+        *(f"Requests per CPU second, relative to {peer}" for peer in records.PEERS),
+        "Slowest, ms",
+        "Handler runs per request",
     ]
-    return {"one caller": [["Mean latency, ms", *records.SYSTEMS.values()], *alone]} | {
-        system.lower(): [[system, *head, "Handler runs per request"], *(row(title, system) for title in records.ROWS)]
-        for system in systems
+    systems = records.SYSTEMS.values()
+    alone = [[title, *(latency_ms(f"{title}: {system}") for system in systems)] for title in records.ALONE]
+    return {"one caller": [["Mean latency, ms", *systems], *alone]} | {
+        system.lower(): [[system, *head], *(row(title, system) for title in records.ROWS)]
+        for system in (records.IN_CELL, records.IN_POSTGRES)
     }
+
+
+def _round_trips(part: Part | None) -> Table:
+    def figure(case: str) -> str | float:
+        return _NOT_MEASURED if part is None else part.median(case, "per_round_trip")
+
+    counts = round_trips.COUNTS
+    rows = [[title, *(figure(f"{title}: {count}") for count in counts)] for title in round_trips.ROWS]
+    return [["Transactions per round trip", *(f"{count} instances" for count in counts)], *rows]
 
 
 def _transactions(part: Part) -> Table:
@@ -273,7 +297,7 @@ def _process_request(requests: Part) -> Table:
     }
 
     def rate(case: str) -> str | float:
-        return requests.median(case) if case in requests.cases else "not measured"
+        return requests.median(case) if case in requests.cases else _NOT_MEASURED
 
     rows = [[title, *(rate(f"{title}: {name}") for name in names)] for title in _requests.LOADS]
     return [["Operations per second", *names.values()], *rows]

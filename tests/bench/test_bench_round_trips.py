@@ -6,6 +6,9 @@ import asyncio
 
 import pytest
 from bench._round_trips_app import POPULAR, Workload
+from bench.figures._pages import render
+from bench.figures._results import Part, load, store
+from bench.figures._rounds import Result
 from bench.round_trips import ROWS, Row, simulated
 
 from bench import round_trips
@@ -26,6 +29,17 @@ def test_callers_that_only_wait_are_counted_per_round_trip():
     assert figures == pytest.approx({"per_round_trip": 2, "runs": 1, "failures": 0}, rel=0.001)
 
 
+def test_the_pages_have_a_column_for_each_number_of_instances(tmp_path):
+    parts = load()
+    turns = {f"{title}: {count}": [{"per_round_trip": count / 100}] for title in ROWS for count in round_trips.COUNTS}
+    conditions = {name: parts["cell"].conditions[name] for name in ("machine", "is_smoke")}
+    store(tmp_path / "roundtrips.json", Result(turns), conditions)
+    pages = render(parts | {"roundtrips": Part(tmp_path / "roundtrips.json")})
+    for page in ("docs/reference/performance.md", "docs/zh/reference/performance.md"):
+        assert pages[page].count("| 0.030 | 0.060 | 0.12 |") == len(ROWS)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("paid", "received"), [(0, 0), (2, 2), (1, 0)], ids=["lost", "repeated", "partial"])
 def test_the_audit_finds_a_wrong_transaction(paid, received):
     async def pay(shop, number):
@@ -37,7 +51,7 @@ def test_the_audit_finds_a_wrong_transaction(paid, received):
         simulated(Row(POPULAR._replace(handler=pay), warm_trips=0, trips=1), 1, seed=0)
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "row", ["sign-up", "borrow", "transfer", "popular", pytest.param("booking", marks=pytest.mark.requires("postgres"))]
 )
