@@ -12,6 +12,7 @@ from pydantic import BaseModel, Field
 import synod
 from framework.state.state_stores import needing
 from synod.framework.state.location import accept_release
+from synod.framework.state.postgres._postgres_queries import PostgresQueries
 
 
 class Member(BaseModel):
@@ -96,6 +97,11 @@ async def accept(app):
         await app.start()
     async with synod.connect() as cell:
         await accept_release(cell, app.name)
+
+
+def guard_all_queries(monkeypatch):
+    """Keep PostgreSQL from repeating queries, as if all were slow."""
+    monkeypatch.setattr(PostgresQueries, "split", lambda _, searches: ({}, [*searches]))
 
 
 in_cell = pytest.mark.parametrize("options", ["cell"], indirect=True)

@@ -3,6 +3,7 @@
 # ruff: noqa: F401, F811 -- imported fixtures
 
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -51,9 +52,24 @@ async def test_a_write_to_a_table_fails_a_commit_that_has_queried_it(opened):
 
 @pytest.mark.slow
 @pytest.mark.requires("postgres")
+@pytest.mark.parametrize("field", ["server", "epoch"])
+async def test_a_commit_rejects_a_guard_that_was_read_before_a_failover(opened, field):
+    backend, guard = await backend_of(opened), guard_of(KEY)
+    plan = await plan_for(backend, KEY, ONE, [guard])
+    [search] = plan.searches
+    search.proof.versions = {guard: search.proof.versions[guard]._replace(**{field: -1})}
+    with pytest.raises(Conflict):
+        await backend.write(plan)
+
+
+@pytest.mark.slow
+@pytest.mark.requires("postgres")
+@pytest.mark.parametrize("has_functions", [True, False])
 @pytest.mark.parametrize("before", [EMPTY, ONE], ids=["absent", "present"])
-async def test_a_commit_checks_a_row_that_it_has_only_read(opened, before):
+async def test_a_commit_checks_a_row_that_it_has_only_read(opened, before, has_functions):
     backend = await backend_of(opened)
+    if not has_functions:
+        backend.queries.has_functions, backend.queries.install = False, AsyncMock()
     await backend.write(await plan_for(backend, OTHER, before))
     plan = await plan_for(backend, KEY, ONE)
     [plan.base[OTHER]] = await backend.read([OTHER])

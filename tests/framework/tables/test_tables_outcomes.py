@@ -13,7 +13,7 @@ from pydantic import BaseModel, model_validator
 import synod
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, needing, options
-from framework.tables.library_world import Library, Loan, Member, in_both, in_cell, library, rival
+from framework.tables.library_world import Library, Loan, Member, guard_all_queries, in_both, in_cell, library, rival
 from synod.framework.state import StateMismatch, _committer
 from synod.framework.tables._search import TableSearch
 
@@ -264,8 +264,15 @@ async def test_a_long_loop_over_true_records_runs_once_and_lets_others_run(libra
     assert await library.credits() == {"ann": SPINS_MAX, "bob": 1}
 
 
+@pytest.fixture
+def guarded():
+    with pytest.MonkeyPatch.context() as patch:
+        guard_all_queries(patch)
+        yield
+
+
 @in_both
-async def test_a_record_that_moves_away_and_back_is_always_somewhere(library, rival, monkeypatch):
+async def test_a_record_that_moves_away_and_back_is_always_somewhere(library, rival, guarded, monkeypatch):
     """It is either a member or a loan. It is a member while the query runs, and also while that is repeated."""
     holds, runs = TableSearch.holds, []
 
@@ -295,7 +302,9 @@ async def test_a_record_that_moves_away_and_back_is_always_somewhere(library, ri
 
 
 @pytest.mark.parametrize("options", [needing("postgres")], indirect=True)
-async def test_one_query_in_postgresql_needs_no_quiet_moment_but_must_still_hold(library, rival, pair, monkeypatch):
+async def test_one_query_in_postgresql_needs_no_quiet_moment_but_must_still_hold(
+    library, rival, pair, guarded, monkeypatch
+):
     holds, repeats, counts = TableSearch.holds, [], []
 
     async def write_meanwhile(search):

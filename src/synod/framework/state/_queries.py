@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Hashable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
 from synod.base import NotApplied
@@ -26,6 +27,25 @@ class Since(NamedTuple):
     zxid: int
 
 
+@dataclass(slots=True)
+class Statement:
+    """A query as PostgreSQL has run it, so that a commit can repeat it.
+
+    Attributes:
+        sql: selects from `synod_state WHERE`, and may use the row `here`.
+        values: its parameters.
+        result: a count, or the columns `key` and `value` of some rows, as text.
+        took_s: how long this process has waited for it.
+        is_slow: whether it takes too long to be repeated by a commit.
+    """
+
+    sql: str
+    values: Sequence[object]
+    result: int | Sequence[tuple[str, str]]
+    took_s: float = 0.0
+    is_slow: bool = False
+
+
 class Proof:
     """Why the result of a query holds.
 
@@ -36,7 +56,7 @@ class Proof:
         is_recent: whether those are probably still current, so that a commit checks them without reading them first.
         may_expire: whether the table has records with lifetimes. An expiry advances no guard.
         since: a copy that has all writes up to then can run the query at once.
-        statement: the query as PostgreSQL has run it, if a commit can repeat that.
+        statement: the first run of the query in PostgreSQL, whose result the transaction has seen.
     """
 
     __slots__ = (
@@ -56,7 +76,7 @@ class Proof:
         self.versions: Mapping[int, object] = {}
         self.may_expire, self.is_recent, self._is_wide = may_expire, False, False
         self.since: Since | None = None
-        self.statement: Any = None
+        self.statement: Statement | None = None
 
     @property
     def guards(self) -> tuple[int, ...]:

@@ -17,7 +17,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from synod.base import BadVersion, NotApplied
 from synod.framework.state import UNCHANGED, Row, guard_of
 
-from ._postgres_commits import CONFLICTS, HAS_GUARDS, rows_of
+from ._postgres_commits import CONFLICTS
+from ._postgres_guards import HAS_GUARDS, rows_of
 from ._postgres_pool import RejectedStatement
 from ._postgres_save import Save
 from ._postgres_tables import PostgresRows

@@ -1,0 +1,43 @@
+"""In PostgreSQL, a commit that repeats its query and a commit of 0.6.0 wait for each other, and only one takes a unique value."""
+
+# ruff: noqa: F401, F811 -- imported fixtures
+
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from _waiting import wait_for
+from framework.state.state_databases import server, sql, url
+from releases.fleet import Fleet
+from releases.processes import NEW, PATIENCE_S
+from releases.stores import POSTGRES, site
+
+pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), POSTGRES, pytest.mark.timeout(600)]
+
+OLD = "0.6.0"
+SERVICE = Path(__file__).with_name("service_0_6_0.py")
+
+
+@pytest.mark.parametrize("store", ["postgres"])
+def test_a_commit_sees_a_write_of_the_other_version_that_was_in_flight(site, url):
+    """The first commit holds the guard while it waits for a locked record. The second has found the address free by then."""
+
+    def wait_for_waiters(count):
+        wait_for(lambda: len(sql(url, "SELECT 1 FROM pg_locks WHERE NOT granted")) >= count, "a commit", PATIENCE_S)
+
+    with Fleet(site, SERVICE) as fleet, ThreadPoolExecutor(2) as pool:
+        old, new = fleet.start(OLD), fleet.start(NEW)
+        for number, http in enumerate([old, new]):  # each has run its first query
+            http.post(f"/accounts/{number}/open", params={"email": f"{number}@x"}).raise_for_status()
+        for first, second in [(old, new), (new, old)]:
+            address = {"email": f"{fleet.versions[first]}@x"}
+            with psycopg.connect(url) as session:
+                session.execute("SELECT FROM synod_state WHERE key = '/accounts/0' FOR UPDATE")
+                winner = pool.submit(first.post, "/accounts/0/change", params=address)
+                wait_for_waiters(1)
+                loser = pool.submit(second.post, "/accounts/late/open", params=address)
+                wait_for_waiters(2)
+            assert (winner.result().status_code, loser.result().status_code) == (200, 409)
+            assert second.get("/holders", params=address).json() == ["0"]
