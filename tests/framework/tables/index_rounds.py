@@ -7,14 +7,15 @@ that does not run again fits nowhere in the history. Further queries follow the 
     round     what happens
     --------  ---------------------------------------------------------------------------------------------------
     race      a race. Sometimes the mover meets a fault
+    spelling  a race whose queries are for values with several spellings
     crowd     transactions admit records to a value that at most n may have, or move them away, all at once
     expiry    a race in the table `l`, in which the record expires
     newcomer  a script with other indexes joins and queries, while the mover's commit is on its way to the cell
-    guest     such a script takes part in races. It then leaves, is killed, or loses its session during a race
-    redeploy  an instance has other indexes for two races
+    guest     such a script takes part in a race. It then leaves, is killed, or loses its session during another
+    redeploy  an instance restarts with other indexes, takes part in a race, and is rolled back
     leftover  an older release leaves records without a field, in other spellings, and with a lifetime
 
-A history has one of `EPISODES` at most, so that its processes usually declare the same indexes. Start with `Rounds.play`.
+A history has only one of `EPISODES`, so that its processes usually declare the same indexes. Start with `Rounds.play`.
 """
 
 from __future__ import annotations
@@ -40,11 +41,15 @@ WITNESSES = 4
 _PATIENCE_S = 1.0
 """How long a round waits for a request before it continues without it."""
 
+_RECOVERY_S = 1.3
+"""So long after the last process with other indexes has left, writers use narrow guards again."""
+
 _SESSION_END_S = SESSION_MS / 1000 + 0.7
 
 _EQUALITIES = ("level", "zone", "zone shelf", "tags", "tags", "weight", "weight", "price", "at", "token", "rack")
+_SPELLED_EQUALITIES = ("weight", "weight", "price", "at", "token")
 _OTHER_EQUALITIES = ("note", "shelf", "shelf zone", "level weight")
-"""The fields that a query fixes. Only `REINDEXED` has an index for the others."""
+"""The fields that a query fixes. Only `REINDEXED` has indexes for the last ones."""
 
 
 # -- programs ---------------------------------------------------------------------------------------------------
@@ -120,6 +125,7 @@ class Rounds:
 
     def __init__(self, hall: Hall, client: PeerClient, add_fault: Callable[[Request], None]) -> None:
         self._hall, self._rng, self._client, self._add_fault = hall, hall.world.rng, client, add_fault
+        self._equalities = _EQUALITIES
         self.mover = hall.world.seed % INSTANCES
         """Makes most moves, because a process's first write to a table may be noticed by all queries."""
 
@@ -127,6 +133,9 @@ class Rounds:
         """Play a round."""
         self._hall.seen[f"round {name}"] += 1
         await getattr(self, f"_{name}")()
+        if name in ("newcomer", "guest", "redeploy") and self._rng.random() < 0.6:  # else the change overlaps a round
+            await asyncio.sleep(_RECOVERY_S)
+            await self._do(self._plan_move()[1], self.mover)
 
     def _request(self, program: str, at: int, *, may_be_read: bool = False) -> Request:
         kinds = ("post", "post", "function", *["read"] * may_be_read)
@@ -172,7 +181,7 @@ class Rounds:
 
     def _query_at(self, at: int, key: str, states: list[str]) -> str:
         is_reindexed = self._hall.releases.get(at) is REINDEXED
-        equalities = _OTHER_EQUALITIES if self._rng.random() < (0.8 if is_reindexed else 0.05) else _EQUALITIES
+        equalities = _OTHER_EQUALITIES if self._rng.random() < (0.8 if is_reindexed else 0.05) else self._equalities
         return _query(self._rng, key, self._rng.choice(states), equalities)
 
     def _witnesses_of(self, key: str, states: list[str], places: list[int]) -> list[str]:
@@ -204,6 +213,11 @@ class Rounds:
 
         await self._witness(self._witnesses_of(key, states, places), places, move)
 
+    async def _spelling(self) -> None:
+        self._equalities = _SPELLED_EQUALITIES
+        await self._race()
+        self._equalities = _EQUALITIES
+
     async def _crowd(self) -> None:
         rng = self._rng
         name = rng.choice(("level", "zone", "tags", "weight", "price", "at", "token"))
@@ -219,20 +233,22 @@ class Rounds:
             responses.append(self._start(self._request(program, at), at))
         await asyncio.gather(*responses)
 
-    async def _until_expired(self, key: str) -> bool:
-        """Wait for the end of a lifetime, and let the history show it. Return whether the record is gone."""
-        await asyncio.sleep(EXPIRY_S)
-        attempt = await self._start(self._hall.request(f"get {key}", "read"), self.mover, _PATIENCE_S)
-        return attempt.told == "response" and attempt.executions[-1].steps == [("get", key, EMPTY)]
-
     async def _expiry(self) -> None:
-        rng, places = self._rng, self._instances(WITNESSES)
         await self._do("put l4 3", self.mover)
-        queries = rng.choices(("count l 3", "find l 3"), k=WITNESSES)
-        programs = [f"{query}, wait, {_ending(rng, 'get l4', number)}" for number, query in enumerate(queries)]
+        await self._outlive("l4")
+
+    async def _outlive(self, key: str) -> None:
+        """Let a record of group 3 expire under witnesses. A read then shows the history that the record is gone."""
+        rng, places = self._rng, self._instances(WITNESSES)
+        queries = [f"{form} {key[0]} 3" for form in rng.choices(("count", "find"), k=WITNESSES)]
+        programs = [f"{query}, wait, {_ending(rng, f'get {key}', number)}" for number, query in enumerate(queries)]
 
         async def expire() -> None:
-            self._hall.seen["expiries under a query"] += await self._until_expired("l4")
+            await asyncio.sleep(EXPIRY_S)
+            attempt = await self._start(self._hall.request(f"get {key}", "read"), self.mover, _PATIENCE_S)
+            is_gone = attempt.told == "response" and attempt.executions[-1].steps == [("get", key, EMPTY)]
+            self._hall.seen[f"expiries under a query of {key[0]}"] += is_gone
+            await self._do(queries[0], places[0])
 
         await self._witness(programs, places, expire)
 
@@ -260,8 +276,7 @@ class Rounds:
     async def _guest(self) -> None:
         hall, departure = self._hall, self._rng.choice(DEPARTURES)
         guest = hall.invite(REINDEXED)
-        for _ in range(2):
-            await self._race(stranger=guest)
+        await self._race(stranger=guest)
         hall.seen[departure] += 1
         if departure == "guest loses its session":
             await self._outlast(guest)
@@ -286,27 +301,20 @@ class Rounds:
 
     async def _redeploy(self) -> None:
         instances, stranger = self._hall.instances, (self.mover + 1) % INSTANCES
-        for release in (REINDEXED, CURRENT):
-            before, self._hall.releases[stranger] = instances.services[stranger], release
-            instances.must_restart.add(stranger)
-            await self._race()
-            await _within(3.0, lambda before=before: instances.services[stranger] is not before)
-            if release is REINDEXED:
-                await self._race(stranger=stranger)
+        before, self._hall.releases[stranger] = instances.services[stranger], REINDEXED
+        instances.must_restart.add(stranger)
+        await _within(3.0, lambda: instances.services[stranger] is not before)
+        await self._race(stranger=stranger)
+        self._hall.releases[stranger] = CURRENT
+        instances.must_restart.add(stranger)
 
     async def _leftover(self) -> None:
-        """No transaction is open while the record of `o` expires, because only a table with `ttl_s` checks that at a commit."""
         hall, rng = self._hall, self._rng
-        keys = rng.sample(ITEM_KEYS, 2)
-        await self._do(", ".join(f"drop {key}" for key in keys), self.mover)
+        key, other_key = rng.sample(ITEM_KEYS, 2)
+        await self._do(f"drop {key}", self.mover)
         guest = hall.invite(OLD)
-        await self._do(", ".join([*(f"stock {key} {random_fields(rng)}" for key in keys), "put o1 0"]), guest)
+        await self._do(f"stock {key} {random_fields(rng)}, put o1 3", guest)
         hall.dismiss(guest)
-        await asyncio.gather(*(self._do("count o 0", at) for at in range(INSTANCES)))
-        if await self._until_expired("o1"):
-            hall.seen["leftover lifetimes that ended"] += 1
-            programs = [f"{rng.choice(('count', 'find'))} o 0, {_ending(rng, 'get o1', at)}" for at in range(INSTANCES)]
-            await asyncio.gather(*map(self._do, programs, range(INSTANCES)))
-        await self._do(self._plan_move(next(key for key in ITEM_KEYS if key not in keys))[1], self.mover)
-        for key in keys:
-            await self._race(key=key)
+        await self._outlive("o1")
+        await self._do(self._plan_move(other_key)[1], self.mover)  # its first write since the guest has left
+        await self._race(key=key)

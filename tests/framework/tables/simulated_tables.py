@@ -69,8 +69,11 @@ from framework.tables.table_history import EXPIRING, LIFETIME_S, TAKEN, Fields, 
 from synod.base import STATE_BUCKETS
 from synod.core.tree import _reaper
 from synod.framework.service.peers import Broken, NotSent, PeerClient
+from synod.framework.state import GUARDS, VALUE_GUARDS, guard_of
 from synod.framework.state.cell import CellCommits, _cell_commits
+from synod.framework.state.cell._cell_guards import CellGuards
 from synod.framework.state.changes import _feed_marks
+from synod.framework.state.views import _value_guards
 from synod.framework.tables._search import TableSearch
 from synod.framework.tables._turns import Turns
 from synod.sim import Outcome, Plan, Simulation, run
@@ -485,6 +488,7 @@ class Hall:
     def spy(self, patch: pytest.MonkeyPatch) -> None:
         """Spring the traps, and count what callers cannot see. The checker uses none of this."""
         read, write, was_applied, take = CellCommits.read, CellCommits.write, CellCommits._was_applied, Turns.take
+        note_saved, narrow_guard = CellGuards.note_saved, GUARDS + guard_of("/m")
         holds, read_marked, refused, members = TableSearch.holds, _feed_marks.Marks.read, {}, {}
 
         async def spring(point):
@@ -527,6 +531,14 @@ class Hall:
             self.seen["turns"] += 1
             return take(*arguments, **options)
 
+        def spy_saved(guards, advance):
+            if guard_of("/m") in advance.guards:
+                self.seen["moves that advance the table's guard"] += 1
+            elif narrow_guard in advance.guards:
+                self.seen["moves that advance only narrow guards"] += 1
+            note_saved(guards, advance)
+
+        patch.setattr(CellGuards, "note_saved", spy_saved)
         patch.setattr(CellCommits, "write", spy_write)
         patch.setattr(CellCommits, "read", spy_read)
         patch.setattr(CellCommits, "_was_applied", spy_probe)
@@ -565,6 +577,7 @@ def run_hall(
         _use_one_bucket_per_shard(patch)
         patch.setattr(_feed_marks, "BUCKETS", STATE_BUCKETS[:SHARDS])
         patch.setattr(_cell_commits, "STAMPS", 4)  # so that some keys share a stamp
+        patch.setattr(_value_guards, "VALUE_GUARDS", VALUE_GUARDS[:256])  # creating all would take most of the time
         if not deletes_expired:
             patch.setattr(_reaper, "REAPED_MAX", 0)
         outcome = run(start, seed=seed, plan=plan, seconds=faults_s, patience=2 * DRAIN_S)

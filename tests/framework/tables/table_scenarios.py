@@ -15,7 +15,7 @@ import asyncio
 import contextlib
 import random
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 
 import synod
@@ -44,27 +44,26 @@ COMMIT_FAULTS = tuple(fault for fault in FAULTS if fault not in ("recreation", "
 
 BURSTS = 2
 BURST_REQUESTS = 6
-RACES = 4
 FAULTS_S = 4.0
 
 # -- random histories -------------------------------------------------------------------------------------------
 
 
-def run_random(seed: int, plan: Plan | None = None) -> tuple[Outcome, Counter[str]]:
-    """Run one random history. Without a plan, the seed draws the cell's faults."""
-    parts = _parts(seed)
+def run_random(seed: int, plan: Plan | None = None, parts: Sequence[str] = ()) -> tuple[Outcome, Counter[str]]:
+    """Run one random history. Without a plan, the seed draws the cell's faults. Without `parts`, it draws those too."""
+    parts = [*parts] or _parts(seed)
     return run_hall(
         lambda hall: hall.world.process(_callers, hall, parts), seed, plan, faults_s=FAULTS_S, session_ms=SESSION_MS
     )
 
 
 def _parts(seed: int) -> list[str]:
-    """Return the bursts and rounds of a history. Its episode is followed by two races."""
+    """Return the bursts and rounds of a history."""
     rng = random.Random(f"{seed}/parts")
-    parts = [*["burst"] * BURSTS, *["race"] * (RACES - 2), "crowd"]
+    parts = [*["burst"] * BURSTS, "race", "spelling", "crowd"]
     rng.shuffle(parts)
-    place = rng.randrange(len(parts) + 1)
-    return [*parts[:place], EPISODES[seed % len(EPISODES)], "race", *parts[place:], "race"]
+    parts.insert(rng.randint(2, len(parts)), EPISODES[seed % len(EPISODES)])
+    return [*parts, "race"]
 
 
 def _step(rng: random.Random, table: str, names: tuple[str, ...] = STEPS) -> str:
@@ -98,7 +97,7 @@ def _program(rng: random.Random, favorite: str) -> str:
 
 
 async def _callers(hall: Hall, parts: list[str]) -> None:
-    """After the bursts, the stored calls must drain, and a transaction must be able to read everything."""
+    """Each part is "burst" or the name of a round. Afterward, the stored calls must drain, and everything must be readable."""
     rng, client = hall.world.rng, PeerClient()
     await hall.instances.started()
     rounds = Rounds(hall, client, lambda request: _add_fault(hall, rng.choice(COMMIT_FAULTS), request))

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import math
 from collections import Counter
+from collections.abc import Sequence
 
 import pytest
 
 from framework.state.saving.simulated_world import CALM_CELL, SEQUENTIAL_CELL, SESSION_MS
 from framework.state.saving.state_history import EMPTY, Attempt, Request
 from framework.tables import table_scenarios as scenarios
+from framework.tables.index_rounds import DEPARTURES, EPISODES
+from framework.tables.item_steps import ITEM_STEPS
+from framework.tables.item_values import DEFAULTS, state_of, words_of
 from framework.tables.simulated_tables import AFTER_QUERY, BEFORE_WRITE, REACTIONS
 from framework.tables.table_history import TAKEN, TableTransaction, violation_in
 from framework.tables.table_scenarios import FAULTS, KINDS, STEPS, one_group, outage, race, run_random, run_script
@@ -21,6 +25,21 @@ EXPIRED = "records that expired during a transaction"
 RESTART = "other restarts"
 SITUATIONS = {PHANTOM, RECREATED, EXPIRED, "lost responses of applied commits", "expired sessions"}
 WANTED = {*SITUATIONS, "names taken at the commit", "twins that both ran", "replayed", "turns"}
+
+REFUSED = "refused queries of items"
+NARROW, WIDE = "moves that advance only narrow guards", "moves that advance the table's guard"
+EXPIRED_ROW, EXPIRED_LEFTOVER = "expiries under a query of l", "expiries under a query of o"
+WANTED |= {REFUSED, EXPIRED_ROW, EXPIRED_LEFTOVER, *DEPARTURES, *(f"round {name}" for name in EPISODES)}
+
+ROUNDS = {
+    "moves": (["race"] * 20, NARROW),
+    "spellings": (["spelling"] * 20, NARROW),
+    "crowds": (["crowd"] * 5, REFUSED),
+    "newcomers": (["newcomer"] * 4, REFUSED),
+    "guests": (["guest", "redeploy", "guest"], WIDE),
+    "lifetimes": (["expiry", "leftover"], EXPIRED_LEFTOVER),
+}
+"""The rounds of a history without bursts, and what must have happened in it."""
 
 BOOK_1, BOOK_2 = "count s 0, add s1 0", "count s 0, add s2 0"
 BACKLOG, SHORT_SESSIONS = {"deletes_expired": False}, {"session_ms": SESSION_MS}
@@ -71,8 +90,8 @@ RACES = {
 """Each script, what must have happened in it, and the options of its world."""
 
 
-def checked(seed: int, plan: Plan | None = None) -> Counter[str]:
-    outcome, seen = run_random(seed, plan)
+def checked(seed: int, plan: Plan | None = None, parts: Sequence[str] = ()) -> Counter[str]:
+    outcome, seen = run_random(seed, plan, parts)
     assert outcome.violation is None, f"seed {seed}"
     return seen
 
@@ -84,6 +103,15 @@ def test_a_race_is_serializable(name):
     outcome, seen = run_script(script, **options)
     assert outcome.violation is None
     assert seen[wanted]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in (1, 2))])
+@pytest.mark.parametrize("name", ROUNDS)
+def test_no_write_changes_the_result_of_a_query_unnoticed(name, seed):
+    """That holds for every kind of index, for every spelling of a value, and beside processes with other indexes."""
+    rounds, wanted = ROUNDS[name]
+    assert checked(seed, CALM_CELL, rounds)[wanted]
 
 
 def torn(seeds: range) -> Counter[str]:
@@ -111,7 +139,7 @@ def test_tables_are_serializable_while_instances_fail():
     """The seeds continue until each of the situations has occurred."""
     seen = Counter()
     for seed in range(40):
-        seen += checked(seed, CALM_CELL)
+        seen += checked(seed, CALM_CELL, ["burst"] * scenarios.BURSTS)
         if seen.keys() >= SITUATIONS:
             break
     assert seen.keys() >= SITUATIONS
@@ -132,7 +160,8 @@ def test_tables_are_serializable_in_300_histories():
     assert seen["histories"] == 300
     assert seen["attempts during the plan"] > seen["attempts"] / 4
     assert min(seen[situation] for situation in WANTED) >= 10
-    assert {*FAULTS, *KINDS, *STEPS, "call", "read", "join", "undo", "reject"} <= seen.keys()
+    assert seen[NARROW] > seen[WIDE] / 2
+    assert {*FAULTS, *KINDS, *STEPS, *ITEM_STEPS, "call", "read", "join", "undo", "reject"} <= seen.keys()
 
 
 @pytest.mark.thorough
@@ -162,7 +191,25 @@ def sees(time, key, state):
     return [attempt(time, ("get", key, state), returned=time + 0.1)]
 
 
+def item(fields, by=1):
+    return state_of(DEFAULTS | words_of(fields), by)
+
+
+def tallies(time, filters, count, *steps, returned=None):
+    return [attempt(time, ("tally", tuple(filters.split()), count), *steps, returned=returned or time + 0.1)]
+
+
+STOCK = [attempt(0, put("m10", item("weight=-0.0 price=1.50 at=02T01:00+02:00 token=A tags=yx")), returned=0.1)]
+MOVE = [attempt(1, put("m10", item("level=2", by=2)), returned=1.1)]
+MATCHING = ("weight=0", "price='1.5", "at=01T23:00Z", "token=a", "tags__contains=x", "zone=None shelf=0", "rack=1")
+MATCHING += ("level__in=0|1", "price__lt=1E+2", "zone__ne=a", "zone__isnull=True")
+NOT_MATCHING = ("weight=1", "zone=None shelf=1", "rack=0", "level__in=0|2", "price__gt=1.5", "zone__lt=b")
+
 VALID = {
+    "filters that match": [STOCK, *(tallies(1, filters, 1) for filters in MATCHING)],
+    "filters that do not match": [STOCK, *(tallies(1, filters, 0) for filters in NOT_MATCHING)],
+    "query during a move": [STOCK, MOVE, tallies(0.5, "level=1", 1, returned=2), tallies(2, "level=2", 1)],
+    "leftover lifetime": [[attempt(0, put("o1", A), returned=0.1)], sees(2, "o1", EMPTY)],
     "one booking": [
         [attempt(0, NONE_COUNTED, put("s1", A), returned=2)],
         [attempt(0, ("count", "s", 0, 1), returned=2)],
@@ -175,6 +222,11 @@ VALID = {
     "delivery": [[SEND], [attempt(1, *DELIVER)], sees(2, "#1", EMPTY)],
 }
 INVALID = {
+    "stale old value": [STOCK, MOVE, tallies(2, "level=1", 1)],
+    "stale new value": [STOCK, MOVE, tallies(2, "level=2", 0)],
+    "both values": [STOCK, MOVE, tallies(0.5, "level=1", 1, ("tally", ("level=2",), 1), returned=2)],
+    "stale record in a list": [STOCK, MOVE, [attempt(2, ("select", ("rack=1",), 1, [("m10", item(""))]), returned=3)]],
+    "one too many": [tallies(0, "level=1", 0, put(key, item("")), returned=2) for key in ("m00", "m01")],
     "phantom of a count": [[attempt(0, NONE_COUNTED, put(key, A), returned=2)] for key in ("s1", "s2")],
     "phantom of a list": [[attempt(0, NONE_FOUND, put(key, A), returned=2)] for key in ("s1", "s2")],
     "absent key": [[attempt(0, ("exists", "s1", False), put("s1", state), returned=2)] for state in (A, B)],
