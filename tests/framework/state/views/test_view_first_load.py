@@ -14,6 +14,7 @@ from synod.framework.service.owned_keys import READY_PATH
 from synod.framework.service.owned_keys.hosting import _lifespan, _supervisor
 from synod.framework.service.owned_keys.instance import _first_load
 from synod.framework.service.owned_keys.instance._instance_views import InstanceViews
+from synod.framework.state.changes._feed_marks import Marks
 from synod.framework.state.views import LoadProgress, SqliteViews
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
@@ -128,6 +129,32 @@ async def test_the_only_instance_serves_writes_while_it_loads_but_is_not_ready(l
         loads.release()
         await wait_for_health(client, 200)
         assert await shop.users.count() == 0
+
+
+async def test_an_instance_is_not_ready_while_it_loads_again_in_a_new_session(synod_cell, monkeypatch):
+    engines, run, read, may_read = [], SqliteViews.run, Marks.read, asyncio.Event()
+    monkeypatch.setattr(SqliteViews, "run", lambda views: engines.append(views) or run(views))
+    shop = Shop()
+
+    async def held(marks, keys):
+        await may_read.wait()
+        return await read(marks, keys)
+
+    @shop.app.transaction
+    async def add():
+        await shop.users.add(Record(1))
+
+    async with serving(shop.app) as client:
+        await add()
+        assert await shop.users.count() == 1
+        await wait_for_health(client, 200)
+        monkeypatch.setattr(Marks, "read", held)
+        async with synod.connect(synod_cell.hosts, session=engines[0]._cell.session):
+            pass  # ends the session of the copy
+        await wait_for_health(client, 503)
+        assert (await client.get(READY_PATH)).text == "not ready: this instance is loading its tables again\n"
+        may_read.set()
+        await wait_for_health(client, 200)
 
 
 async def test_instances_that_start_together_serve_and_share_one_health(loads):

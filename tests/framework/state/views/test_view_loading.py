@@ -91,7 +91,8 @@ async def test_a_query_passes_a_table_that_is_preloaded(start, synod_cell, small
     await fill(synod_cell.hosts, ["/small/1", *(f"/large/{number}" for number in range(60))])
     tables.engine.preload([large, small])
     assert await tables.keys(small) == ["/small/1"]
-    assert tables.engine.progress.table == "/large/{}"
+    assert tables.engine.progress[1:3] == (60, "/large/{}")
+    assert not tables.engine.progress.is_repeated
     assert not tables.engine.is_loaded.is_set()
     await tables.engine.is_loaded.wait()
     assert tables.engine.progress[:3] == (61, 61, "")

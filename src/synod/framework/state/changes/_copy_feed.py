@@ -183,10 +183,11 @@ class CopyFeed(Generic[View]):
             if not unread.has_lifetimes and view.pattern.fullmatch(key):
                 unread.has_lifetimes = True
 
-    def counts(self) -> tuple[int, int]:
-        """Return how many of the listed keys were read, and how many there are."""
-        total = sum(unread.total for unread in self._views.values())
-        return total - sum(len(unread.backlog or ()) for unread in self._views.values()), total
+    def counts(self, views: Iterable[View]) -> tuple[int, int]:
+        """Return how many of the listed keys of some views were read, and how many there are."""
+        counted = [self._views[view] for view in views if view in self._views]
+        total = sum(unread.total for unread in counted)
+        return total - sum(len(unread.backlog or ()) for unread in counted), total
 
     def _is_followed(self, key: str) -> bool:
         return any(view.pattern.fullmatch(key) for view in self._views)

@@ -48,7 +48,7 @@ _STEP_S: Final = 1.0
 
 
 class FirstLoad:
-    """Follows the load of one instance from `wait` until `stop`. A copy that is rebuilt later is not its concern.
+    """Follows the load of one instance from `wait` until `stop`. A later load only fails the health check.
 
     Args:
         views: of the instance.
@@ -166,7 +166,7 @@ class FirstLoad:
         supervisor.tell_result("failed", reason=f"a new instance {self._stall_text()}")
         return Unavailable(
             f"this instance {self._stall_text()}, so it does not start, and the running instances keep serving. Check "
-            "the warnings above and `synod status`, then reload again."
+            "`synod status` and this machine's connection to the cell, then reload again."
         )
 
     def _warn_of_stall(self) -> None:
@@ -199,6 +199,8 @@ class FirstLoad:
         others = [other for other in instances if other.name != self._own.name]
         if self.state is CopyState.LOADING or (self.state is CopyState.STALLED and _has_working(others)):
             return "this instance is loading its tables"
+        if self.state is CopyState.LOADED and self._views.is_reloading:
+            return "this instance is loading its tables again"
         # One check speaks for all instances behind a port. An instance that is added later must not take them all out.
         loading = (other for other in others if other.copy is CopyState.LOADING)
         if not self._has_been_ready and any(map(self._shares_port, loading)):
