@@ -29,6 +29,7 @@ _PYDANTIC_TYPES: Final[dict[str, type]] = {
     **dict.fromkeys(("PastDate", "FutureDate"), dt.date),
     "EmailStr": str,
 }
+_INT_END: Final = 2**63
 _SCALARS: Final = (*_PARSERS, enum.Enum)
 
 
@@ -60,6 +61,8 @@ class IdField:
         """Return the canonical text of an ID, or None if no record can have it."""
         if type(given) is self._plain and (text := str(given)).isascii():
             return text or None
+        if type(given) is int and self._parse is int and abs(given) < _INT_END:
+            return str(given)
         if not isinstance(given, _SCALARS):
             return None
         try:
