@@ -67,8 +67,9 @@ class Row(NamedTuple):
 
 
 ROWS: Final = {
-    "Sign-up with a unique address": Row(SIGN_UP, 16, 40),
-    "Borrow: two queries and two writes": Row(BORROW, 16, 40),
+    # The first transactions load the tables, and create the guards.
+    "Sign-up with a unique address": Row(SIGN_UP, 100, 100),
+    "Borrow: two queries and two writes": Row(BORROW, 100, 100),
     # Colliding transactions need a while until all of them take turns.
     "Transfer among 4 records": Row(TRANSFER, 600, 200),
     "One popular record": Row(POPULAR, 600, 200),
