@@ -108,6 +108,14 @@ def _ending(rng: random.Random, read: str, number: int) -> str:
 # -- rounds -----------------------------------------------------------------------------------------------------
 
 
+def draw_rounds(seed: int) -> list[str]:
+    """Return the names of the rounds of a history."""
+    rng = random.Random(f"{seed}/rounds")
+    names = rng.sample(("race", "spelling", "crowd"), 3)
+    names.insert(rng.randint(2, 3), EPISODES[seed % len(EPISODES)])
+    return [*names, "race"]
+
+
 async def _within(seconds: float, condition: Callable[[], object]) -> None:
     """Wait for a condition, which a fault may prevent. The pauses grow, because each costs CPU time."""
     waited = 0.0
@@ -127,7 +135,7 @@ class Rounds:
         self._hall, self._rng, self._client, self._add_fault = hall, hall.world.rng, client, add_fault
         self._equalities = _EQUALITIES
         self.mover = hall.world.seed % INSTANCES
-        """Makes most moves, because a process's first write to a table may be noticed by all queries."""
+        """The instance that makes most moves. Episodes leave its indexes alone."""
 
     async def play(self, name: str) -> None:
         """Play a round."""
@@ -135,7 +143,7 @@ class Rounds:
         await getattr(self, f"_{name}")()
         if name in ("newcomer", "guest", "redeploy") and self._rng.random() < 0.6:  # else the change overlaps a round
             await asyncio.sleep(_RECOVERY_S)
-            await self._do(self._plan_move()[1], self.mover)
+            await self._warm_up(self.mover)
 
     def _request(self, program: str, at: int, *, may_be_read: bool = False) -> Request:
         kinds = ("post", "post", "function", *["read"] * may_be_read)
@@ -178,6 +186,10 @@ class Rounds:
             return key, f"drop {key}", [old]
         fields = random_fields(rng, rng.choice((0.2, 0.9, 0.9)))
         return key, f"move {key} {fields}", [old, state_of(words_of(old) | words_of(fields), 0)]
+
+    async def _warm_up(self, at: int, key: str | None = None) -> None:
+        """Make the first move since a process has joined or left. Every query notices that one, so it would test little."""
+        await self._do(self._plan_move(key)[1], at)
 
     def _query_at(self, at: int, key: str, states: list[str]) -> str:
         is_reindexed = self._hall.releases.get(at) is REINDEXED
@@ -254,7 +266,7 @@ class Rounds:
 
     async def _newcomer(self) -> None:
         hall, is_stalled = self._hall, []
-        await self._do(self._plan_move()[1], self.mover)  # so that the stalled commit is not its first
+        await self._warm_up(self.mover)
         key, step, states = self._plan_move()
 
         async def stall() -> None:
@@ -274,8 +286,9 @@ class Rounds:
         hall.dismiss(guest)
 
     async def _guest(self) -> None:
-        hall, departure = self._hall, self._rng.choice(DEPARTURES)
-        guest = hall.invite(REINDEXED)
+        hall = self._hall
+        departure = DEPARTURES[(hall.world.seed + hall.seen["round guest"]) % len(DEPARTURES)]
+        await self._warm_up(guest := hall.invite(REINDEXED))
         await self._race(stranger=guest)
         hall.seen[departure] += 1
         if departure == "guest loses its session":
@@ -304,6 +317,7 @@ class Rounds:
         before, self._hall.releases[stranger] = instances.services[stranger], REINDEXED
         instances.must_restart.add(stranger)
         await _within(3.0, lambda: instances.services[stranger] is not before)
+        await self._warm_up(stranger)
         await self._race(stranger=stranger)
         self._hall.releases[stranger] = CURRENT
         instances.must_restart.add(stranger)
@@ -316,5 +330,5 @@ class Rounds:
         await self._do(f"stock {key} {random_fields(rng)}, put o1 3", guest)
         hall.dismiss(guest)
         await self._outlive("o1")
-        await self._do(self._plan_move(other_key)[1], self.mover)  # its first write since the guest has left
+        await self._warm_up(self.mover, other_key)
         await self._race(key=key)

@@ -1,7 +1,7 @@
 """The callers and faults of `simulated_tables`: random histories, and a script for each rule that makes a commit safe.
 
 A random history has bursts of random programs for a few keys. Besides the faults of the seed's plan, one request of each burst
-meets one of `FAULTS` just before its commit. The rounds of `index_rounds` lie around the bursts.
+meets one of `FAULTS` just before its commit. The rounds of `index_rounds` run beside the bursts.
 
 A torn history has no faults. Its transactions read beside a stream of commits, through slow copies, and react to what they see.
 A script only arranges a race. Whether the result is correct is left to the checker.
@@ -24,7 +24,7 @@ from framework.state.saving.simulated_world import CALM_CELL, INSTANCES, SESSION
 from framework.state.saving.state_history import Attempt, Request
 from framework.state.simulated_service import print_failures
 from framework.state.transactions.transaction_scenarios import _inject
-from framework.tables.index_rounds import EPISODES, ITEM_KEYS, Rounds, random_fields
+from framework.tables.index_rounds import ITEM_KEYS, Rounds, draw_rounds, random_fields
 from framework.tables.simulated_tables import BEFORE_WRITE, NAME, POINTER, REACTIONS, RELAYED, Hall, run_hall
 from framework.tables.table_history import EXPIRY_S, TAKEN, Fields
 from synod.framework.service.peers import PeerClient
@@ -49,21 +49,18 @@ FAULTS_S = 4.0
 # -- random histories -------------------------------------------------------------------------------------------
 
 
-def run_random(seed: int, plan: Plan | None = None, parts: Sequence[str] = ()) -> tuple[Outcome, Counter[str]]:
-    """Run one random history. Without a plan, the seed draws the cell's faults. Without `parts`, it draws those too."""
-    parts = [*parts] or _parts(seed)
+def run_random(
+    seed: int, plan: Plan | None = None, *, bursts: int = BURSTS, rounds: Sequence[str] | None = None
+) -> tuple[Outcome, Counter[str]]:
+    """Run one random history. Without a plan, the seed draws the cell's faults. By default, it also draws the rounds."""
+    names = draw_rounds(seed) if rounds is None else [*rounds]
     return run_hall(
-        lambda hall: hall.world.process(_callers, hall, parts), seed, plan, faults_s=FAULTS_S, session_ms=SESSION_MS
+        lambda hall: hall.world.process(_callers, hall, bursts, names),
+        seed,
+        plan,
+        faults_s=FAULTS_S,
+        session_ms=SESSION_MS,
     )
-
-
-def _parts(seed: int) -> list[str]:
-    """Return the bursts and rounds of a history."""
-    rng = random.Random(f"{seed}/parts")
-    parts = [*["burst"] * BURSTS, "race", "spelling", "crowd"]
-    rng.shuffle(parts)
-    parts.insert(rng.randint(2, len(parts)), EPISODES[seed % len(EPISODES)])
-    return [*parts, "race"]
 
 
 def _step(rng: random.Random, table: str, names: tuple[str, ...] = STEPS) -> str:
@@ -96,18 +93,23 @@ def _program(rng: random.Random, favorite: str) -> str:
     return ", ".join([*steps, "wait", *["reject"] * (rng.random() < 0.1)])
 
 
-async def _callers(hall: Hall, parts: list[str]) -> None:
-    """Each part is "burst" or the name of a round. Afterward, the stored calls must drain, and everything must be readable."""
+async def _callers(hall: Hall, bursts: int, names: list[str]) -> None:
+    """After the bursts and the rounds, the stored calls must drain, and a transaction must be able to read everything."""
     rng, client = hall.world.rng, PeerClient()
-    await hall.instances.started()
     rounds = Rounds(hall, client, lambda request: _add_fault(hall, rng.choice(COMMIT_FAULTS), request))
-    items = [f"stock {key} {random_fields(rng)}" for key in ITEM_KEYS[:-1]]
-    await hall.attempt(
-        client, hall.request(", ".join(["add s1 0 x, add s2 1 y, add l1 0 x", *items])), rounds.mover, 3.0
-    )
-    while parts:  # the plan may kill this process too
-        part = parts.pop(0)
-        await (_burst(hall, client) if part == "burst" else rounds.play(part))
+
+    async def play_bursts() -> None:
+        while hall.seen["bursts"] < bursts:  # the plan may kill this process too
+            await _burst(hall, client)
+
+    async def play_rounds() -> None:
+        while names:
+            await rounds.play(names.pop(0))
+
+    await hall.instances.started()
+    records = ["add s1 0 x, add s2 1 y, add l1 0 x", *(f"stock {key} {random_fields(rng)}" for key in ITEM_KEYS[:-1])]
+    await hall.attempt(client, hall.request(", ".join(records)), rounds.mover, 3.0)
+    await asyncio.gather(play_bursts(), play_rounds())
     await hall.drain_calls()
     await hall.insist(client, f"{AUDIT}, list", 0)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Sequence
 
 import pytest
 
@@ -36,7 +35,7 @@ ROUNDS = {
     "spellings": (["spelling"] * 20, NARROW),
     "crowds": (["crowd"] * 5, REFUSED),
     "newcomers": (["newcomer"] * 4, REFUSED),
-    "guests": (["guest", "redeploy", "guest"], WIDE),
+    "guests": (["guest", "redeploy", "guest", "guest"], WIDE),
     "lifetimes": (["expiry", "leftover"], EXPIRED_LEFTOVER),
 }
 """The rounds of a history without bursts, and what must have happened in it."""
@@ -90,8 +89,8 @@ RACES = {
 """Each script, what must have happened in it, and the options of its world."""
 
 
-def checked(seed: int, plan: Plan | None = None, parts: Sequence[str] = ()) -> Counter[str]:
-    outcome, seen = run_random(seed, plan, parts)
+def checked(seed: int, plan: Plan | None = None, **parts) -> Counter[str]:
+    outcome, seen = run_random(seed, plan, **parts)
     assert outcome.violation is None, f"seed {seed}"
     return seen
 
@@ -111,7 +110,7 @@ def test_a_race_is_serializable(name):
 def test_no_write_changes_the_result_of_a_query_unnoticed(name, seed):
     """That holds for every kind of index, for every spelling of a value, and beside processes with other indexes."""
     rounds, wanted = ROUNDS[name]
-    assert checked(seed, CALM_CELL, rounds)[wanted]
+    assert checked(seed, CALM_CELL, bursts=0, rounds=rounds)[wanted]
 
 
 def torn(seeds: range) -> Counter[str]:
@@ -139,7 +138,7 @@ def test_tables_are_serializable_while_instances_fail():
     """The seeds continue until each of the situations has occurred."""
     seen = Counter()
     for seed in range(40):
-        seen += checked(seed, CALM_CELL, ["burst"] * scenarios.BURSTS)
+        seen += checked(seed, CALM_CELL, rounds=())
         if seen.keys() >= SITUATIONS:
             break
     assert seen.keys() >= SITUATIONS
