@@ -5,11 +5,13 @@
 import asyncio
 import contextlib
 import datetime as dt
+import itertools
 import secrets
 from contextvars import Context
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import fastapi
 import psycopg
@@ -22,7 +24,7 @@ from framework.state.postgres.postgres_cluster import primary, url_of
 from framework.state.state_databases import server, sql, url
 from framework.state.state_stores import few_shards, needing, options
 from framework.tables.library_world import Library, Loan, Member, guard_all_queries, library, rival
-from synod.framework.state.postgres import PostgresCommits, _postgres_queries
+from synod.framework.state.postgres import PostgresCommits, _postgres_commits, _postgres_queries
 from synod.framework.tables._search import TableSearch
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("postgres")]
@@ -61,6 +63,13 @@ def holding(url, table):
     with psycopg.connect(url) as session:
         assert session.execute(f"SELECT FROM {table} FOR UPDATE").rowcount
         yield wait_for_waiters
+
+
+@pytest.fixture(autouse=True)
+def distinct_rows(monkeypatch):
+    """Let the processes advance different rows of a guard, so that no writer waits for another by chance."""
+    numbers = itertools.count()
+    monkeypatch.setattr(_postgres_commits, "secrets", SimpleNamespace(randbelow=lambda end: next(numbers) % end))
 
 
 @pytest.fixture
@@ -175,17 +184,21 @@ async def test_a_handler_runs_again_exactly_if_its_result_has_changed(options, o
 
 @direct
 async def test_only_the_handlers_of_a_group_whose_results_have_changed_run_again(library, rival):
-    have_queried = asyncio.Barrier(3)
+    counts, may_commit = {"ann": [], "bob": [], "cy": []}, asyncio.Event()
 
-    async def meanwhile(name):
-        if name == "bob":
-            await rival.put(Loan("bob", 1))
-        await have_queried.wait()
+    async def handler(name):
+        count = await library.loans.count(member=name)
+        await library.members.put(Member(name=name, credit=count))
+        counts[name].append(count)
+        await may_commit.wait()
 
-    names = "ann", "bob", "cy"
-    runs = [runs_of(library, partial(library.loans.count, member=name), partial(meanwhile, name)) for name in names]
-    assert await asyncio.gather(*runs) == [[0], [0, 1], [0]]
-    assert await library.members.count() == 3
+    transactions = asyncio.gather(*(library.transact(partial(handler, name)) for name in counts))
+    await wait_until(lambda: all(counts.values()), "the queries")
+    await rival.put(Loan("bob", 1))
+    may_commit.set()
+    await transactions
+    assert counts == {"ann": [0], "bob": [0, 1], "cy": [0]}
+    assert await library.credits() == {"ann": 0, "bob": 1, "cy": 0}
 
 
 @also_pooled
@@ -268,6 +281,33 @@ async def test_an_expiry_changes_a_result_although_it_advances_no_guard(options,
         assert await runs_of(library, sessions.count, expire) == [1, 0]
 
 
+@direct
+async def test_the_commit_uses_the_indexes_of_its_queries(options, url, monkeypatch):
+    library, calls = Library(**options), []
+    items = library.app.table("/items/{id}", Item, index=[("room", "n"), "tags", "x"])
+    arguments_of = _postgres_queries.arguments_of
+    monkeypatch.setattr(
+        _postgres_queries, "arguments_of", lambda *given: calls.append(arguments_of(*given)) or calls[-1]
+    )
+    fill = """INSERT INTO synod_state SELECT 'library', sha256(n::text::bytea), '/items/' || n,
+        json_build_object('room', n::text, 'n', n, 'x', n), 'w', NULL FROM generate_series(1, 1000) AS n; ANALYZE"""
+
+    async def queries():
+        await items.find(room="5", n__gt=3)
+        await items.count(x__lt=2.0)
+        await items.find(tags__contains="t")
+        await items.page(order_by="-x", limit=10)
+
+    async with library.app:
+        sql(url, fill)
+        await runs_of(library, queries)
+    query, checks = calls[0]
+    plan = sql(url, "EXPLAIN " + query.replace("($1 ->", f"('{checks}'::jsonb ->"))
+    scans = [line for [line] in plan if " on synod_state" in line]
+    assert scans
+    assert [line for line in scans if "Seq Scan" in line] == []
+
+
 # -- transactions that write no record ----------------------------------------------------------------
 
 
@@ -282,25 +322,27 @@ async def test_reads_and_rejections_need_no_lock_on_a_guard(library, rival, url)
     await rival.put(Loan("bob", 1), Member(name="bob"))
     with holding(url, "synod_state_guards"):
         assert await library.transact(read) == [0, 1, None]
-        response = await library.request(reject, key="one")
-        assert (response.status_code, library.runs) == (402, 1)
-    assert len(sql(url, "SELECT 1 FROM synod_state_responses")) == 1
+        for handler, status in [(reject, 402), (read, 200)]:
+            response = await library.request(handler, key=str(status))
+            assert (response.status_code, library.runs) == (status, 1)
+    assert len(sql(url, "SELECT 1 FROM synod_state_responses")) == 2
 
 
 @direct
-@pytest.mark.parametrize("key", [None, "one"])
+@pytest.mark.parametrize("status", [402, 200])
 @pytest.mark.parametrize("written", [Loan("ann", 1), Member(name="absent"), Member(name="ann", credit=1)], ids=repr)
-async def test_a_rejection_runs_again_if_a_key_or_a_result_has_changed(library, rival, key, written):
-    async def reject():
+async def test_a_stored_response_rests_on_unchanged_keys_and_results(library, rival, status, written):
+    async def handler():
         for name in ("ann", "absent"):
             await library.members.get(name)
         await library.loans.count()
         if library.runs == 1:
             await rival.put(written)
-        raise fastapi.HTTPException(402)
+        if status != 200:
+            raise fastapi.HTTPException(status)
 
     await rival.put(Member(name="ann"))
-    assert ((await library.request(reject, key=key)).status_code, library.runs) == (402, 2)
+    assert ((await library.request(handler, key="one")).status_code, library.runs) == (status, 2)
 
 
 # -- the server's log ---------------------------------------------------------------------------------
@@ -344,10 +386,10 @@ async def test_a_refused_commit_saves_neither_its_response_nor_its_task(library,
 
 
 @direct
-async def test_a_task_whose_commit_is_refused_runs_again(options, url):
+async def test_a_sent_call_whose_commit_is_refused_runs_again(options, url):
     library, rival, counts = Library(**options), Library(**options), []
 
-    @library.app.task
+    @library.app.transaction
     async def note_count():
         counts.append(await library.loans.count())
         if len(counts) == 1:
@@ -359,7 +401,7 @@ async def test_a_task_whose_commit_is_refused_runs_again(options, url):
 
     async with library.app, rival.app.connect():
         await library.transact(send)
-        assert await wait_until(library.credits, "the task") == {"ann": 1}
+        assert await wait_until(library.credits, "the call") == {"ann": 1}
 
 
 # -- slow queries -------------------------------------------------------------------------------------
