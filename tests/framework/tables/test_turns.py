@@ -7,7 +7,8 @@ import pytest
 
 import synod
 from framework.service.shop_world import until
-from framework.tables.turns_world import Account, among, deposit, simulate
+from framework.tables.turns_world import NAME, Account, among, deposit, simulate
+from synod.framework.tables._turns import key_item
 from synod.sim import Process
 
 pytestmark = pytest.mark.slow
@@ -208,3 +209,15 @@ def test_others_wait_less_than_a_second_for_a_holder_that_has_stopped(fault):
     bank = simulate(script)
     assert bank.runs("rival") < 1.5
     assert 0.4 < bank.slowest("rival") < 1
+
+
+def test_an_instance_follows_the_claims_again_after_it_has_lost_its_connection():
+    async def script(bank):
+        await bank.once("first", deposit("a"))
+        bank.processes[0].cut(0.2)
+        await asyncio.sleep(2)  # simulated: it has reconnected
+        await bank.cell.create(f"/state/{NAME}/turns/other-700-{key_item('/accounts/a')}-", sequential=True)
+        await asyncio.sleep(0.1)  # simulated: the event has arrived
+        await bank.once("gives way", deposit("a"))
+
+    assert 0.5 < simulate(script).slowest("gives way") < 0.8
