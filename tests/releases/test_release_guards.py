@@ -52,6 +52,8 @@ def test_a_value_has_one_holder_through_an_upgrade_and_a_rollback(site, synod_ce
         assert is_narrow(new)
 
         old = fleet.start(OLD)
+        check(old, old)  # it knows the version of the table's guard now, and repeats no query while that stands still
+        old.post("/reports/first", params={"branch": "none"}).raise_for_status()
         check(old, new)
         check(new, old)
         fleet.stop_oldest()

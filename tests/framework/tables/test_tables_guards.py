@@ -8,8 +8,8 @@ from uuid import UUID
 
 import pytest
 
-from _waiting import wait_until
-from framework.tables.guards_world import UNDISTURBED, Book, Cost, Note, pair, town
+from framework.tables.guards_world import NAME, UNDISTURBED, Book, Cost, Note, pair, town
+from synod.framework.state.cell import CellStore
 from synod.framework.state.cell._cell_guards import NARROW_MAX
 from synod.framework.state.changes import _copy_feed, _feed_marks
 
@@ -186,7 +186,7 @@ async def test_tables_with_one_first_segment_keep_their_own_values(town):
 async def test_a_table_that_is_declared_after_the_join_uses_no_narrow_guards(town, pair, template):
     """The signature of a process does not cover that table, so its indexes may differ."""
     reader, writer = pair
-    read, written = reader.app.table(template, Note, index=["text"]), writer.app.table(template, Note)
+    read, written = reader.app.table(template, Note, index=["text"]), writer.app.table(template, Note, index=["id"])
     await writer.put(Note(id=1), table=written)
 
     def rival():
@@ -200,7 +200,7 @@ async def test_a_table_that_is_declared_after_the_join_uses_no_narrow_guards(tow
 
 
 @pytest.fixture(params=["declared", "leftover"])
-async def expiring(request, town, synod_cell):
+async def expiring(request, town):
     """A reader, a writer, and a function that lets the one book with the title "emma" expire."""
     first = await town.join(ttl_s=3600)
     await first.put(Book(title="emma"))
@@ -209,11 +209,8 @@ async def expiring(request, town, synod_cell):
     await town.settle(writer)
 
     async def expire():
-        synod_cell.clock.advance(hours=2)
-        await wait_until(is_gone, "the expiry")
-
-    async def is_gone():
-        return not await writer.run(lambda: writer.books.count(title="emma"))
+        """Delete the znode as the cell would."""
+        await town.cell.delete(CellStore(town.cell, NAME).layout.key_path("/books/a/1"))
 
     assert await reader.books.count(title="emma") == 1
     return reader, writer, expire
@@ -271,25 +268,21 @@ async def test_the_barrier_of_one_table_does_not_vouch_for_another(town, pair, m
 
 
 async def test_a_single_query_does_not_return_half_of_a_commit(town, pair, monkeypatch):
-    """One of two books always has the title. The copy reads only the book that has just lost it, also for a repeat."""
+    """One book always has the title. It moves on just before the copy reads the changed keys, also for a repeat."""
     reader, writer = pair
-    read, swaps = _feed_marks.Marks.read, [(2, 1), (1, 2)]
+    read, moves, counts = _feed_marks.Marks.read, [(1, 2), (2, 3)], []
 
     async def read_late(marks, keys):
-        if not swaps:
-            return await read(marks, keys)
-        loser, winner = swaps.pop()
-        await writer.put(Book(id=loser), Book(id=winner, title="emma"))
-        page = await read(marks, keys)
-        swaps[:] = swaps if keys == [f"/books/a/{loser}"] else []
-        return page
+        if moves:
+            loser, winner = moves.pop(0)
+            await writer.put(Book(id=loser), Book(id=winner, title="emma"))
+        return await read(marks, keys)
 
     async def count():
         counts.append(await reader.books.count(title="emma"))
         return counts[-1]
 
-    counts = []
-    await writer.put(Book(id=1, title="emma"), Book(id=2))
+    await writer.put(Book(id=1, title="emma"))
     assert await reader.books.count(title="emma") == 1
     await writer.put(Book(id=1, title="emma", pages=1))
     monkeypatch.setattr(_feed_marks.Marks, "read", read_late)

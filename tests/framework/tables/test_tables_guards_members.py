@@ -4,6 +4,7 @@
 
 import asyncio
 import json
+from contextvars import Context
 
 import pytest
 
@@ -83,6 +84,7 @@ async def test_a_reader_of_0_6_0_that_is_no_longer_listed_sees_no_impossible_sta
         if old.runs == 1:
             await town.cell.delete(old.znode)
             await writer.put(Book(title="a"))
+            await asyncio.create_task(old.books.count(), context=Context())  # 0.6.0 passes a barrier for each query
         return count + await old.books.count(title="b")
 
     assert await old.run(total) == 1

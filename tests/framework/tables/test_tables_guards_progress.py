@@ -13,6 +13,7 @@ from _waiting import wait_until
 from framework.state.state_stores import few_shards, needing, options, zookeeper
 from framework.tables.guards_world import Book, Note, simulate, town
 from synod.framework.state import EMPTY, VALUE_GUARDS, Committer, guard_of
+from synod.framework.state.cell._cell_guards import NARROW_MAX
 from synod.framework.state.views import _value_guards
 
 
@@ -37,6 +38,23 @@ async def writers_of(town, table, record, count=2):
     """Return functions that each put a new record, in a process of their own."""
     processes = [await town.join() for _ in range(count)]
     return [lambda one=one: one.put(record(next(town.numbers)), table=getattr(one, table)) for one in processes]
+
+
+def disturbing(town, process, records):
+    """Return a hook that advances the guards of the next record before each commit with a query.
+
+    Writes to another table may do that too, and no turn stops those.
+    """
+
+    async def disturb(plan):
+        if plan.searches and records:
+            key, record = records.pop(0)
+            for guard in process.books._catalog.value_guards().of_write(key, EMPTY, record.model_dump_json().encode()):
+                if await town.cell.exists(path := f"/state/town/guards/n{guard // 64:02x}/{guard % 64:02x}"):
+                    await town.cell.set(path, b"")
+        return True
+
+    return disturb
 
 
 def open_paper(number):
@@ -76,33 +94,39 @@ def test_a_busy_table_does_not_starve_a_transaction_with_many_unique_values(coun
             await writer.put(*(Note(id=key, text=str(next(town.numbers))) for key in keys[writer]), table=writer.papers)
 
         member = await town.join()
-        keys = {await town.join(): range(start, start + 10) for start in (0, 10)}
+        keys = {await town.join(): range(start, start + 20) for start in (0, 20, 40)}
+        for writer in [*keys] * 3:  # these create the guards
+            await write(writer)
         async with streams(*(lambda writer=writer: write(writer) for writer in keys)):
             await member.run(sign_up)
         assert (member.runs, await member.books.count()) == (1, count)
+        assert town.refusals or count > NARROW_MAX
 
     simulate(script)
+
+
+async def test_a_commit_whose_queries_are_voided_one_after_the_other_does_not_run_again(town):
+    async def handler():
+        for title in "abcd":
+            await reader.books.count(title=title)
+        await reader.notes.put(Note(id=1))
+
+    reader, records = await town.join(), [("/books/a/1", Book(title=title)) for title in "abcd"]
+    await reader.run(handler)  # creates the guards
+    await reader.put(Note(id=1, text="changed"), table=reader.notes)
+    town.before_write = disturbing(town, reader, records)
+    await reader.run(handler)
+    assert (reader.runs, records) == (1, [])
 
 
 def test_a_commit_that_is_crowded_in_one_table_after_the_other_gets_a_turn_for_both():
     """Its first turn has widened a query, which a busy table would void again as soon as that turn ends."""
 
     async def script(town):
-        async def disturb(plan):
-            if plan.searches and rivals:
-                await rivals.pop(0)()
-            return True
-
         async def handler():
             await reader.books.count(title="emma")
             await reader.papers.count(text="emma")
             await reader.notes.put(Note(id=1))
-
-        def touch(key, record):
-            """Advance the guards of a record, as a write to another table may, which no turn stops."""
-            guards = reader.books._catalog.value_guards().of_write(key, EMPTY, record.model_dump_json().encode())
-            paths = [f"/state/town/guards/n{guard // 64:02x}/{guard % 64:02x}" for guard in guards]
-            return lambda: asyncio.gather(*(town.cell.set(path, b"") for path in paths))
 
         reader = await town.join()
         writes = [
@@ -114,11 +138,11 @@ def test_a_commit_that_is_crowded_in_one_table_after_the_other_gets_a_turn_for_b
             await write()
         await reader.put(Book(title="emma"))
         await reader.put(Note(id=1, text="emma"), table=reader.papers)
-        rivals = [touch("/books/a/1", Book(title="emma"))] * 2 + [touch("/papers/1", Note(id=1, text="emma"))] * 2
+        records = [("/books/a/1", Book(title="emma"))] * 2 + [("/papers/1", Note(id=1, text="emma"))] * 2
         async with streams(*writes):
-            town.before_write = disturb
+            town.before_write = disturbing(town, reader, records)
             await reader.run(handler)
-        assert (reader.runs, rivals) == (1, [])
+        assert (reader.runs, records) == (1, [])
 
     simulate(script)
 
