@@ -12,6 +12,7 @@ from framework.tables.guards_world import NAME, UNDISTURBED, Book, Cost, Note, p
 from synod.framework.state.cell import CellStore
 from synod.framework.state.cell._cell_guards import NARROW_MAX
 from synod.framework.state.changes import _copy_feed, _feed_marks
+from synod.framework.tables import Work
 
 NOON = datetime(2027, 1, 1, 12, tzinfo=UTC)
 CARD = UUID(int=0xABCDEF)
@@ -220,6 +221,23 @@ async def test_a_commit_notices_that_a_record_of_its_query_has_expired(town, exp
     """An expiry advances no guard."""
     reader, _, expire = expiring
     assert (await counted(town, reader, {"title": "emma"}, expire))[0] == 0
+
+
+async def test_an_early_check_of_a_query_does_not_hide_a_later_expiry(town, expiring, monkeypatch):
+    """A transaction that keeps reading is checked on its way."""
+    reader, _, expire = expiring
+    monkeypatch.setattr(Work, "_check_at", 11)  # after the query, at the next repeated read
+    runs = []
+
+    async def handler():
+        runs.append(await reader.books.count(title="emma"))
+        note = await reader.notes.put(Note(id=next(town.numbers)))
+        await reader.notes.get(note.id)
+        if len(runs) == 1:
+            await expire()
+
+    await reader.run(handler)
+    assert runs == [1, 0]
 
 
 async def test_a_commit_notices_a_write_that_replaces_an_expired_record(town, expiring):

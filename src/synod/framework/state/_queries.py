@@ -216,6 +216,21 @@ async def renew_proofs(searches: Sequence[Search], read: ReadGuards) -> None:
         raise QueriesChanged(changed)
 
 
+def forget_expiring(searches: Sequence[Search]) -> None:
+    """Void the proofs of queries whose records have lifetimes, because an expiry advances no guard."""
+    for search in searches:
+        if search.proof.may_expire:
+            search.proof.versions, search.proof.is_recent = {}, False
+
+
+async def confirm_proofs(searches: Sequence[Search], read: ReadGuards) -> None:
+    """Call `renew_proofs` ahead of the commit, which must still repeat the queries of records with lifetimes."""
+    try:
+        await renew_proofs(searches, read)
+    finally:
+        forget_expiring(searches)
+
+
 async def prepare_proofs(searches: Sequence[Search], read: ReadGuards) -> None:
     """Call `renew_proofs`, unless all proofs are recent and agree."""
     if not all(search.proof.is_recent for search in searches) or expected_versions(searches) is None:

@@ -34,11 +34,11 @@ from synod.framework.state import (
     Seen,
     Since,
     are_unchanged,
+    confirm_proofs,
     expected_versions,
     guard_of,
     guards_of,
     prepare_proofs,
-    renew_proofs,
     voided_proofs,
 )
 from synod.wire import Create, Stat
@@ -155,7 +155,7 @@ class CellGuards:
     async def confirm(self, searches: Sequence[Search]) -> None:
         """Repeat the queries whose guards have moved."""
         _limit_guards(searches)
-        await renew_proofs(searches, self.versions)
+        await confirm_proofs(searches, self.versions)
 
     async def disturbed(self, searches: Sequence[Search]) -> list[Search]:
         """Return the queries whose guards have moved."""

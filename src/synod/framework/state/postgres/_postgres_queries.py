@@ -34,8 +34,9 @@ from synod.framework.state import (
     Seen,
     Statement,
     are_unchanged,
+    confirm_proofs,
+    forget_expiring,
     prepare_proofs,
-    renew_proofs,
     voided_proofs,
 )
 
@@ -129,7 +130,7 @@ class PostgresQueries:
         """Repeat the guarded queries whose guards have moved."""
         await self.install()
         _, guarded = self.split(searches)
-        _forget_expiring(guarded)
+        forget_expiring(guarded)
         await prepare_proofs(guarded, self.versions)
 
     async def are_current(self, reads: Mapping[str, Seen], searches: Sequence[Search]) -> bool:
@@ -159,10 +160,7 @@ class PostgresQueries:
 
     async def confirm(self, searches: Sequence[Search]) -> None:
         """Repeat the queries whose guards have moved."""
-        try:
-            await renew_proofs(searches, self.versions)
-        finally:
-            _forget_expiring(searches)
+        await confirm_proofs(searches, self.versions)
 
     async def disturbed(self, searches: Sequence[Search]) -> list[Search]:
         """Return the guarded queries whose guards have moved."""
@@ -222,10 +220,3 @@ class PostgresQueries:
             statement.is_slow = statement.sql == slowest.sql
         self._slow_until = {sql: until for sql, until in self._slow_until.items() if until > now}
         self._slow_until[slowest.sql] = now + _SLOW_FORM_S
-
-
-def _forget_expiring(searches: Iterable[Search]) -> None:
-    """Void the proofs of queries whose records have lifetimes, because an expiry advances no guard."""
-    for search in searches:
-        if search.proof.may_expire:
-            search.proof.versions, search.proof.is_recent = {}, False
