@@ -48,7 +48,7 @@ replicas need the cores for what is tested."""
 
 FEW_SHARDS = """
 from functools import partial
-from synod.framework.service.owned_keys.instance import _instance
+from synod.framework.service.instance import _instance
 _instance.Ownership = partial(_instance.Ownership, count=32)
 """
 """The first lines of an application for `synod.Service`: each instance takes a lock for each of its shards, which costs

@@ -11,7 +11,7 @@ import ctypes
 import pytest
 
 from synod.client._clock import is_simulated
-from synod.framework.service.owned_keys.instance import _instance
+from synod.framework.service.instance import _instance
 from synod.framework.shards import KeyTurn
 
 LONG_SESSION_MS = 60_000

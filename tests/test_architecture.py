@@ -33,7 +33,7 @@ PROGRAMS = {
     SOURCE / "django" / "apps.py",
 }
 """Modules that are found by name: with `python -m`, by `synod run`, or by Django."""
-INTERNAL = {"synod.base._internal", "synod.client._internal"}
+INTERNAL = {"synod.base._internal", "synod.client._internal", "synod.framework.service._internal"}
 """What public packages share with other packages, without publishing it."""
 
 

@@ -35,7 +35,7 @@ def team(ensemble):
 async def test_a_service_loses_no_update_when_an_instance_leaves(team, monkeypatch):
     """Writes to one key run one at a time, whichever instance receives them, and `Transport` finds the owner."""
     monkeypatch.setenv("SYNOD_SESSION_TIMEOUT_MS", "20000")
-    monkeypatch.setattr("synod.framework.service.owned_keys.instance._instance.Ownership", partial(Ownership, count=8))
+    monkeypatch.setattr("synod.framework.service.instance._instance.Ownership", partial(Ownership, count=8))
     api, stock = FastAPI(), dict.fromkeys("abc", 0)
 
     @api.post("/items/{sku}")

@@ -12,7 +12,7 @@ from collections import deque
 from datetime import datetime
 from zoneinfo import ZoneInfo
 import pydantic, synod
-from synod.framework.service.owned_keys._call_codec import CallCodec
+from synod.framework.service._call_codec import CallCodec
 from synod.framework.state import KeyState
 
 class Plan(pydantic.BaseModel):

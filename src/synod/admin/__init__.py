@@ -42,7 +42,7 @@ else:
         """Load the HTTP clients on first use. Most commands need only the probe, and `http.client` is slow to import."""
         if name not in __all__:
             raise AttributeError(f"module 'synod.admin' has no attribute {name!r}")
-        from . import _client
+        from synod.admin import _client
 
         return getattr(_client, name)
 

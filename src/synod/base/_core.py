@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from . import _invariant
+from synod.base import _invariant
 
 
 def is_compiled() -> bool:

@@ -94,7 +94,7 @@ def _issue(
     checked_name(request.organization)
     hosts = [checked_host(host, or_pattern=True) for host in request.hosts]
     with _needs_cryptography():
-        from . import _x509
+        from synod.certs import _x509
     subject = {"O": request.organization, "CN": request.name}
     by = None if signer is None else (signer.cert, signer.key)
     made = _x509.create(subject, request.usage, validity, uris=request.uris, hosts=hosts, signer=by, key_seed=key_seed)
@@ -111,7 +111,7 @@ def self_signed(name: str) -> Pair:
         CertError: `cryptography` cannot be imported.
     """
     with _needs_cryptography():
-        from . import _x509
+        from synod.certs import _x509
     return Pair(*_x509.create({"CN": name}, "server", _FOREVER))
 
 

@@ -20,6 +20,11 @@ Every export is public API. Share a new helper with other packages through `_int
 from __future__ import annotations
 
 from synod.base import Address
+from synod.client import _arguments as arguments
+from synod.client import _claim as claims
+from synod.client import _directory as directories
+from synod.client import _threads as threads
+from synod.client import _waiting as waiting
 from synod.formats.jobs import DEATHS_MAX, JobRecord
 from synod.wire import (
     ACL,
@@ -48,11 +53,6 @@ from synod.wire import (
     validate_path,
 )
 
-from . import _arguments as arguments
-from . import _claim as claims
-from . import _directory as directories
-from . import _threads as threads
-from . import _waiting as waiting
 from ._blocking import BlockingCell
 from ._blocking_claim import BlockingClaim
 from ._blocking_lock import BlockingElection, BlockingLock

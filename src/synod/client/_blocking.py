@@ -22,10 +22,10 @@ from synod.base import (
     OutcomeUnknown,
     UserError,
 )
+from synod.client import _fork
 from synod.wire import ACL, OPEN_ACL, Stat
 from synod.wire import Change as WireChange
 
-from . import _fork
 from ._blocking_claim import BlockingClaim
 from ._blocking_lock import BlockingElection, BlockingLock
 from ._cell import Cell, SessionInfo

@@ -38,11 +38,11 @@ from synod.base import (
     SessionExpired,
     SynodError,
 )
+from synod.client import _arguments as arguments
 from synod.formats.jobs import RUN as RUN
 from synod.formats.jobs import JobRecord
 from synod.wire import CREATE_EPHEMERAL, Change, Create, Delete, SetData, Stat, path_problem, validate_path
 
-from . import _arguments as arguments
 from ._clock import clock_here, is_simulated
 from ._environment import current_environment, wrong_environment
 from ._errors import Unavailable

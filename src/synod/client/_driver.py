@@ -16,8 +16,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, cast
 
 from synod.base import MILLISECOND, SECOND, Address, Clock, Micros
+from synod.client import _fork
 
-from . import _fork
 from ._clock import is_simulated
 from ._pending import Answer, Event
 from ._session import Session

@@ -43,9 +43,9 @@ from synod.base import (
     SynodError,
     hook,
 )
+from synod.client import _arguments as arguments
 from synod.wire import Stat, validate_path
 
-from . import _arguments as arguments
 from ._clock import clock_here, rng_here
 from ._errors import Unavailable
 from ._limit_expiry import Expiry

@@ -41,9 +41,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, ClassVar, Final, Self
 
 from synod.base import LOCK_MARK, LocalProtocolError, LockLost, LockNotAcquired, NoNode, SessionExpired, hook, measure
+from synod.client import _arguments as arguments
 from synod.wire import validate_path
 
-from . import _arguments as arguments
 from ._contender import Contender, queue_of
 from ._contender_name import contender_name
 from ._directory import number_of

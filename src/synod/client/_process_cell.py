@@ -11,9 +11,9 @@ import time
 from typing import Final
 
 from synod.base import SynodError, call_locked
+from synod.client import _in_process
 from synod.system.platform import after_fork_in_child
 
-from . import _in_process
 from ._blocking import BlockingCell
 
 _mutex = threading.RLock()  # a signal handler may ask for the client while the interrupted code makes it

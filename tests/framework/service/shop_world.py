@@ -37,8 +37,8 @@ import pytest
 import synod
 from _waiting import wait_until
 from synod.framework.service.asgi._problems import UNAPPLIED
-from synod.framework.service.owned_keys.instance import _instance
-from synod.framework.service.owned_keys.instance._internal_port import InternalPort, _ServerConnection
+from synod.framework.service.instance import _instance
+from synod.framework.service.instance._internal_port import InternalPort, _ServerConnection
 from synod.framework.service.peers import LinkServer
 from synod.framework.service.peers._client import Peer, PeerClient
 from synod.framework.service.peers._connection import Broken, Connection, NotSent

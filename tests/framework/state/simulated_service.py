@@ -18,7 +18,7 @@ from framework.service.shop_world import SHARDS, repeatable, until
 from framework.state.saving.state_history import Request
 from synod.base import SECOND, STATE_BUCKETS
 from synod.framework.service.asgi import UNAPPLIED
-from synod.framework.service.owned_keys.instance._internal_port import InternalPort
+from synod.framework.service.instance._internal_port import InternalPort
 from synod.framework.service.peers import NotSent, PeerClient
 from synod.framework.service.peers._client import Peer
 from synod.framework.state.cell._cell_store import CellStore

@@ -5,7 +5,7 @@ import pytest
 from _peers import JVM, ZooKeeper
 from client.client_systems import unique_root
 from framework.state.postgres.state_pgbouncer import pgbouncer
-from synod.framework.service.owned_keys.instance import _instance
+from synod.framework.service.instance import _instance
 from synod.framework.shards import Ownership
 
 

@@ -10,7 +10,7 @@ import synod
 from framework.service.shop_world import until
 from framework.service.writes import edge_world
 from framework.service.writes.edge_world import VOTER, run_at_site
-from synod.framework.service.owned_keys.instance import _edge
+from synod.framework.service.instance import _edge
 
 
 @dataclass

@@ -30,7 +30,7 @@ from starlette.testclient import TestClient
 
 import synod
 from framework.django_urls import urlconf
-from synod.framework.service.owned_keys.adapters import table_services
+from synod.framework.service.adapters import table_services
 
 
 @dataclass

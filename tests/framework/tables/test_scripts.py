@@ -16,8 +16,8 @@ from fastapi.testclient import TestClient
 import synod
 from _waiting import wait_for
 from framework.state.state_stores import few_shards
-from synod.framework.service.owned_keys.instance import _background
-from synod.framework.service.owned_keys.stored_calls import _outbox
+from synod.framework.service.instance import _background
+from synod.framework.service.tasks import _outbox
 from synod.testing import CellFixture
 
 

@@ -13,7 +13,7 @@ from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options
 from framework.tables.library_world import in_cell
 from synod.framework.conversion import _load
-from synod.framework.service.owned_keys import models_of
+from synod.framework.service._internal import models_of
 from synod.framework.state import decode, encode
 from synod.framework.tables import edited_record
 

@@ -19,8 +19,8 @@ from _waiting import wait_until
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options
 from framework.tables.library_world import in_cell
-from synod.framework.service.owned_keys import models_of
-from synod.framework.service.owned_keys.instance import _model_check
+from synod.framework.service._internal import models_of
+from synod.framework.service.instance import _model_check
 from synod.framework.state import encode
 from synod.framework.state.location import read_schemas
 

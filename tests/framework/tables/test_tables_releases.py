@@ -17,7 +17,7 @@ from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options
 from framework.tables.library_world import accept, in_both, in_cell
 from synod.formats.state import Schemas
-from synod.framework.service.owned_keys.instance import _model_check
+from synod.framework.service.instance import _model_check
 from synod.framework.state.location import read_schemas, write_schemas
 
 

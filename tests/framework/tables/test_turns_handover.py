@@ -13,7 +13,7 @@ from _waiting import wait_until
 from framework.state.state_stores import few_shards, in_znodes, options, zookeeper
 from framework.tables.library_world import Library, Loan, Member, in_cell, library, rival
 from synod.client import Cell
-from synod.framework.service.owned_keys.stored_calls import _outbox
+from synod.framework.service.tasks import _outbox
 from synod.framework.state.cell import CellCommits
 from synod.framework.tables import _contention, _turns
 

@@ -16,7 +16,7 @@ from _cells import synod as typed
 from _waiting import wait_until
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards
-from synod.framework.service.owned_keys.instance import _model_check
+from synod.framework.service.instance import _model_check
 from synod.server.page import AuthorizedView, _models
 
 RELEASE = """

@@ -28,7 +28,7 @@ from framework.django_urls import urlconf
 from synod.admin.findings import english
 from synod.admin.findings._services import service_findings
 from synod.formats.services import COUNTS
-from synod.framework.service.owned_keys.instance import _health, _instance_reports, _traffic
+from synod.framework.service.instance import _health, _instance_reports, _traffic
 from synod.framework.service.transport import _reports
 from synod.framework.shards import Ownership, _contended_keys
 from synod.framework.tables import _contention

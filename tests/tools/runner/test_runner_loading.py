@@ -17,7 +17,7 @@ APP = """
 import asyncio, dataclasses, itertools, os
 import synod
 from fastapi import FastAPI
-from synod.framework.service.owned_keys.instance import _first_load
+from synod.framework.service.instance import _first_load
 from synod.framework.state.views import LoadProgress, SqliteViews
 
 run, steps = SqliteViews.run, itertools.count()

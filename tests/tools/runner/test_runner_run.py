@@ -275,7 +275,7 @@ async def test_middleware_may_change_what_the_service_gets():
 
 async def test_instances_whose_middleware_is_full_do_not_wait_for_each_other_for_long(monkeypatch):
     """A write that is passed on has a place there and needs one here. The caller is told that it was not applied."""
-    monkeypatch.setattr("synod.framework.service.owned_keys.hosting._middleware_deadline.ARRIVAL_S", 0.5)
+    monkeypatch.setattr("synod.framework.service.hosting._middleware_deadline.ARRIVAL_S", 0.5)
     done = []
 
     async def item(request):

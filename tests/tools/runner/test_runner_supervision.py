@@ -114,8 +114,8 @@ async def test_the_time_that_an_instance_asks_for_extends_its_start():
 WAITS_FOR_VIEWS = """
 import asyncio, pathlib, types
 from synod.formats.services import Instance
-from synod.framework.service.owned_keys.instance._first_load import FirstLoad
-from synod.framework.service.owned_keys.instance._instance_views import InstanceViews
+from synod.framework.service.instance._first_load import FirstLoad
+from synod.framework.service.instance._instance_views import InstanceViews
 from synod.framework.state.views import LoadProgress
 
 async def main():

@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from . import _applications, _disks, _network, _replicas, _upkeep
+from synod.admin.findings import _applications, _disks, _network, _replicas, _upkeep
+
 from ._calls import call_findings
 from ._coverage import coverage
 from ._finding import LEVELS, Finding

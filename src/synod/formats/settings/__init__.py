@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from . import _paths as paths
+from synod.formats.settings import _paths as paths
+
 from ._document import Version, edits
 from ._instances import FieldDescription, SettingsEntry, StoredFields
 

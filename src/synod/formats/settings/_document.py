@@ -20,8 +20,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from synod.base import BadArguments, read_json
-
-from . import _paths as paths
+from synod.formats.settings import _paths as paths
 
 
 @dataclass(frozen=True, slots=True)

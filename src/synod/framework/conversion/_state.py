@@ -10,7 +10,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from . import _dump, _load
+from synod.framework.conversion import _dump, _load
+
 from ._details import Details, details_of, with_details
 from ._dump import DETAILS_SUFFIX, PLAIN, Place, Record, is_model, spellings
 from ._native import native_codec

@@ -12,9 +12,9 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, TypeVar
 
 from synod.base import UserError
+from synod.framework.stores import _sqlalchemy
 from synod.system.libraries import require
 
-from . import _sqlalchemy
 from ._django import Django
 from ._driver import NAME, Driver, Found, Rows, Values, percent
 from ._sql import POSTGRES, SQLITE

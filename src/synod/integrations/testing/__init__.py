@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from . import _no_rewrite  # noqa: F401 -- first, as it changes how the others are imported
+from synod.integrations.testing import _no_rewrite  # noqa: F401 -- first, as it changes how the others are imported
 
 if TYPE_CHECKING:
     from ._cell import CellClock, CellFixture
@@ -110,6 +110,6 @@ def _is_local_cell_running() -> bool:
 def __getattr__(name: str) -> object:
     if name not in __all__:
         raise AttributeError(f"module 'synod.testing' has no attribute {name!r}")
-    from . import _cell
+    from synod.integrations.testing import _cell
 
     return getattr(_cell, name)

@@ -14,9 +14,9 @@ from typing import Any, Final, Self
 
 from synod.base import BadArguments, UserError
 from synod.client import BlockingCell, Cell, SystemClock, advance_wall, close_process_cell
-from synod.framework.service.owned_keys.adapters import adapt
-from synod.framework.service.owned_keys.instance import close_backgrounds, test_fixtures
-from synod.framework.service.owned_keys.transactions import forced_restarts
+from synod.framework.service.adapters import adapt
+from synod.framework.service.instance import close_backgrounds, test_fixtures
+from synod.framework.service.transactions import forced_restarts
 from synod.framework.tables import fixture_lifetimes
 from synod.server.embedded import local
 

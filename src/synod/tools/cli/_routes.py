@@ -48,7 +48,7 @@ def routes(app: str, name: str | None, keys: tuple[str, ...], factory: bool, che
 
     Example: synod routes shop:app
     """
-    from synod.framework.service.owned_keys import tables_of
+    from synod.framework.service._internal import tables_of
     from synod.tools.runner import load
 
     with contextlib.redirect_stdout(sys.stderr):  # the application may print while it is imported

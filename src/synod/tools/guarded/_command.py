@@ -37,8 +37,8 @@ from synod.base import MILLISECOND, LockLost
 from synod.client import Cell, boot_clock
 from synod.processes import dying_with_parent
 from synod.tools.common import Report
+from synod.tools.guarded import _guard
 
-from . import _guard
 from ._executable import script_of, why_not_found
 from ._signals import NOT_OURS, Signals
 from ._terminal import WANTS_TERMINAL, Terminal, stopped_by

@@ -10,8 +10,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from synod.tools.common import Report, not_ignored
-
-from . import _guard
+from synod.tools.guarded import _guard
 
 ENDS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 

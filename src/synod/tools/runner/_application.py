@@ -22,8 +22,8 @@ from uvicorn.importer import ImportFromStringError, import_from_string
 
 from synod.base import UserError
 from synod.framework.service import Service
+from synod.framework.service._internal import all_services
 from synod.framework.service.asgi import is_wsgi
-from synod.framework.service.owned_keys import all_services
 
 
 def load(

@@ -32,7 +32,7 @@ from typing import Any, Final
 import uvicorn
 
 from synod.framework.service import Service, supervisor, with_true_end
-from synod.framework.service.owned_keys import http_entry, served_directly, stop_jobs
+from synod.framework.service._internal import http_entry, served_directly, stop_jobs
 from synod.system.platform import after_fork_in_child
 
 from ._application import load, other_services

@@ -43,7 +43,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from synod.base import UserError, counted
-from synod.framework.service.owned_keys import PORT_SERVED
+from synod.framework.service._internal import PORT_SERVED
 from synod.tools.common import Report
 
 from ._instance_process import InstanceProcess

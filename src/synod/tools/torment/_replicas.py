@@ -23,8 +23,8 @@ from synod.base import InlineTable, SynodError, format_toml, host_of
 from synod.client import credentials_in
 from synod.processes import ChildProcess, stop_all
 from synod.system.platform import stop_signal
+from synod.tools.torment import _clocks, _launch, _power_cut
 
-from . import _clocks, _launch, _power_cut
 from ._certificates import SUBJECT, Certificates
 from ._network import Network
 

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from synod.framework.service.owned_keys.adapters import PATCHES
+from synod.framework.service.adapters import PATCHES
 
 LATE_IMPORT = """
 import asyncio, sys

@@ -35,7 +35,7 @@ import synod
 from _cells import wait_for
 from client.client_systems import wait_until
 from synod.framework.service import with_true_end
-from synod.framework.service.owned_keys.instance import _instance
+from synod.framework.service.instance import _instance
 from synod.framework.shards import RunCancelled, _cancellation, run_if_any, shard_of
 
 Run = Annotated[synod.Run, Depends(synod.current_run)]

@@ -21,7 +21,7 @@ from werkzeug.routing import BaseConverter
 
 import synod
 from client.client_systems import wait_until
-from synod.framework.service.owned_keys.hosting import _wsgi
+from synod.framework.service.hosting import _wsgi
 
 ID = str(uuid.UUID(int=0xABCDEF))
 

@@ -14,7 +14,7 @@ import synod
 from client.client_systems import wait_until
 from framework.state.state_databases import server, sql, url
 from synod.formats.services import Instance
-from synod.framework.service.owned_keys.instance import _health
+from synod.framework.service.instance import _health
 from synod.framework.shards import ContendedKeys, Stalls
 
 

@@ -11,8 +11,8 @@ import pytest
 from client.client_systems import wait_until
 from framework.service.peers.peer_world import SECRET, body_of, echo, exchange, port_of, respond
 from synod.base import UserError
-from synod.framework.service.owned_keys.instance import _internal_port
-from synod.framework.service.owned_keys.instance._internal_port import InternalPort, needs_tls
+from synod.framework.service.instance import _internal_port
+from synod.framework.service.instance._internal_port import InternalPort, needs_tls
 from synod.framework.service.peers import _client
 from synod.framework.service.peers._client import Broken, NotSent, Peer
 

@@ -20,7 +20,7 @@ from synod.service import KeyedFunction
 APP = """
 import asyncio, os, sys
 import synod
-from synod.framework.service.owned_keys.instance import _instance
+from synod.framework.service.instance import _instance
 
 _instance.SESSION_MS = 60_000     # so that its end plays no part
 

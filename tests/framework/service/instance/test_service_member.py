@@ -18,8 +18,8 @@ from fastapi import FastAPI
 import synod
 from _cells import free_ports, wait_for
 from client.client_systems import wait_until
-from synod.framework.service.owned_keys.instance._instance_options import internal_ports_of, session_timeout_of
-from synod.framework.service.owned_keys.instance._internal_port import InternalPort
+from synod.framework.service.instance._instance_options import internal_ports_of, session_timeout_of
+from synod.framework.service.instance._internal_port import InternalPort
 from synod.framework.service.peers._client import PeerClient
 from synod.framework.shards import Instance, KeyRules, Ownership, _ownership
 
@@ -220,7 +220,7 @@ def gather_times(monkeypatch) -> list[float]:
 
 
 async def test_a_service_in_a_test_waits_for_no_other_instance_and_takes_few_locks(unique, monkeypatch, gather_times):
-    monkeypatch.setattr("synod.framework.service.owned_keys.instance._instance.Ownership", Ownership)
+    monkeypatch.setattr("synod.framework.service.instance._instance.Ownership", Ownership)
     with synod.local() as cell:
         async with synod.Service(unique, shop(), key=KEY, cell=cell.hosts) as service:
             assert len(await service.cell.children(f"/shards/{unique}/owners")) == 32

@@ -14,12 +14,12 @@ import pytest
 
 from framework.service.peers.peer_world import SECRET
 from synod.framework.service.asgi import Problem, Upload
-from synod.framework.service.owned_keys.kinds import Write
-from synod.framework.service.owned_keys.writes._forwarder import Forwarder
-from synod.framework.service.owned_keys.writes._wait import KeyWait
+from synod.framework.service.kinds import Write
 from synod.framework.service.peers import LINK_VERSION, Broken, Links, LinkServer, PeerClient, _link_sender
 from synod.framework.service.peers._link import FRAME
 from synod.framework.service.routes import Keyed
+from synod.framework.service.steps._forwarder import Forwarder
+from synod.framework.service.steps._wait import KeyWait
 from synod.framework.shards import NO_IDS, Instance
 
 OWNER = Instance("owner", "127.0.0.1:1", secret=SECRET, link=LINK_VERSION)

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 
-from synod.framework.service.owned_keys.instance._internal_port import InternalPort
+from synod.framework.service.instance._internal_port import InternalPort
 from synod.framework.service.peers._client import Peer, PeerClient
 
 SECRET = "a secret of the port"

@@ -15,7 +15,7 @@ import pytest
 from client.client_systems import wait_until
 from framework.service.peers.link_world import OWNER, Caller, Sender
 from framework.service.peers.peer_world import body_of, port_of
-from synod.framework.service.owned_keys.kinds import LEND_PATH
+from synod.framework.service.kinds import LEND_PATH
 from synod.framework.service.peers import Broken, _client, _link_sender
 from synod.system.platform import discard_unsent
 

@@ -16,8 +16,8 @@ from starlette.middleware.gzip import GZipMiddleware
 
 import synod
 from client.client_systems import wait_until
-from synod.framework.service.owned_keys.hosting import _lifespan
-from synod.framework.service.owned_keys.writes import _unprotected
+from synod.framework.service.hosting import _lifespan
+from synod.framework.service.steps import _unprotected
 from synod.framework.shards import is_creation_key
 
 

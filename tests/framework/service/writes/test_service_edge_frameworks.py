@@ -12,10 +12,10 @@ from fastapi import FastAPI
 from fastapi.responses import PlainTextResponse
 
 import synod
+from synod.framework.service.adapters import adapt
 from synod.framework.service.asgi import Effects
-from synod.framework.service.owned_keys.adapters import adapt
-from synod.framework.service.owned_keys.hosting import SiteCalls, as_asgi
-from synod.framework.service.owned_keys.instance import EdgeLink
+from synod.framework.service.hosting import SiteCalls, as_asgi
+from synod.framework.service.instance import EdgeLink
 
 UNSENT, UNKNOWN = synod.NotApplied("offline"), synod.OutcomeUnknown("offline")
 

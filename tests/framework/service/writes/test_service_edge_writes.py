@@ -14,7 +14,7 @@ import pytest
 import synod
 from framework.service.shop_world import until
 from framework.service.writes.edge_world import LARGE, EdgeWorld, run_at_site
-from synod.framework.service.owned_keys.instance._edge import CALLER_KEPT_S
+from synod.framework.service.instance._edge import CALLER_KEPT_S
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from framework.state.simulated_service import repeatable_writes
 from synod.base import SECOND
 from synod.formats.state import POSTGRESQL, Layout, Location
 from synod.framework.distributed_system import _system_connection
-from synod.framework.service.owned_keys.instance import _instance
+from synod.framework.service.instance import _instance
 from synod.framework.state.changes import _feed_marks
 from synod.framework.state.location._location import Locator
 from synod.service import AsyncDistributedSystem, Request

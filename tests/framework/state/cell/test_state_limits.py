@@ -10,7 +10,7 @@ import synod
 from client.client_systems import wait_until
 from framework.state.state_world import intercept_next_commit, once, problem, serving, shop, shop_api
 from synod.formats.state import Layout
-from synod.framework.service.owned_keys.retries import _lifetime
+from synod.framework.service.retries import _lifetime
 from synod.framework.shards._shard import Shard
 from synod.framework.state import _store
 from synod.framework.state.admin import StateAdmin

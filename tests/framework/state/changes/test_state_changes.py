@@ -18,7 +18,7 @@ from framework.state.postgres.state_pgbouncer import pgbouncer
 from framework.state.state_databases import server, sql, url
 from synod.client._watches import WatchTable
 from synod.formats.state import CELL, POSTGRESQL, Layout
-from synod.framework.service.owned_keys.instance import LocalInstance
+from synod.framework.service.instance import LocalInstance
 from synod.framework.state.admin import StateAdmin
 from synod.framework.state.changes import _feed_location, _feed_marks
 from synod.framework.state.postgres import Database

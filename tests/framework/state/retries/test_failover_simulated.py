@@ -6,7 +6,7 @@
 import pytest
 
 from framework.state.retries.failover_world import Outage
-from synod.framework.service.owned_keys.retries._lifetime import RESENT_KEPT_S
+from synod.framework.service.retries._lifetime import RESENT_KEPT_S
 
 pytestmark = pytest.mark.slow
 

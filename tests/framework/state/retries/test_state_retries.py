@@ -14,7 +14,7 @@ import synod
 from framework.state.state_world import once, problem, serving, shop
 from releases import unpacked
 from synod.framework.service.asgi import Problem
-from synod.framework.service.owned_keys.retries import _stored_response as stored
+from synod.framework.service.retries import _stored_response as stored
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from synod.framework.service.owned_keys.saving._decision import Facts, decide
+from synod.framework.service.saving._decision import Facts, decide
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options, zookeeper
 from framework.state.state_world import serving, shop, shop_api
 from synod.base import QuotaExceeded
-from synod.framework.service.owned_keys.saving import _pipelining_hint
+from synod.framework.service.saving import _pipelining_hint
 from synod.framework.shards import Run, shard_of
 from synod.framework.state import Committer, RequestId, _pipeline
 

@@ -29,12 +29,12 @@ from framework.state.simulated_service import repeatable_writes
 from framework.state.stored_calls.bank_audit import Transfer, violation_in
 from synod.base import STATE_BUCKETS
 from synod.formats.state import _layout, _usage
+from synod.framework.service._dispatcher import Dispatcher
 from synod.framework.service.asgi import UNAPPLIED
-from synod.framework.service.owned_keys._dispatcher import Dispatcher
-from synod.framework.service.owned_keys.instance._internal_port import InternalPort
-from synod.framework.service.owned_keys.stored_calls import _outbox
+from synod.framework.service.instance._internal_port import InternalPort
 from synod.framework.service.peers import Broken, NotSent, PeerClient
 from synod.framework.service.peers._client import Peer
+from synod.framework.service.tasks import _outbox
 from synod.framework.state.cell import _cell_store
 from synod.sim import Outcome, Plan, Simulation, run
 

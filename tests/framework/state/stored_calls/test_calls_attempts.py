@@ -13,7 +13,7 @@ from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, needing, options
 from framework.state.stored_calls.calls_world import LATER_S, World
 from synod.formats.state import UNFINISHED_ERROR, AttemptCounts
-from synod.framework.service.owned_keys.stored_calls import _attempts
+from synod.framework.service.tasks import _attempts
 from synod.framework.shards import KeyBusy, Stalls
 from synod.framework.state.admin import retry_call
 from synod.service import CallFailed

@@ -28,7 +28,7 @@ from framework.state.state_stores import few_shards
 from framework.state.state_world import once
 from framework.state.stored_calls.calls_world import LATER_S, World
 from synod.formats.state import CallFields, StoredCall
-from synod.framework.service.owned_keys.stored_calls import _call_queue, _run_calls
+from synod.framework.service.tasks import _call_queue, _run_calls
 from synod.service import CallFailed
 
 pytestmark = pytest.mark.usefixtures("synod_cell")

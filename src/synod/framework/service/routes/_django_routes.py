@@ -15,9 +15,9 @@ from dataclasses import replace
 from typing import Annotated, Any, Final
 
 from synod.base import UserError
+from synod.framework.service.routes import _paths as paths
 from synod.system.libraries import require, unsupported
 
-from . import _paths as paths
 from ._canonical import ParameterParser, converter, of_type
 from ._decorators import mark_of, options_of
 from ._route import WRITE_METHODS, Route

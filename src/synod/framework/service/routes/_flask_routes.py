@@ -13,8 +13,8 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 from synod.framework.service.asgi import layers
+from synod.framework.service.routes import _paths as paths
 
-from . import _paths as paths
 from ._canonical import ParameterParser, converter
 from ._decorators import mark_of
 from ._django_routes import django_routes

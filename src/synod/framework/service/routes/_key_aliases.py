@@ -27,8 +27,8 @@ from itertools import permutations
 from typing import Final
 
 from synod.base import UserError
+from synod.framework.service.routes import _paths as paths
 
-from . import _paths as paths
 from ._route import Route, RouteRule
 
 _SIMILARITY_MIN: Final = 0.8

@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from . import _paths as paths
+from synod.framework.service.routes import _paths as paths
+
 from ._decorators import Keyed
 from ._key_table import KeyTable
 from ._route import RouteRule

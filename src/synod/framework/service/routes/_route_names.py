@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Final
 
 from synod.formats.services import KEY_CHARS_MAX
+from synod.framework.service.routes import _paths as paths
 
-from . import _paths as paths
 from ._key_table import KeyTable
 from ._route import WEBSOCKET, WRITE_METHODS, Route
 

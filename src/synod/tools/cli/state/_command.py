@@ -184,7 +184,7 @@ def state(
 
     Example: synod state shop --export > shop.jsonl
     """
-    from . import _calls, _check, _import, _move, _overview
+    from synod.tools.cli.state import _calls, _check, _import, _move, _overview
 
     call_id = drop if retry is None else retry
     key_actions = {
@@ -240,14 +240,13 @@ def state(
 
     from synod.framework.state import Progress
     from synod.tools.cli._connect import with_cell
-
-    from . import _moments, _records, _restore
+    from synod.tools.cli.state import _moments, _records, _restore
 
     moment = None if at is None else _moments.moment_of(at, datetime.now(UTC))
     progress = Progress(print_error)
     with_admin = partial(_with_admin, cell, timeout, name or "", database, progress)
     if reads_all:
-        from . import _export, _snapshot, _sql
+        from synod.tools.cli.state import _export, _snapshot, _sql
 
         backup = backup and _restore.chosen_backup(backup, moment)
         fill = (

@@ -8,7 +8,8 @@ from typing import Final
 
 from synod.base import UserError, counted, printable
 from synod.formats.state import StoredCall
-from synod.framework.service.owned_keys import Service, spellings_of
+from synod.framework.service import Service
+from synod.framework.service._internal import spellings_of
 from synod.framework.service.routes import Spelling
 from synod.framework.state import Progress, Row
 from synod.framework.state.admin import StateAdmin, import_live, is_live, parse_lines

@@ -5,7 +5,7 @@ from __future__ import annotations
 from urllib.parse import unquote
 
 from synod.base import NoNode, UserError, counted
-from synod.framework.service.owned_keys import recorded_spellings
+from synod.framework.service._internal import recorded_spellings
 from synod.framework.service.routes import Spelling, spell_key
 from synod.framework.state import Row
 from synod.framework.state.admin import StateAdmin

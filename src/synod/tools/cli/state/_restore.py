@@ -15,7 +15,7 @@ from urllib.parse import unquote
 
 from synod.base import BadVersion, NoNode, SynodError, UserError, counted
 from synod.formats.state import digest_of
-from synod.framework.service.owned_keys import recorded_spellings
+from synod.framework.service._internal import recorded_spellings
 from synod.framework.service.routes import spell_key
 from synod.framework.state import EMPTY, KEYS, UNCHANGED, Progress, Row
 from synod.framework.state.admin import KeyChange, StateAdmin

@@ -1,0 +1,109 @@
+"""Serves the writes that are not requests: calls and stored calls, from this process or from another, and loans to other instances."""
+
+from __future__ import annotations
+
+import contextlib
+from asyncio import get_running_loop
+from collections.abc import Callable
+from functools import partial
+
+from synod.framework.tables import Catalog
+
+from ._functions import call_in
+from ._service_keys import ServiceKeys
+from ._state_watch import RequestWatches
+from .asgi import Problem, Receive, Scope, Send
+from .instance import InstanceLifecycle, LocalInstance, ServiceAccess
+from .kinds import SENT_PREFIX, Write, received
+from .peers import FUNCTIONS_PREFIX, require_write_access
+from .routes import Keyed
+from .steps import FAILURES, keyed_write, peer_loan, respond_to_failure, stored_call_write
+
+
+class Calls:
+    """The calls of one service's functions.
+
+    Args:
+        name: of the service.
+        keys: has the functions, and their keys.
+        lifecycle: provides the local instance.
+        access: chooses the instance or client through which this process calls.
+        max_body_bytes: the limit for the arguments of a call. `send` checks those of a stored call.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        keys: ServiceKeys,
+        lifecycle: InstanceLifecycle,
+        access: ServiceAccess,
+        max_body_bytes: int | None,
+    ) -> None:
+        self.name = name
+        self.catalog: Catalog | None = None
+        self._keys = keys
+        self._lifecycle = lifecycle
+        self._access = access
+        self._max_body_bytes = max_body_bytes
+
+    async def call(self, new_write: Callable[[Receive], Write], send: Send) -> None:
+        """Serve a call from this process, on any event loop. The argument of `new_write` tells when the caller has left."""
+
+        async def serve(instance: LocalInstance, respond: Send) -> None:
+            await call_in(instance, lambda receive: self.serve(instance, new_write(receive), respond))
+
+        await self._access.call(serve, send)
+
+    async def receive(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve a call, a stored call or a loan that has arrived at the internal port."""
+        try:
+            instance = self._lifecycle.instance or await self._lifecycle.joined()
+            require_write_access(instance.ownership.directory, scope)
+            write = received(scope, receive)
+            if write.kind == "loan":
+                with contextlib.closing(write.upload):
+                    await peer_loan(instance, write, receive, send)
+                return
+        except FAILURES as error:
+            if not await respond_to_failure(error, scope, send):
+                raise
+        else:
+            await self.serve(instance, write, send)
+
+    async def serve(self, instance: LocalInstance, write: Write, send: Send) -> None:
+        """Find the key of a call or a stored call, and run it through an instance or a client."""
+        watches, loop = RequestWatches(), get_running_loop()
+        try:
+            if (instance.loop is not loop or instance.is_discarded) and instance.is_stranded:
+                instance = await self._lifecycle.joined()
+            self._find_key(write, instance)
+            function = partial(self._keys.functions.run, write)
+            if write.kind == "call":
+                write.max_body_bytes = self._max_body_bytes
+                await keyed_write(instance, loop, write, function, send)
+            else:
+                await stored_call_write(instance, write, function, send)
+        except FAILURES as error:
+            if not await respond_to_failure(error, write.scope, send):
+                raise
+        finally:
+            write.upload.close()
+            watches.end()
+
+    def _find_key(self, write: Write, instance: LocalInstance) -> None:
+        path = write.path if write.kind == "call" else FUNCTIONS_PREFIX + write.path.removeprefix(SENT_PREFIX)
+        rule, key, is_published = self._keys.table.find(write.method, path) or (None, "", True)
+        if rule is None or not isinstance(keyed := rule.mark, Keyed):
+            what = "the owner of the key runs another version of the application, which does not have this function"
+            cure = (
+                "Deploy a new function before its callers. Restore a removed or renamed one (see name=), or drop its "
+                "stored calls."
+            )
+            raise Problem(503, f"{what}. {cure}", retry_after_s=1)
+        if write.kind == "stored call" and keyed.busy != "wait":
+            keyed = Keyed(keyed.key, "wait", keyed.wait_s, keyed.run_s, keyed.read_only)
+        write.key, write.keyed = key, keyed
+        if self.catalog is not None and (function := self._keys.functions.functions.get(write.function)):
+            write.is_task = function.is_task
+        if not is_published:
+            self._keys.adapt_unpublished(write, path, instance)

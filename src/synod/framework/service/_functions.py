@@ -1,0 +1,649 @@
+"""Keyed functions, whose calls run in the instance that owns their key: `@service.writes(key="/orders/{order_id}")`.
+
+A call is a `Write`, whose path contains the function's name and the parameters of the key:
+
+    await pay("o-17", 500)    /.synod/functions/pay/o-17    {"order_id": "o-17", "cents": 500}
+
+So a call waits for its key, and is forwarded or rejected, like any other write. Start with `KeyedFunction.__call__`,
+then `_calls`, then `Functions.run`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import inspect
+import json
+import logging
+import re
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AbstractContextManager, nullcontext
+from datetime import timedelta
+from typing import Any, Final, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, overload
+
+from synod.base import LockLost, NotApplied, OutcomeUnknown, SynodError, UserError
+from synod.formats.state import CallFields, Signature, StoredCall
+from synod.framework._must_await import must_await
+from synod.framework.shards import (
+    KEY_BYTES_MAX,
+    KeyBusy,
+    KeyTooLong,
+    RunCancelled,
+    current_gate,
+    current_run,
+    is_creation_key,
+    run_if_any,
+)
+from synod.framework.state import Delivery, send_call
+from synod.framework.state.location import TTL_S_MAX
+from synod.framework.tables import Catalog, watching_sent_call
+
+from ._call_codec import CallCodec
+from ._function_body import FunctionBody, FunctionExited
+from .asgi import UNAPPLIED, Effects, Message, Receive, Send, Upload
+from .hosting import on_loop
+from .instance import LocalInstance
+from .kinds import SENT_PREFIX, Write
+from .peers import FUNCTIONS_PREFIX, Broken, Headers, own_chain
+from .retries import CHANGED, current_calls, note_changed_keys
+from .routes import ESCAPED_SLASH, PARAMETER, BadKeyArgument, Keyed, argument_in_path, argument_text, stored_shape
+from .tasks import CONCURRENCY, CallLimits, FailureLog
+from .transactions import Restart, Savepoint, current_savepoint
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+FAILED: Final = 500
+
+_log = logging.getLogger("synod.service._functions")
+_serving: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
+
+
+class CallFailed(SynodError):
+    """A keyed function raised an exception. Its work may be incomplete.
+
+    The function may have run in another process, so you get the name and message of the exception instead of the
+    exception itself. The traceback is in the log of the instance that ran the function.
+
+    The function's changes to state are discarded. An `HTTPException` becomes this error too, so return a value for an
+    expected failure. A function that has joined a transaction raises its own exception instead of this one.
+
+    Example:
+        ```python
+        try:
+            await pay("o-17", 500)
+        except synod.service.CallFailed as error:
+            print(error.kind, error.text)
+        ```
+
+    Attributes:
+        kind: The class name of the exception, such as `"ValueError"`.
+        text: The message of the exception.
+    """
+
+    def __init__(self, kind: str, text: str) -> None:
+        super().__init__(f"{kind}: {text}")
+        self.kind = kind
+        self.text = text
+
+
+class CallServer(Protocol):
+    """What a keyed function needs of its service: `_calls.Calls`."""
+
+    name: str
+    catalog: Catalog | None
+
+    async def call(self, new_write: Callable[[Receive], Write], send: Send) -> None:
+        """Serve a call from this process."""
+        ...
+
+
+class KeyedFunction(Generic[P, R]):
+    """A function whose calls run one at a time for each key, in the instance that owns the key.
+
+    Create one with the decorator `Service.writes`. Its arguments and result travel as JSON, and are converted by
+    their annotations.
+
+    With `key="/kv/{name}"`, the arguments `a/b` and `a%2Fb` both have the key `/kv/a%2Fb`. With `{name:path}`, they
+    have separate keys, as in a route. A key can also have the types `int`, `float` and `uuid`.
+
+    An argument that cannot be part of the key, such as an empty string, raises `UserError`. Unless you catch it, a read
+    gets 404, and so does a write with `atomic=True` that has had no effect.
+
+    Annotations let you pass models, dataclasses, `datetime`, `Decimal`, `UUID` or `dict[int, str]`. Plain JSON values
+    are not validated: a string that you pass for a `UUID` stays a string.
+
+    Once the function has started, it runs to completion even if its caller is canceled. A call that is canceled while
+    it waits leaves the queue for its key. If another instance owns the key, the cancellation may arrive too late, and
+    the function may still run.
+
+    With `atomic=True`, a call from a WebSocket, a background task, your own thread or a stream that has begun is a
+    separate transaction. Other services and `synod.fenced` blocks commit separately, and a rollback does not undo them.
+    A function that has joined a transaction can use neither `synod.fenced` nor `Run.save`.
+    If it raises a redirect that the handler does not catch, the whole transaction is discarded.
+
+    Without `atomic=True`, each awaited call commits separately, under an idempotency key that is derived from its
+    request's. The first request that changes two keys in this way logs a warning. These rules apply to a retry:
+
+    - With state, it gets the first results of all calls up to the last one that changed something, even if their
+      arguments differ. Later calls run again, so a payment that was declined can succeed after a deposit. A call that
+      raised an exception runs again too.
+    - `synod.fenced` in a function recognizes the repeat. HTTP requests that a handler sends are not covered.
+    - A stored call keeps its results while it is retried, unless no attempt uses them for about 16 minutes. To poll
+      another key there, use `Service.state_of`, which always returns the current state.
+    - If the handler undoes a call, as with a refund, its retries get 409, and the client needs a new `Idempotency-Key`.
+      synod detects this only in a service with state, and only if the same handler undoes the call on the same key.
+      Suppose that a job refunds a debit instead. A retry then gets the debit's stored result, and continues as if
+      the account had paid.
+    - The request's own state may have changed, so the handler can take another branch than in its first attempt.
+    - In a route without a key, a retry with another body gets 422, but another path or query is a new request.
+
+    Example:
+        ```python
+        @billing.writes(key="/orders/{order_id}")
+        async def pay(order_id: str, cents: int) -> dict: ...
+
+
+        await pay("o-17", 500)
+        ```
+
+    Attributes:
+        name: The name of the function, which is unique within its service.
+        function: The undecorated function. Calling it directly does not acquire the key.
+    """
+
+    def __init__(
+        self,
+        caller: CallServer,
+        function: Callable[P, Any],
+        keyed: Keyed,
+        name: str | None = None,
+        limits: CallLimits | None = None,
+    ) -> None:
+        self.limits = limits or CallLimits()
+        self._body = FunctionBody(function, CONCURRENCY + (self.limits.concurrency or CONCURRENCY))  # awaited and sent
+        if name is not None and not (isinstance(name, str) and re.fullmatch(r"\w[\w.-]{0,199}", name)):
+            raise UserError(
+                "name must have 1 to 200 letters, digits, underscores, dots or hyphens, and cannot begin with a dot or "
+                f"a hyphen, got {name!r:.100}"
+            )
+        if not keyed.key:
+            raise UserError(f"{function.__name__} needs a key, such as key='/orders/{{order_id}}'")
+        self._signature = inspect.signature(function)
+        self._parameters = {found[1]: found[0] for found in PARAMETER.finditer(keyed.key)}
+        self._names = tuple(self._parameters)
+        self._has_warned = self.is_task = False
+        missing = [name for name in self._names if name not in self._signature.parameters]
+        if missing or not self._names:
+            raise UserError(
+                f"the key {keyed.key!r} must contain at least one parameter, and only parameters of "
+                f"{function.__name__}{self._signature}"
+            )
+        self.name = name or function.__name__
+        self.function = function
+        self.keyed = keyed
+        self.codec = CallCodec(function)
+        self.receiver = _Receiver(self.codec, keyed.key, self._names, self._path)
+        self._caller = caller
+        functools.update_wrapper(self, function)
+
+    @property
+    def template(self) -> str:
+        """The template of the calls' paths."""
+        path = "/".join(self._parameters.values())
+        return f"POST {FUNCTIONS_PREFIX}{self.name}/{path} key={self.keyed.key}"
+
+    async def run(self, arguments: dict[str, Any], *, is_sent: bool = False) -> R:
+        """Run the function itself, with the arguments that a call has sent by name."""
+        given = dict.fromkeys(self._names, "") if is_creation_key(self.keyed.key or "") else {}
+        bound = inspect.BoundArguments(self._signature, OrderedDict(given | self.codec.decode_arguments(arguments)))
+        watching: AbstractContextManager[None] = nullcontext()
+        if is_sent and (catalog := self._caller.catalog) is not None and catalog.schemas:
+            watching = watching_sent_call(catalog, self.name, bound.arguments.values())
+        with watching:
+            result: R = await self._body.run(bound)  # `*rest` and `**more` are one argument each
+        return result
+
+    @must_await
+    async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Run the function in the instance that owns its key, and wait for the result.
+
+        In a write of a service with `atomic=True`, the function runs in this process, and joins the write's commit. If it
+        raises an exception or is canceled, its changes are discarded, and you get the exception itself. A function with
+        `busy="share"` never joins. The rest of this description is about calls that do not join a transaction.
+
+        Once the function has started, it runs to completion even if this call is cancelled. In the retry of a
+        request with an `Idempotency-Key`, a call that has already changed state returns its stored result.
+
+        A call is identified by its request, its function, its key, and its position among such calls. This covers
+        nested calls, functions of another service, and writes without a key. It excludes threads that do not inherit
+        the request's context, and tasks that outlive the request. In a retry:
+
+        - A call that changed nothing returns its first result if a later call changed something in the same service,
+          and runs again otherwise. That needs state, excludes `busy="share"`, and covers 32 KiB of results before each
+          change. More than that logs a warning.
+        - A call that raised before it saved runs again. If the handler itself repeats a failed call with equal
+          arguments, the two count as one.
+        - A call with other arguments gets the first result, and logs a warning, so a loop over one key must not skip
+          the items of an earlier attempt. It raises `OutcomeUnknown` instead if the credentials differ too, or with
+          `synod.fenced` without state. In a route without a key, other credentials or another body are enough.
+        - Calls that change their order are matched by their arguments within 8 positions. If the first attempt made
+          only some of them, one can be skipped, and another then raises `OutcomeUnknown`.
+        - A call raises `OutcomeUnknown`, and is not repeated, if its result was larger than 64 KiB, or if the handler
+          changed the same key again while handling an exception, as with a refund.
+        - If other code in the handler changed the same key again, the retry must repeat that call too. Otherwise it
+          gets 409 instead of a success, and its own state is not saved. Its other effects remain.
+
+        If the handler does not catch one of these errors, the client gets 409 or 422 with `"applied": "perhaps"`.
+
+        Args:
+            *args: The positional arguments of the function.
+            **kwargs: The keyword arguments of the function.
+
+        Returns:
+            The function's result, after a round trip through JSON.
+
+        Raises:
+            NotApplied: The function did not run, for example because the key stayed busy, or its state was not saved.
+                It is safe to retry.
+            OutcomeUnknown: The function may have run, but its instance failed or the function was cancelled.
+            CallFailed: The function raised an exception.
+            UserError: The service has not started, or an argument is neither JSON nor of its annotated type.
+                Testing the truth of a call without `await` also raises this error, and the function does not run.
+        """
+        path, body, arguments = self._encode(args, kwargs)
+        savepoint = None if self.keyed.busy == "share" else current_savepoint(self._caller.name)
+        if savepoint is not None and (result := await self._join(savepoint, path, arguments)) is not None:
+            return self.codec.decode_result(json.loads(result))  # type: ignore[no-any-return]
+        if (catalog := self._caller.catalog) is not None and (work := catalog.work()) and not work.other_changes:
+            raise UserError(
+                f"{self.name} was not called, because it would commit separately, and once for each attempt of the "
+                "calling function with @app.transaction. Use a table there, or send the function."
+            )
+        if (gate := current_gate()) is not None:
+            await gate.confirm()
+        run, effects = run_if_any(), Effects.current()
+        calls = [] if run is None else run.calls
+        calls.append(self.name)  # beforehand, because the request may fail while this call is in flight
+        effects.note()
+        try:
+            return await self._call(path, body)
+        except NotApplied:
+            calls.remove(self.name)
+            effects.retract()
+            raise
+
+    async def _join(self, savepoint: Savepoint, path: str, arguments: dict[str, Any]) -> bytes | None:
+        """Run the function here, as a part of the caller's transaction. Return None if that has committed."""
+        transaction = savepoint.transaction
+        try:
+            found = transaction.table.find("POST", path, "")
+        except KeyTooLong:
+            transaction.refuse(KeyTooLong(self._too_long()))
+        if found is None or not found[1]:
+            transaction.refuse(
+                BadKeyArgument(f"{self.name} was not called: its arguments do not fit {self.keyed.key}.")
+            )
+
+        async def run() -> bytes:
+            return self.codec.encode_result(await self.run(arguments))
+
+        return await on_loop(transaction.loop, savepoint.call(self.name, found[1], self.keyed, run))
+
+    def send(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Store a call with the current write, and run it once that write has been saved. Do not await this method.
+
+        The call is retried until it succeeds or is set aside. Its changes to state and its own sends are applied exactly
+        once, but the function's body may run more than once. Calls have no order, and their results are discarded.
+
+        No part of the key may be `None`, and no argument may contradict its annotation, such as a `float` for a
+        `Decimal`. The function must not use `Run.save`. `Service.writes` limits the concurrency and the attempts.
+        Repeated errors are logged once per minute.
+
+        Every attempt has the same `synod.current_run().idempotency_key`, which `synod.fenced` uses too. Without
+        `atomic=True` or tables, a route can send only if it has a key or `synod.creates()`. To send from a read, a job
+        or a script, put the `send` into a keyed function, and await that function. With tables, a function with
+        `@app.transaction` can send too.
+
+        Args:
+            *args: The positional arguments of the function.
+            **kwargs: The keyword arguments of the function.
+
+        Raises:
+            UserError: The calling code is not in a write of this service that can still save state, an argument is
+                invalid, the write exceeds 100 calls or 64 KiB, or the function has `busy="share"` or `"replace"`.
+            LockLost: The current write has lost its key.
+        """
+        self.send_after(0, *args, **kwargs)
+
+    def send_after(self, seconds: float | timedelta, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Store a call as `send` does, and run it after a delay. The call cannot be canceled.
+
+        Args:
+            seconds: The delay, as a number or a `timedelta`, of at most 10 years. A negative delay counts as 0.
+            *args: The positional arguments of the function.
+            **kwargs: The keyword arguments of the function.
+
+        Raises:
+            UserError: The delay is invalid, or `send` would raise this error.
+            LockLost: The current write has lost its key.
+        """
+        if isinstance(seconds, timedelta):
+            seconds = seconds.total_seconds()
+        if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not seconds <= TTL_S_MAX:
+            raise UserError(
+                f"the first argument of {self.name}.send_after must be a delay in seconds or a timedelta, of at most "
+                f"10 years, got {seconds!r:.100}. The call was not sent. For a deadline, subtract the current time."
+            )
+        if self.keyed.busy in ("share", "replace"):
+            raise UserError(
+                f'the call of {self.name} was not sent: a stored call waits for its key, and the function has busy="'
+                f'{self.keyed.busy}". Remove that option, or await the function.'
+            )
+        path, _, arguments = self._encode(args, kwargs)
+        self.codec.check_sent(arguments, self._names)
+        if is_creation_key(self.keyed.key or ""):  # a task's key is made up, and operators see only its real arguments
+            del arguments[self._names[0]]
+        catalog, to = self._caller.catalog, path.removeprefix(FUNCTIONS_PREFIX)
+        if catalog is not None and (work := catalog.work()) is not None:
+            work.send(seconds, to, arguments)
+        else:
+            send_call(self._caller.name, seconds, to, arguments)
+
+    def key_for(self, /, **arguments: object) -> str:
+        """Return the key of a call, for `Service.state_of` and `Service.watch`.
+
+        Unlike an f-string, this also works for an enum, or for an ID that contains a slash.
+
+        Args:
+            **arguments: A value for each parameter in the key template.
+
+        Returns:
+            The key, such as `/wallets/a%2Fb` for `credit.key_for(user="a/b")`.
+
+        Raises:
+            UserError: The arguments do not fit the key template.
+        """
+        if arguments.keys() != self._parameters.keys():
+            raise UserError(f"key_for needs exactly the parameters of {self.keyed.key}, got {sorted(arguments)}")
+        sent = json.loads(self.codec.encode_arguments(arguments))
+        texts = {name: argument_text(value, as_json=sent[name]) for name, value in arguments.items()}
+        return PARAMETER.sub(lambda found: self._key_part(texts[found[1]], parameter=found[0]), self.keyed.key or "")
+
+    def _encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[str, bytes, dict[str, Any]]:
+        """Return the path of a call, and its arguments both as JSON text and as JSON data."""
+        bound = self._signature.bind(*args, **kwargs)
+        passed = {*bound.arguments, *self._names}  # an owner with an older release may not know the other parameters
+        bound.apply_defaults()
+        body = self.codec.encode_arguments({name: value for name, value in bound.arguments.items() if name in passed})
+        sent = json.loads(body)  # the key is made of what the function gets: for an enum, that is its value
+        path = self._path({name: argument_text(bound.arguments[name], as_json=sent[name]) for name in self._names})
+        return path, body, sent
+
+    def _path(self, texts: dict[str, str]) -> str:
+        parts = [self.name]
+        for name, parameter in self._parameters.items():
+            parts.append(self._key_part(texts[name], parameter=parameter))
+            # Released programs pass either spelling, and have stored state under it, so neither can be refused.
+            if ESCAPED_SLASH in texts[name] and not parameter.endswith(":path}") and not self._has_warned:
+                self._has_warned = True
+                _log.warning(
+                    "%s: two arguments share a key and its state: %.100r and %.100r. If they are different IDs, "
+                    "write {%s:path} at the end of the function's key.",
+                    self.name,
+                    texts[name],
+                    texts[name].replace(ESCAPED_SLASH, "/"),
+                    name,
+                )
+        return FUNCTIONS_PREFIX + "/".join(parts)
+
+    def _key_part(self, text: str, *, parameter: str) -> str:
+        try:
+            return argument_in_path(text, parameter=parameter, function=self.name)
+        except BadKeyArgument as error:
+            if (savepoint := current_savepoint(self._caller.name)) is not None:
+                savepoint.transaction.refuse(error)
+            raise
+
+    def _too_long(self) -> str:
+        names = " or ".join(f"`{name}`" for name in self._names)
+        return (
+            f"{self.name} was not called: its argument {names} makes the key longer than {KEY_BYTES_MAX:,} bytes. Use a "
+            "shorter ID."
+        )
+
+    async def _call(self, path: str, body: bytes) -> R:
+        outcome, ids = _CallResult(), current_calls()
+        if ids is None:
+            return await self._send(path, [], body, outcome)
+        call = ids.take(self, path, body)
+        headers = ids.headers_for(self._caller.name, call)
+        try:
+            return await self._send(path, headers, body, outcome)
+        except (SynodError, asyncio.CancelledError) as error:
+            if not outcome.has_changed:
+                ids.give_back(self, path, body, call)
+            if outcome.status == 422:  # from `synod.fenced` or from 0.3.0, which compare the arguments
+                raise OutcomeUnknown(
+                    f"{self.name} was not called again: a request with the same Idempotency-Key has already called it, "
+                    "but with other arguments or credentials. Pass the same arguments in every attempt."
+                ) from error
+            raise
+        finally:
+            ids.note_response(
+                self._caller.name, call, headers, outcome.status, outcome.headers, b"".join(outcome.parts)
+            )
+
+    async def _send(self, path: str, headers: Headers, body: bytes, outcome: _CallResult) -> R:
+        try:
+            await self._caller.call(functools.partial(new_call, path, headers, body, own_chain()), outcome.send)
+        except Broken as broken:  # in the middle of the response
+            raise OutcomeUnknown(f"{self.name} may have run, but its result was lost: {broken}") from broken
+        note_changed_keys(self._caller.name, outcome.headers)
+        is_rejected = outcome.status == 414 and UNAPPLIED in outcome.headers.items()
+        if is_rejected and len(path.encode()) > KEY_BYTES_MAX:  # otherwise a nested call has the long key
+            raise NotApplied(self._too_long())
+        return self.codec.decode_result(outcome.result(self.name))  # type: ignore[no-any-return]
+
+
+class _Receiver(NamedTuple):
+    """A function as `ReleaseCheck` sees it."""
+
+    codec: CallCodec
+    key: str
+    key_names: tuple[str, ...]
+    path_of: Callable[[dict[str, str]], str]
+
+    def signature(self) -> Signature:
+        return self.codec.signature(stored_shape(self.key), self.key_names)
+
+    def misfit(self, call: CallFields) -> str | None:
+        if is_creation_key(self.key):
+            call = call._replace(arguments=call.arguments | {self.key_names[0]: call.to.partition("/")[2]})
+        try:
+            if reason := self.codec.misfit(call.arguments, self.key_names):
+                return reason
+            values = self.codec.decode_arguments(call.arguments)
+            path = self.path_of(
+                {name: argument_text(values[name], as_json=call.arguments[name]) for name in self.key_names}
+            )
+        except (UserError, TypeError, ValueError, RecursionError) as error:
+            return str(error)
+        return None if path == FUNCTIONS_PREFIX + call.to else f"they were sent for another key than {self.key}"
+
+
+class FunctionDecorator(Protocol):
+    """What `Service.writes` returns."""
+
+    @overload
+    def __call__(self, function: Callable[P, Awaitable[R]], /) -> KeyedFunction[P, R]: ...
+
+    @overload
+    def __call__(self, function: Callable[P, R], /) -> KeyedFunction[P, R]: ...
+
+
+def new_call(path: str, headers: Headers, body: bytes, chain: tuple[str, ...], receive: Receive) -> Write:
+    """Return the write of an awaited call. `receive` returns when its caller has left."""
+    write = Write("call", path, headers, Upload(receive, body))
+    write.function, write.chain = path.removeprefix(FUNCTIONS_PREFIX).partition("/")[0], chain
+    return write
+
+
+async def deliver(
+    serve: Callable[[LocalInstance, Write, Send], Awaitable[None]], instance: LocalInstance, call: StoredCall
+) -> None:
+    """Run a stored call at the owner of its key, unless the call is gone. `serve` is `Calls.serve`.
+
+    Raises:
+        KeyBusy: the key did not become free.
+        SynodError: the attempt has failed, or its outcome is unknown.
+    """
+    if (fields := call.fields()) is None:
+        raise UserError(f"the record was not written by synod. Run `synod state {instance.service} --drop {call.id}`.")
+    upload = Upload(asyncio.get_running_loop().create_future, json.dumps(fields.arguments).encode())  # nobody leaves
+    write = Write("stored call", SENT_PREFIX + fields.to, [(b"idempotency-key", call.id.encode())], upload)
+    write.function, write.chain = fields.function, own_chain()
+    write.delivery, write.has_failed_before = Delivery(call.name, len(call.value)), bool(fields.failures)
+    outcome = _CallResult()
+    try:
+        await serve(instance, write, outcome.send)
+    except Broken as broken:
+        raise OutcomeUnknown(f"{fields.function} may have run, but its response was lost: {broken}") from broken
+    if outcome.status == 423:
+        raise KeyBusy(f"the key of {fields.to} is in use", None)
+    if outcome.status != 200:
+        outcome.result(fields.function, doubt="was interrupted")
+
+
+class _CallResult:
+    """Collects the response to a call, and turns it into a return value or an exception."""
+
+    def __init__(self) -> None:
+        self.status = 0
+        self.has_changed = False
+        self.headers: dict[bytes, bytes] = {}
+        self.parts: list[bytes] = []
+
+    async def send(self, message: Message) -> None:
+        if message["type"] == "http.response.start":
+            self.status = message["status"]
+            self.headers = dict(message["headers"])
+            self.has_changed = CHANGED in message["headers"]
+        else:
+            self.parts.append(message.get("body", b""))
+
+    def result(self, name: str, *, doubt: str = "may have run partially or completely") -> Any:  # noqa: ANN401 -- any JSON
+        """Return the JSON object with the function's result.
+
+        Raises:
+            SynodError: it has returned nothing.
+        """
+        members = json.loads(b"".join(self.parts) or b"{}")
+        if self.status == 200:
+            return members
+        if "error" in members:
+            raise CallFailed(members["error"], members["text"])
+        detail = members.get("detail", f"status {self.status}")
+        if members.get("applied") == "no":
+            raise NotApplied(f"the call of {name} was not applied: {detail}")
+        raise OutcomeUnknown(f"{name} {doubt}: {detail}")
+
+
+async def call_in(instance: LocalInstance, serve: Callable[[Receive], Coroutine[Any, Any, None]]) -> None:
+    """Serve a call in the event loop of an instance, which then waits for the call before it leaves."""
+
+    async def serve_counted(receive: Receive) -> None:
+        with instance.calling():  # it may outlast its caller
+            await serve(receive)
+
+    async def call() -> None:
+        with instance.calling():
+            await _in_own_task(serve_counted)
+
+    assert instance.loop is not None
+    if instance.loop is not asyncio.get_running_loop():  # such as that of `asyncio.run` in a handler's thread
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call(), instance.loop))
+    else:
+        await call()
+
+
+async def _in_own_task(serve: Callable[[Receive], Coroutine[Any, Any, None]]) -> None:
+    """Serve a call in a task of its own, to which a cancelled caller is a client that has disconnected.
+
+    So a function that has begun is not cut off, whether its key is here or at another instance.
+    """
+    is_left = asyncio.Event()
+
+    async def receive() -> Message:
+        await is_left.wait()
+        return {"type": "http.disconnect"}
+
+    task = asyncio.get_running_loop().create_task(serve(receive))
+    _serving.add(task)
+    task.add_done_callback(_serving.discard)
+    try:
+        await asyncio.shield(task)
+    except asyncio.CancelledError:
+        caller = asyncio.current_task()
+        if task.cancelled() and caller is not None and not caller.cancelling():
+            raise OutcomeUnknown("the function was cancelled. Its work may be incomplete.") from None
+        raise
+    finally:
+        is_left.set()
+
+
+class Functions:
+    """The functions of a service, which run at the owner of their key."""
+
+    def __init__(self) -> None:
+        self.functions: dict[str, KeyedFunction[Any, Any]] = {}
+        self.limits: dict[str, CallLimits] = {}
+        self._failure_log = FailureLog()
+
+    def add(self, function: KeyedFunction[Any, Any]) -> None:
+        """Add a function.
+
+        Raises:
+            UserError: there is one of this name.
+        """
+        if function.name in self.functions:
+            raise UserError(
+                f"the service already has a function named {function.name}. Rename one of the two functions, or pass name=."
+            )
+        self.functions[function.name] = function
+        self.limits[function.name] = function.limits
+
+    async def run(self, write: Write, send: Send) -> None:
+        """Run the function of a call or a stored call. Its key is held."""
+        is_sent, name = write.kind == "stored call", write.function
+        try:
+            function = self.functions[name]
+            result = await function.run(json.loads(b"".join(write.upload.parts())), is_sent=is_sent)
+            encoded = b"{}" if is_sent else function.codec.encode_result(result)
+        except (Exception, asyncio.CancelledError) as error:
+            task = asyncio.current_task()
+            if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling():
+                raise  # else the function has awaited something that was cancelled
+            run = current_run()
+            cause = error.__cause__ if isinstance(error, FunctionExited) else error
+            write.error = cause if is_sent else None
+            if error is run.refusal or isinstance(error, RunCancelled) or (isinstance(error, LockLost) and run.lost):
+                raise  # `ResponseGuard` chooses the response for these
+            is_real = True
+            try:
+                await _respond(send, FAILED, json.dumps({"error": type(cause).__name__, "text": str(cause)}).encode())
+            except Restart:  # the function has read records that were changed meanwhile
+                is_real, write.error = False, None
+                raise
+            finally:
+                if is_real and (not is_sent or self._failure_log.allows(name, error)):
+                    _log.error("the function %s raised an exception", name, exc_info=error)
+        else:
+            await _respond(send, 200, encoded)
+
+
+async def _respond(send: Send, status: int, encoded: bytes) -> None:
+    headers = [(b"content-type", b"application/json"), (b"content-length", b"%d" % len(encoded))]
+    await send({"type": "http.response.start", "status": status, "headers": headers})
+    await send({"type": "http.response.body", "body": encoded})

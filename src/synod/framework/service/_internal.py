@@ -1,0 +1,23 @@
+"""What the commands and the runner use of a service. `synod.service` publishes every name of the package itself."""
+
+from __future__ import annotations
+
+from ._service import all_services, http_entry, models_of, spellings_of, stop_jobs, tables_of
+from .hosting import PORT_SERVED, READY_PATH, served_directly
+from .instance import CHANGE_CURE, RENAME_CURE, Model, recorded_spellings
+
+__all__ = [
+    "CHANGE_CURE",
+    "PORT_SERVED",
+    "READY_PATH",
+    "RENAME_CURE",
+    "Model",
+    "all_services",
+    "http_entry",
+    "models_of",
+    "recorded_spellings",
+    "served_directly",
+    "spellings_of",
+    "stop_jobs",
+    "tables_of",
+]

@@ -1,0 +1,1175 @@
+"""`synod.Service`: an ASGI application whose writes to one key run one at a time, across all instances of the service.
+
+This module is the public API. `_dispatcher` handles the requests, `_service_keys` decides the keys, and `instance` starts and
+stops the instance.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import logging
+from asyncio import AbstractEventLoop
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from functools import partial
+from types import TracebackType
+from typing import Any, Final, ParamSpec, Self, TypeVar, overload
+from weakref import WeakValueDictionary
+from wsgiref.types import WSGIApplication
+
+from synod.base import UserError
+from synod.client import Cell, arguments
+from synod.client._internal import is_at_edge
+from synod.framework._job_context import LIFESPAN_JOBS, StopJobs
+from synod.framework._must_await import must_await
+from synod.framework.shards import RUN_S, WAIT_S, Busy, current_gate, run_if_any
+from synod.framework.state import Store, as_model, without_state
+from synod.framework.state.changes import Feed, FeedSubscription, Subscription
+from synod.framework.state.location import StateOptions, StateReader, options_of
+from synod.framework.state.views import ViewSpec
+from synod.framework.tables import Fields, Schema, Table
+
+from ._calls import Calls
+from ._dispatcher import Dispatcher
+from ._functions import FunctionDecorator, KeyedFunction, deliver, new_call
+from ._service_keys import RouteKey, ServiceKeys
+from ._service_tables import ServiceTables
+from ._state_changes import StateChanges, checked_etags
+from ._state_watch import RequestWatches, StateWatch
+from ._table_functions import Task, TransactionFunction
+from ._unsaved_changes import UnsavedChangeWarning
+from ._view import View
+from .adapters import adapt
+from .asgi import OWN_KEYS, SAFE_METHODS, App, Receive, Scope, Send, checked_limit, layer_with, layers, no_application
+from .hosting import (
+    Lifespan,
+    StartupGate,
+    as_asgi,
+    escape_logged_errors,
+    has_lifespan,
+    on_loop,
+)
+from .instance import (
+    InstanceLifecycle,
+    LocalInstance,
+    Model,
+    ServiceAccess,
+    Traffic,
+    WebSocketStart,
+    declared_models,
+    internal_ports_of,
+    session_timeout_of,
+)
+from .peers import chain_of
+from .routes import Keyed, Mark, Spelling, stored_shape
+from .steps import UnprotectedWrites, local_loan, run_without_key
+from .tasks import CallLimits, run_calls
+from .transactions import adapt_thread_pools, current_savepoint, note_state_read
+from .transport import app_version, service_path
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_log = logging.getLogger("synod.service")
+
+DRAIN_S: Final = 30.0
+"""Maximum time that shutdown waits for requests in flight, unless a route has a longer `run_s`."""
+
+_SLASH_HINT: Final = "A slash in a function's argument is written as %2F: `function.key_for(...)` builds such a key."
+
+_LIST_CURE: Final = "Keep the records in a table (app.table), whose queries include the transaction's changes."
+_STATE_OF_CURE: Final = "Read the write's own key with synod.state(). With atomic=True, omit hold=False."
+
+_services: Final[WeakValueDictionary[int, Service]] = WeakValueDictionary()
+
+
+class Service:
+    """Wrap a web application so that writes to the same key run one at a time, across all of its instances.
+
+    A key identifies one resource, such as `/items/sku-17`, and is derived from the request's path. Every key is owned
+    by one instance. A write that arrives at another instance is forwarded to the owner. Reads run concurrently wherever
+    they arrive. The instances find each other through the cell, synod's cluster of replicas.
+
+    The service is itself an ASGI application, and starts and stops with the server's lifespan. Scripts and workers
+    use `Service.connect`. Attributes of the wrapped application, such as `state` and `dependency_overrides`, are
+    available on the service.
+
+    Under `synod run`, middleware around the service sees a forwarded write twice: in the instance that received it, and
+    in the owner. Other servers skip the second pass, so put middleware that your handlers depend on inside the service.
+    The same goes for middleware that stores sessions in a database, or holds a database connection.
+
+    Writes that are sent concurrently have no guaranteed order. To apply writes in a certain order, wait for each
+    response before you send the next write.
+
+    Example:
+        ```python
+        import synod
+        from fastapi import FastAPI
+
+        api = FastAPI()
+
+
+        @api.post("/items/{sku}/restock")
+        async def restock(sku: str) -> None: ...  # no other write to this item runs now
+
+
+        app = synod.Service("shop", api, key="/items/{sku}")  # synod run shop:app --instances 3
+        ```
+
+    Args:
+        name: The name of the service, which must be the same in all instances.
+        app: The ASGI or WSGI application. Omit it for a service that has only keyed functions (see `Service.writes`).
+            With Django, pass `get_asgi_application` itself, so that middleware can import the service's module.
+        key: A key template such as `"/items/{sku}"`, or a list of templates. All writes to that path and to the paths
+            below it share a key. A parameter can have the type `int`, `float`, `uuid`, `str` or `path`, as in `{id:int}`.
+            The OpenAPI schema of such a route gains the `Idempotency-Key` header and the responses 409, 423 and 503.
+        keys: Declarations for single routes, as an alternative to decorators. For example,
+            `{"POST /chats/{chat}/run": synod.Keyed(busy="refuse"), "POST /login": synod.unkeyed()}`.
+            The decorators work in FastAPI, Starlette, Litestar, Flask and Django. With any other framework, use this
+            argument.
+        cell: The addresses of the cell. By default they come from `SYNOD_CELL` or your client config file. If no cell
+            is configured, the service logs a warning and uses an in-process cell, which does not protect you against
+            writes in other processes.
+        state: Where the data of `synod.state()` is kept: `True` for the cell, or a URL such as
+            `"postgresql://host/shop"`. By default, the service has no state. All instances must use the same store.
+        state_ttl_s: How many seconds after its last change a key's state is deleted. By default, it is kept forever.
+            If you change the option, each key keeps its old lifetime until its state next changes.
+        atomic: Whether the keyed functions that a write awaits join its commit, so that the write changes all of its keys
+            or none. A handler may then run more than once, so outside effects belong in a function that you `send`.
+            A write without a key is a transaction too, even a login, an upload or a route with `synod.unkeyed()`. Its
+            whole body is therefore read first, it is canceled after 60 seconds, and it can get 503 while the store is
+            unreachable. For a longer limit, use `synod.creates(run_s=...)`.
+            This option needs `state`, and implies `fenced=True`. The default is `False`.
+        pipelined: Whether the writes that wait for one key share their commits. A handler may then see state that is not
+            saved yet, so it must await `Run.confirm` before an outside effect. If a commit fails, the writes that
+            depend on it get 503, or 502 if they may have been saved. A transaction that uses several keys shares no
+            commit. The default is `False`.
+        fenced: Set this to `True` if every request makes all of its writes to `synod.state()` or inside
+            `synod.fenced(connection)`, with the request's own key. Failover is then faster, and a write with an
+            `Idempotency-Key` is retried if its instance fails. Unless the state is in the cell, writes also continue
+            while the cell is unreachable. Checking `synod.current_run().token` yourself is not enough, because the
+            retry would be applied twice. All instances must use the same value.
+        strict: Whether to reject a write with 500 if it has no key and is not declared with `synod.unkeyed()`. By
+            default, such a write runs and the service logs a warning.
+        host: The address at which other instances reach this machine. The default is `SYNOD_HOST`, or else this
+            machine's address on the route to the cell.
+        weight: This instance's share of the keys, relative to the other instances. The default is 1.
+        drain_s: How many seconds a graceful shutdown waits for requests in flight. The default is 30, or the longest
+            `run_s` that you set, whichever is greater.
+        session_timeout_ms: How long an unresponsive instance keeps its keys, in milliseconds. The default is
+            `SYNOD_SESSION_TIMEOUT_MS`, or else 4,000.
+        internal_ports: The ports for traffic between instances, such as `"7200-7210"`. The default is
+            `SYNOD_INTERNAL_PORTS`, or else any free port.
+        max_body_bytes: The maximum body size of a keyed write. The default is the application's own limit, or 1 GiB if
+            it has none. A larger body gets 413.
+        version: The version of your application, which the dashboard and `synod services` show for each instance. The
+            default is `SYNOD_APP_VERSION`, or else the application's `version` attribute, as in `FastAPI(version=...)`.
+        wsgi_threads: How many requests each instance of a WSGI application, such as Flask, runs concurrently. The
+            default is 40. Further requests wait for up to 30 seconds, and then get 503. A stream holds a thread, and
+            is stopped at its next `yield`. Every request body is buffered first.
+            A view that exceeds `run_s` holds its key until it returns. Flask's `test_client()` passes through the
+            service only if the service has tables and the test uses `synod_cell` or a `CellFixture`. Otherwise, test
+            with Starlette's `TestClient`.
+
+    Raises:
+        UserError: An argument is invalid.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        app: App | WSGIApplication | Callable[[], object] | None = None,
+        *,
+        key: str | tuple[str, ...] | list[str] = (),
+        keys: Mapping[str, Mark] | None = None,
+        cell: str | None = None,
+        state: bool | str = False,
+        state_ttl_s: float | None = None,
+        atomic: bool = False,
+        pipelined: bool = False,
+        fenced: bool = False,
+        strict: bool = False,
+        host: str | None = None,
+        weight: float = 1.0,
+        drain_s: float | None = None,
+        session_timeout_ms: int | None = None,
+        internal_ports: str | int | range | None = None,
+        max_body_bytes: int | None = None,
+        version: str | None = None,
+        wsgi_threads: int | None = None,
+    ) -> None:
+        service_path(name)  # checks it
+        self._owners: dict[str, object] = {}
+        self.name = name
+        self._app = as_asgi(app or no_application, threads=wsgi_threads, max_body_bytes=max_body_bytes)
+        setattr(self, OWN_KEYS, True)
+        self._are_keys_provisional = False
+        self._skips_lifespan = False
+        self._keys = ServiceKeys(name, self._app, [key] if isinstance(key, str) else key, keys or {})
+        self._state_options = options_of(state, state_ttl_s)
+        for option, value in {"atomic": atomic, "pipelined": pipelined}.items():
+            if type(value) is not bool:
+                raise UserError(f"{option} must be True or False, got {value!r}")
+            if value and self._state_options is None:
+                raise UserError(f"{option} has no effect without state. Pass state=True as well.")
+        self._is_atomic = atomic
+        self._tables: ServiceTables | None = None
+        self._keyless_kinds = () if not atomic else ("unkeyed",) if strict else ("unkeyed", "unprotected")
+        if self._state_options is not None:
+            self._state_options = self._state_options._replace(is_pipelined=pipelined, is_atomic=atomic)
+        self._has_reported_wildcard = False
+        self._state_of_warning = UnsavedChangeWarning(name, result="the result of state_of", cure=_STATE_OF_CURE)
+        self._states_warning = UnsavedChangeWarning(name, result="the result of states", cure=_LIST_CURE)
+        traffic = Traffic()
+        self._views: list[ViewSpec] = []
+        self._new_instance = partial(
+            LocalInstance,
+            hosts=cell,
+            host=host,
+            fenced=fenced or atomic,
+            weight=weight,
+            session_timeout_ms=session_timeout_of(session_timeout_ms),
+            internal_ports=internal_ports_of(internal_ports),
+            version=app_version(version, getattr(layer_with(self._app, "version"), "version", None)),
+            traffic=traffic,
+            views=self._views,
+        )
+        self._drain_s = arguments.seconds_or_none(drain_s, "drain_s")
+        self._lifecycle = InstanceLifecycle(name, self._make_instance, drain_s=DRAIN_S)
+        self._websocket_start = WebSocketStart(self._lifecycle, has_state=self._state_options is not None)
+        self._access = ServiceAccess(name, self._app, self._lifecycle, self._make_provisional)
+        max_body_bytes = checked_limit(max_body_bytes)
+        self._calls = Calls(name, self._keys, self._lifecycle, self._access, max_body_bytes)
+        self._dispatcher = Dispatcher(
+            self._app,
+            self._keys,
+            self._lifecycle,
+            self._calls,
+            UnprotectedWrites(name, is_strict=strict),
+            traffic,
+            has_state=self._state_options is not None,
+            is_atomic=atomic,
+            max_body_bytes=max_body_bytes,
+        )
+        _services[id(self)] = self
+        escape_logged_errors()
+
+    def writes(
+        self,
+        *,
+        key: str,
+        busy: Busy = "wait",
+        wait_s: float = WAIT_S,
+        run_s: float = RUN_S,
+        read_only: bool = False,
+        name: str | None = None,
+        concurrency: int | None = None,
+        attempts: int | None = None,
+    ) -> FunctionDecorator:
+        """Turn a function into a keyed function, whose calls run one at a time for each key.
+
+        You can call the function in any instance, in a job, or inside `Service.connect`. It runs in the instance that
+        owns the key, so its arguments and result must be JSON-serializable. With `atomic=True`, a function that a write
+        awaits runs in that write's process instead, as a part of its transaction.
+
+        A plain `def` function runs in a thread, and its callers still await it. To call another keyed function there,
+        use `asyncio.run`. `SystemExit` fails only the call, and is a `RuntimeError` for a caller in the same transaction.
+
+        Example:
+            ```python
+            billing = synod.Service("billing")
+
+
+            @billing.writes(key="/orders/{order_id}")
+            async def pay(order_id: str, cents: int) -> dict:
+                return {"order": order_id, "paid": cents}
+
+
+            async with billing:
+                print(await pay("o-17", 500))
+            ```
+
+        Args:
+            key: The key template. Its parameters are names of the function's parameters.
+            busy: What a call does while another call or request holds its key. `"wait"`, the default, waits in line.
+                `"refuse"` raises `NotApplied`. `"replace"` cancels the holder and runs once the holder has finished.
+                `"share"` runs concurrently with the holder.
+            wait_s: The longest wait for the key, in seconds. The default is 4, and up to 60 while the key's queue
+                moves quickly. After that, the call raises `NotApplied`.
+            run_s: The time limit of the function, in seconds. The default is 60. After that, the function is cancelled
+                and the call raises `OutcomeUnknown`.
+            read_only: Whether the function holds the key without writing to your database. A service with
+                `fenced=True` then does not warn about a missing `synod.fenced` block. The default is `False`.
+            name: The name under which calls are stored and forwarded. The default is the function's own name.
+            concurrency: How many stored calls of the function run at a time in each instance. The default is 256.
+                Awaited calls and calls that wait for a key do not count.
+            attempts: How often a stored call may raise or time out before it is set aside. The default is no limit.
+                A crash does not count. Neither does a busy key or an outage, including a `NotApplied` or
+                `OutcomeUnknown` that the function passes on.
+
+        Returns:
+            A decorator that returns a `KeyedFunction`.
+
+        Raises:
+            UserError: An option is invalid, the key does not match its parameters, another keyed function
+                has the same name, or the service has already started.
+        """
+        keyed = Keyed(key, busy, wait_s, run_s, read_only).checked()
+        limits = CallLimits(concurrency, attempts).checked()
+
+        def add(function: Callable[P, Any]) -> KeyedFunction[P, Any]:
+            if self._has_started:
+                raise UserError(
+                    f"cannot add {function.__name__}: the service {self.name} has already started. Decorate all "
+                    "functions before the service starts."
+                )
+            made: KeyedFunction[P, Any] = KeyedFunction(self._calls, function, keyed, name, limits)
+            self._keys.functions.add(made)
+            self._revise_keys()
+            return made
+
+        return add
+
+    def _revise_keys(self) -> None:
+        """Include a new declaration. Without rules, they are being decided, and that has imported the declaring module."""
+        if self._are_keys_provisional and self._keys.table.rules:
+            self._keys.decide(again=True)
+
+    @property
+    def _has_started(self) -> bool:
+        return bool(self._keys.table.rules) and not self._are_keys_provisional
+
+    def table(
+        self, key: str, model: type[R], *, index: Fields = (), unique: Fields = (), ttl_s: float | None = None
+    ) -> Table[R]:
+        """Declare a table of records. Every write request of the service is then a transaction.
+
+        The records are kept in the cell, or in the database that `state=` names. With the cell, each instance keeps a copy
+        of a table in memory for its queries: from the start if the table has an index, and otherwise from its first query.
+
+        Example:
+            ```python
+            users = app.table("/users/{id}", User, index=["created_at"], unique=["email"])
+            user = await users.get(7)
+            ```
+
+        Args:
+            key: The template of the keys under which the records are stored. Its parameters name the fields of the ID.
+            model: A pydantic model or a dataclass.
+            index: The fields by which queries are fast. A tuple of up to four fields serves queries that require the
+                first fields to be equal, and order by the last. A list field must stand alone.
+            unique: The fields, or tuples of fields, whose values no two records may share. Each is also an index. A value
+                that is or contains None may be repeated.
+            ttl_s: How many seconds after its last change a record is deleted. By default, it is kept.
+
+        Returns:
+            The table.
+
+        Raises:
+            UserError: An argument is invalid, or the service has `pipelined=True` or has already started.
+        """
+        if self._has_started:
+            raise UserError(
+                f"cannot add a table: the service {self.name} has already started. Declare it at module level."
+            )
+        tables = self._with_tables()
+        schema = tables.add_table(key, model, index=index, unique=unique, ttl_s=ttl_s)
+        self._views.append(schema.spec)
+        self._revise_keys()
+        return Table(tables.catalog, schema)
+
+    @overload
+    def transaction(self, function: Callable[P, R], /) -> TransactionFunction[P, R]: ...
+    @overload
+    def transaction(
+        self,
+        /,
+        *,
+        name: str | None = ...,
+        run_s: float = ...,
+        concurrency: int | None = ...,
+        attempts: int | None = ...,
+    ) -> Callable[[Callable[P, R]], TransactionFunction[P, R]]: ...
+    def transaction(
+        self,
+        function: Callable[..., Any] | None = None,
+        /,
+        *,
+        name: str | None = None,
+        run_s: float = RUN_S,
+        concurrency: int | None = None,
+        attempts: int | None = None,
+    ) -> Any:
+        """Make a function a transaction, wherever it is called. It may run more than once, so outside effects belong in a task.
+
+        The function runs in the calling process. Await an `async def` function. Call a `def` function in a thread or a
+        plain script, and use `Table.blocking` in it. The options apply to calls that are sent.
+
+        Example:
+            ```python
+            @app.transaction
+            async def close(ticket_id: int) -> None:
+                if ticket := await tickets.get(ticket_id):
+                    ticket.status = "closed"
+            ```
+
+        Args:
+            function: The function, if you use the decorator without options.
+            name: The name under which calls are stored. The default is the function's own name.
+            run_s: The time limit of a sent call, in seconds. The default is 60.
+            concurrency: How many sent calls run at a time in each instance. The default is 256.
+            attempts: How often a sent call may raise or time out before it is set aside. The default is no limit.
+
+        Returns:
+            A `TransactionFunction`, or a decorator that returns one.
+
+        Raises:
+            UserError: An option is invalid.
+        """
+        add = partial(
+            self._add_function, is_task=False, name=name, run_s=run_s, limits=CallLimits(concurrency, attempts)
+        )
+        return add if function is None else add(function)
+
+    @overload
+    def task(self, function: Callable[P, R], /) -> Task[P, R]: ...
+    @overload
+    def task(
+        self,
+        /,
+        *,
+        name: str | None = ...,
+        run_s: float = ...,
+        concurrency: int | None = ...,
+        attempts: int | None = ...,
+    ) -> Callable[[Callable[P, R]], Task[P, R]]: ...
+    def task(
+        self,
+        function: Callable[..., Any] | None = None,
+        /,
+        *,
+        name: str | None = None,
+        run_s: float = RUN_S,
+        concurrency: int | None = None,
+        attempts: int | None = None,
+    ) -> Any:
+        """Declare a function with outside effects, which a transaction can send. It runs after the commit, at least once.
+
+        A task is repeated after it has raised an exception, has timed out or has lost its instance. It is also repeated
+        after it has returned, if the commit that records its success fails. It is no transaction:
+        its reads are current, and it changes records by calling a function with `@app.transaction`. A `def` function runs
+        in a thread.
+
+        Example:
+            ```python
+            @app.task(attempts=5)
+            def send_mail(to: str) -> None: ...
+            ```
+
+        Args:
+            function: The function, if you use the decorator without options.
+            name: The name under which calls are stored. The default is the function's own name.
+            run_s: The time limit of a call, in seconds. The default is 60.
+            concurrency: How many calls run at a time in each instance. The default is 256.
+            attempts: How often a call may raise or time out before it is set aside. The default is no limit.
+
+        Returns:
+            A `Task`, or a decorator that returns one.
+
+        Raises:
+            UserError: An option is invalid, another function has the same name, or the service has already started.
+        """
+        add = partial(
+            self._add_function, is_task=True, name=name, run_s=run_s, limits=CallLimits(concurrency, attempts)
+        )
+        return add if function is None else add(function)
+
+    def _add_function(
+        self, function: Callable[..., Any], *, is_task: bool, name: str | None, run_s: float, limits: CallLimits
+    ) -> Callable[..., Any]:
+        made = self._with_tables().add_function(
+            function, is_task=is_task, is_late=self._has_started, name=name, run_s=run_s, limits=limits
+        )
+        self._revise_keys()
+        return made
+
+    def _with_tables(self) -> ServiceTables:
+        if self._tables is None:
+            options = self._state_options or StateOptions(None, None)
+            if options.is_pipelined:
+                raise UserError("tables share their commits anyway, and do not work with pipelined=True. Remove it.")
+            if self._keys.table.rules:
+                raise UserError(f"the service {self.name} has already started without tables. Declare them first.")
+            self._state_options = options._replace(
+                has_tables=True, narrowing=lambda: self._with_tables().catalog.value_guards()
+            )
+            self._keyless_kinds = ("unkeyed", "unprotected")
+            self._websocket_start = WebSocketStart(self._lifecycle, has_state=True)
+            self._tables = ServiceTables(self, self._app, self._keys, self._calls, self._lifecycle, self._access)
+            self._calls.catalog = self._tables.catalog
+            self._dispatcher.use_tables()
+        return self._tables
+
+    def route_keys(self) -> tuple[list[RouteKey], list[str]]:
+        """List the routes with their keys, as `synod routes` does. This works before the service has started.
+
+        Returns:
+            A `RouteKey` for each route, and a warning for each pair of keys that may belong to the same resource.
+
+        Raises:
+            UserError: The service has no keys, or its keys contradict each other.
+        """
+        rows, warnings = self._keys.report(has_state=self._state_options is not None)
+        for number, row in enumerate(rows):
+            if row.kind in self._keyless_kinds and row.method not in SAFE_METHODS:
+                rows[number] = row._replace(kind="creates", options=Keyed())
+        return rows, warnings
+
+    # -- state ----------------------------------------------------------------------------------------
+
+    @overload
+    async def state_of(self, key: str, *, hold: bool = True) -> dict[str, Any]: ...
+    @overload
+    async def state_of(self, key: str, model: type[R], *, hold: bool = True) -> R: ...
+    @must_await
+    async def state_of(self, key: str, model: type[R] | None = None, *, hold: bool = True) -> R | dict[str, Any]:
+        """Read the state of any key. The result includes every write that was acknowledged before this call.
+
+        In a write with `atomic=True`, the key joins the transaction, and the result includes the transaction's changes.
+        Otherwise it lacks the unsaved changes of the calling write, and the first such read logs a warning.
+
+        Example:
+            ```python
+            item = await app.state_of("/items/sku-17")
+            ```
+
+        Args:
+            key: A key of this service, as `synod routes` shows it, with its parameters filled in.
+            model: A pydantic model or a dataclass, to get an object of that class instead of a dict.
+            hold: In a transaction, whether to hold the key until the commit, which makes its other users wait. With
+                False, you get the committed state, which may change before the transaction commits.
+
+        Returns:
+            A copy of the state, which is `{}` if the key has none. Changing the copy has no effect.
+
+        Raises:
+            UserError: The service has no state or has not started, none of its writes has such a key, or the state
+                does not fit the model.
+            NotApplied: The store did not respond.
+        """
+        loop, store = await self._store()
+        canonical = self._canonical(key)
+        await self._confirm_own_key(canonical.__eq__)
+        savepoint = current_savepoint(self.name) if hold else None
+        joined = None if savepoint is None else await on_loop(savepoint.transaction.loop, savepoint.read(canonical))
+        if joined is None:
+            self._state_of_warning.check(canonical.__eq__)
+        encoded = await on_loop(loop, store.read(canonical)) if joined is None else joined
+        state: dict[str, Any] = json.loads(encoded)
+        value = state if model is None else as_model(canonical, state, model)
+        if savepoint is not None and joined is not None:
+            savepoint.transaction.note_copy(canonical, value)
+        return value
+
+    @overload
+    def states(self, prefix: str = "") -> AsyncIterator[tuple[str, dict[str, Any]]]: ...
+    @overload
+    def states(self, prefix: str, model: type[R]) -> AsyncIterator[tuple[str, R]]: ...
+    @overload
+    def states(self, *, model: type[R]) -> AsyncIterator[tuple[str, R]]: ...
+    async def states(
+        self, prefix: str = "", model: type[R] | None = None
+    ) -> AsyncIterator[tuple[str, R | dict[str, Any]]]:
+        """Read the keys that have state, in no particular order.
+
+        This is not a snapshot: a key that changes meanwhile appears with its old or its new state. The result lacks
+        the unsaved changes of the calling write, and the first such read logs a warning.
+
+        This method scans the names of all keys, even with a prefix. Use it for maintenance, and a view or a table in
+        requests.
+
+        Example:
+            ```python
+            stock = {key: item["stock"] async for key, item in app.states("/items/")}
+            ```
+
+        Args:
+            prefix: Read only the keys that start with this text, which has no wildcards. By default, read all keys.
+            model: A pydantic model or a dataclass, to get an object of that class instead of a dict.
+
+        Yields:
+            Each key with a copy of its state.
+
+        Raises:
+            UserError: The service has no state or has not started, none of its keys can have the prefix, or a state
+                does not fit the model.
+            NotApplied: The store did not respond.
+        """
+        loop, store = await self._store()
+        if not isinstance(prefix, str):
+            raise UserError(f"prefix must be a string such as '/items/', got {prefix!r}. Pass a class as model=.")
+        await self._confirm_own_key(lambda own: own.startswith(prefix))
+        self._states_warning.check(lambda key: key.startswith(prefix))
+        pages, is_empty = store.pages(prefix), True
+
+        async def next_page() -> list[tuple[str, bytes]] | None:
+            return await anext(pages, None)
+
+        while (page := await on_loop(loop, next_page())) is not None:
+            for key, state in page:
+                is_empty = False
+                yield key, json.loads(state) if model is None else as_model(key, json.loads(state), model)
+        # Checked last, so that a migration can read the keys of a route that no longer exists.
+        if prefix and is_empty and not self._keys.reads.is_possible_prefix(prefix):
+            raise UserError(
+                f"no key of the service {self.name} can have the prefix {prefix!r}. Pass the start of a key, with its "
+                f"parameters filled in. `synod routes` lists the keys. {_SLASH_HINT}"
+            )
+
+    @overload
+    def watch(self, key: str) -> StateWatch[dict[str, Any]]: ...
+    @overload
+    def watch(self, key: str, model: type[R]) -> StateWatch[R]: ...
+    def watch(self, key: str, model: type[R] | None = None) -> StateWatch[Any]:
+        """Iterate over the state of a key: its current state first, and then its state after each change.
+
+        The first value includes every write that was acknowledged before the iteration began. Each later value is
+        committed and newer. The latest state always arrives, but states in between may be skipped. The iteration ends
+        when this instance begins to shut down, or when the `Service.connect` block ends.
+
+        A watch that a request or a WebSocket starts ends with it, unless a task continues to iterate.
+
+        Each instance reads a key at most 20 times per second for all its watchers, and checks PostgreSQL for changes
+        every 200 ms. It also reads the key every 10 s, which detects an unreachable store. A failed read raises
+        `NotApplied`, and you can then continue to iterate. A slow watcher delays nothing else.
+
+        For a new, deleted or expired key, a model gets its defaults, so it must have no required fields.
+
+        A write that watches its own key sees only saved state. Waiting for a change there blocks the key's other
+        writes, and logs a warning.
+
+        Example:
+            ```python
+            async for item in app.watch("/items/sku-17"):
+                print(item.get("stock", 0))
+            ```
+
+        Args:
+            key: A key of this service, as `synod routes` shows it, with its parameters filled in.
+            model: A pydantic model or a dataclass, to get objects of that class instead of dicts.
+
+        Returns:
+            An async iterator over copies of the state, which is `{}` while the key has none. Its steps raise the errors
+                below, and you can continue after a step has failed or timed out. To stop watching, drop the iterator
+                or await its `aclose()`.
+
+        Raises:
+            UserError: The service has no state or has not started, none of its writes has such a key, or a state does
+                not fit the model.
+            QuotaExceeded: This instance already watches 10,000 other keys.
+            NotApplied: The store did not respond.
+        """
+
+        async def subscribe() -> Subscription:
+            watchers = (await self._with_state()).watchers
+            assert watchers is not None
+            if isinstance(key, str) and "*" in key:
+                self._report_wildcard(key)
+            await self._confirm_own_key(self._canonical(key).__eq__)
+            return Subscription(watchers, self._canonical(key))
+
+        return StateWatch(subscribe, model)
+
+    def _report_wildcard(self, key: str) -> None:
+        """Refuse a pattern, or only warn if it is also a valid key."""
+        advice = (
+            f"app.watch follows one key, so the * in {key!r:.100} is not a wildcard. To follow all keys with a prefix, "
+            f"use app.changes({key.partition('*')[0]!r:.100})."
+        )
+        if self._keys.reads.canonical(key) is None:
+            raise UserError(advice)
+        if key.endswith("*") and not self._has_reported_wildcard:  # once, because the key may come from a request
+            self._has_reported_wildcard = True
+            _log.warning("%s", advice)
+
+    def changes(self, prefix: str = "", *, known: Mapping[str, str] | None = None) -> StateChanges:
+        """Keep a copy of many keys up to date, such as a search index, a leaderboard or a compacted Kafka topic.
+
+        The first batches have every key that differs from `known`. One empty batch then means that your copy has
+        caught up, and later changes follow. The latest state of a key always arrives, but states in between may be
+        skipped. Keys have no order, and the keys of one transaction may arrive in different batches.
+
+        An outage is logged, and only delays the iteration. The iteration ends when this instance begins to shut down,
+        or when the `Service.connect` block ends.
+
+        A feed reads all its keys at the start and has its own connection, so do not start one for each request. A feed
+        that a request or a WebSocket starts ends with it, unless a task continues to iterate.
+
+        Example:
+            ```python
+            async for batch in app.changes("/players/"):
+                for key, state, etag in batch:
+                    print(key, state.get("score"))
+            ```
+
+        Args:
+            prefix: Follow only the keys that start with this text, which has no wildcards. By default, follow all keys.
+            known: To resume, the etag of each key in your copy, or `""` to get that key again. Keys that are gone by now
+                are reported as deleted. Keys without the prefix are ignored.
+
+        Returns:
+            An async iterator over lists of up to 200 `StateChange` tuples. Its steps raise the errors below, and you can
+                continue after a step has failed or timed out. To stop, drop the iterator or await its `aclose()`.
+
+        Raises:
+            UserError: The service has no state or has not started, none of its keys can have the prefix, `known` is
+                not a dict of strings, or the state was moved or deleted, or is being restored.
+        """
+        if not isinstance(prefix, str):
+            raise UserError(f"prefix must be a string such as '/items/', got {prefix!r:.100}")
+        etags = checked_etags(known)
+
+        async def subscribe() -> FeedSubscription:
+            instance = await self._with_state()
+            options, connect = self._state_options, instance.another_client
+            assert instance.watchers is not None
+            assert options is not None
+            if "*" in prefix or (prefix and not self._keys.reads.is_possible_prefix(prefix)):
+                raise UserError(
+                    f"{prefix!r:.100} is not a prefix of the keys of the service {self.name}. Pass the start of a key, "
+                    f"without wildcards or parameters, such as '/items/'. `synod routes` lists the keys. {_SLASH_HINT}"
+                )
+            if etags and not any(key.startswith(prefix) for key in etags):
+                _log.warning(
+                    "no key in known starts with %.100r, so deletions that your copy has missed are not reported. Pass "
+                    "whole keys, as app.changes yields them.",
+                    prefix,
+                )
+            await self._confirm_own_key(lambda own: own.startswith(prefix))
+            return FeedSubscription(
+                instance.watchers,
+                connect,
+                lambda cell, copy: Feed(cell, connect, options, self.name, prefix, copy),
+                etags,
+            )
+
+        return StateChanges(subscribe)
+
+    def view(self, key: str, model: type[R], *, index: Sequence[str | Sequence[str]] = ()) -> View[R]:
+        """Declare filtered, sorted and paged lists of the keys that have one template.
+
+        With state in the cell, each instance keeps a copy of these keys in memory, and `Service.connect` loads one at
+        its first list. With PostgreSQL, the lists run in the database.
+
+        Example:
+            ```python
+            auctions = app.view("/auctions/{id}", Auction, index=[("status", "ends_at"), "price"])
+            page = await auctions.find(status="open", order_by="ends_at")
+            ```
+
+        Args:
+            key: A key template of this service, as `synod routes` shows it.
+            model: A pydantic model or a dataclass, which describes the state of these keys.
+            index: The top-level fields that queries may use. A tuple of up to four fields serves queries that require
+                the first fields to be equal, and order by the last. A list field must stand alone.
+
+        Returns:
+            The view, which you can query wherever `Service.state_of` works.
+
+        Raises:
+            UserError: The service has no state or has already started, or a field cannot be indexed. If the service
+                has no such key, its start raises this error.
+        """
+        if self._state_options is None:
+            raise UserError(f"the service {self.name} has no state to list. Pass state=True to synod.Service.")
+        if self._instance is not None and not self._instance.is_stranded:
+            raise UserError(
+                f"cannot add a view: the service {self.name} has already started. Declare it at module level."
+            )
+        if not isinstance(key, str) or not key.startswith("/"):
+            raise UserError(f"a view needs a key template such as '/items/{{sku}}', got {key!r:.60}")
+        self._views.append(spec := ViewSpec(stored_shape(key), model, index, template=key))
+        warning = UnsavedChangeWarning(self.name, result=f"a list or count of the view {key}", cure=_LIST_CURE)
+
+        async def instance() -> LocalInstance:
+            warning.check(spec.pattern.fullmatch)
+            await self._confirm_own_key(lambda own: bool(spec.pattern.fullmatch(own)))
+            return await self._with_state()
+
+        return View(spec, model, instance)
+
+    async def _confirm_own_key(self, is_read: Callable[[str], bool]) -> None:
+        """Keep a pipelined write from reading an older state of its key than the state that it started from."""
+        if (gate := current_gate()) and (run := run_if_any()) and run.service == self.name and is_read(run.key):
+            await gate.confirm()
+
+    def _canonical(self, key: str) -> str:
+        canonical = self._keys.reads.canonical(key) if isinstance(key, str) else None
+        if canonical is None:
+            raise UserError(
+                f"{key!r} is not a key of the service {self.name}. `synod routes` lists its keys. {_SLASH_HINT}"
+            )
+        return canonical
+
+    async def run_calls(self, within_s: float = 0) -> int:
+        """In a test, run the stored calls of the next `within_s` seconds now, and wait until they have finished.
+
+        This includes the calls that they send. Delays add up, so a function that sends itself every minute runs five
+        times within 300 seconds. No clock is changed. Calls that are due together run in random order. A failing
+        call gets three attempts, without its backoff. No record or key expires early.
+
+        A function that reads `time.time()` sees the real time, so pass a sliding timeout its deadline as an argument, or
+        call this method inside `with time_machine.travel(deadline):`. If your application has a
+        lifespan, `async with app` skips it, and calls then run only through this method.
+
+        Example:
+            ```python
+            with TestClient(app) as client:
+                client.post("/seats/a1/hold")
+                asyncio.run(app.run_calls(within_s=300))
+            ```
+
+        Args:
+            within_s: How far to look ahead. By default, only the calls that are due run.
+
+        Returns:
+            The number of calls that it ran. A call without a delay may have run by itself before.
+
+        Raises:
+            CallFailed: A function kept raising an exception. Its call remains stored, and the other calls have run.
+            SynodError: A call kept failing for another reason, or the store did not respond.
+            UserError: The service has no state or is not running in this process, the calling code holds a key, or a
+                chain has more than 1,000 calls.
+        """
+        seconds = arguments.seconds_or_none(within_s, "within_s") or 0.0
+        loop, _ = await self._store()
+        instance = self._instance
+        if instance is None or instance.stateful is None or run_if_any() is not None:
+            raise UserError(
+                "run_calls is for a test that runs the service in its own process. Nothing was run. Call it inside "
+                "`with TestClient(app)` or `async with app`, and outside of any write."
+            )
+        return await on_loop(instance.loop or loop, run_calls(instance.stateful.outbox, seconds))
+
+    async def _store(self) -> tuple[AbstractEventLoop, Store | StateReader]:
+        instance = await self._with_state()
+        assert instance.loop is not None
+        return instance.loop, instance.store
+
+    async def _with_state(self) -> LocalInstance:
+        if self._state_options is None:
+            raise UserError(f"the service {self.name} has no state. Pass state=True to synod.Service.")
+        note_state_read()
+        instance = await self._access.for_reading()
+        instance.check_process()
+        return instance
+
+    # -- the wrapped application ----------------------------------------------------------------------
+
+    def __getattr__(self, name: str) -> Any:  # noqa: ANN401 -- any attribute of the application
+        """Return an attribute of the application, so that `app = synod.Service("shop", app)` hides nothing."""
+        owner = self._owner_of(name)
+        if owner is None:
+            raise AttributeError(f"neither synod.Service nor its application has an attribute {name!r}", name=name)
+        return getattr(owner, name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        owner = self._owner_of(name)
+        (super().__setattr__ if owner is None else partial(setattr, owner))(name, value)
+
+    def __delattr__(self, name: str) -> None:
+        owner = self._owner_of(name)
+        if owner is None:
+            super().__delattr__(name)
+        else:
+            delattr(owner, name)
+            self._owners[name] = owner  # `mock.patch.object` deletes an attribute before it restores the value
+
+    def _owner_of(self, attribute: str) -> Any:  # noqa: ANN401 -- any application
+        """Return the application that has an attribute which is not the service's own."""
+        # With `app`, other code would take this service for middleware and look past it.
+        if attribute.startswith("_") or attribute in ("app", "name") or hasattr(type(self), attribute):
+            return None
+        return self._owners.get(attribute) or layer_with(self._app, attribute)
+
+    @property
+    def routes(self) -> Sequence[Any]:
+        """The routes of the application. Starlette reads those of a mounted application for `request.url_for`."""
+        return getattr(layer_with(self._app, "routes"), "routes", ())
+
+    def is_around(self, app: object) -> bool:
+        """Whether this service wraps `app`, possibly through middleware. Requests sent directly to `app` have no keys."""
+        return any(layer is app for layer in layers(self._app))
+
+    # -- startup and shutdown --------------------------------------------------------------------------
+
+    @contextlib.asynccontextmanager
+    async def connect(self) -> AsyncIterator[Self]:
+        """Call keyed functions and read state from a script, a command or a worker, without taking any keys.
+
+        The functions run in the service's instances. If no instance is running, reads still work, and a call raises
+        `NotApplied` after 4 seconds. Blocks may be nested or concurrent. In a running instance, a block has no effect.
+
+        Connecting raises `UserError` if the types of the keys differ from those of the service's latest start. They are
+        not checked again, so restart your workers after a change of types.
+
+        Jobs need no block, also under `jobs.run()` or `synod_jobs`. Jobs in the application's lifespan stop before
+        their instance gives up its keys. A `@synod.once` job there can migrate state even on the first instance, which
+        then runs the functions before the rest of the lifespan: set up what they need before you start the jobs.
+
+        Example:
+            ```python
+            async with app.connect():
+                await pay("o-17", 500)
+                print(await app.state_of("/orders/o-17"))
+            ```
+
+        Yields:
+            The service.
+
+        Raises:
+            UserError: No cell is configured, or the keys are invalid.
+            SynodError: The cell cannot be reached, or the service belongs to another environment.
+        """
+        async with self._access.connect():
+            yield self
+
+    async def __aenter__(self) -> Self:
+        if self._instance is None and not LIFESPAN_JOBS.get() and has_lifespan(self._app):
+            self._skips_lifespan = True
+            _log.warning(
+                "%s: `async with app` does not run the application's lifespan, but this process takes keys and serves "
+                "their requests whenever no regular instance is running. In a script, a command or a worker, use "
+                "`async with app.connect():` instead.",
+                self.name,
+            )
+        try:
+            await self.start()
+        finally:
+            self._skips_lifespan = False
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.close()
+
+    async def start(self, state: dict[str, Any] | None = None) -> None:
+        """Connect to the cell and join the other instances of the service.
+
+        You rarely need to call this. A server starts the service through the ASGI lifespan, and so does
+        `async with service`. If the server has no lifespan, the first request starts the service.
+
+        Args:
+            state: The lifespan state that the application should see in forwarded requests. The default is none.
+
+        Raises:
+            UserError: The keys are invalid or conflict with the keys of running instances, or the internal port cannot
+                be opened.
+            SynodError: The cell cannot be reached.
+        """
+        await self._lifecycle.start(state)
+
+    async def run_lifespan(self, app: App, scope: Scope, receive: Receive, send: Send) -> None:
+        """Run an application's lifespan, and keep this instance in the service for its duration.
+
+        Args:
+            app: this service's application, or an outer one that mounts the service and does not pass the lifespan on.
+            scope: the lifespan's scope.
+            receive: yields the server's lifespan events.
+            send: receives the replies.
+        """
+        lifecycle = self._lifecycle
+        if app is not self._app:
+            self.enter_through(app, scope.get("state"))
+        startup = self._access.startup = StartupGate(self.name)
+
+        async def start() -> None:
+            startup.is_joining = True
+            instance = await lifecycle.start(scope.get("state"))
+            if instance.is_standby and instance.loop is not None:  # the server runs inside `async with app`
+                instance.loop.call_soon_threadsafe(instance.end_standby)
+            startup.end()
+
+        async def close() -> None:
+            await self._stop_jobs(jobs)
+            await lifecycle.end_lifespan()
+
+        jobs: list[StopJobs] = []
+        self._access.lifespan_jobs = jobs
+        outer = LIFESPAN_JOBS.get()
+        LIFESPAN_JOBS.set((*outer, jobs))
+        try:
+            await Lifespan(scope, receive, send, start=start, close=close).run(app)
+        finally:
+            startup.end()
+            LIFESPAN_JOBS.set(outer)
+
+    async def _stop_jobs(self, jobs: list[StopJobs]) -> None:
+        if self._state_options is not None or self._keys.functions.functions:  # otherwise no job needs the instance
+            await asyncio.gather(*(stop() for stop in jobs))
+
+    def enter_through(self, app: App, state: dict[str, Any] | None = None) -> None:
+        """Route forwarded requests through the outer application that wraps or mounts this service.
+
+        A forwarded request has already passed through that application in the instance that received it. But the
+        handler may need what the middleware puts into the scope, such as the user's session.
+
+        Args:
+            app: the outer application.
+            state: the state of its lifespan, for a service that joins on its first request.
+        """
+        self._dispatcher.outer_app = app
+        self._lifecycle.state = state
+
+    async def begin_to_leave(self) -> None:
+        """Start handing the keys off while still serving. Responses then tell callers to close their connections."""
+        await self._lifecycle.begin_to_leave()
+
+    async def close(self) -> None:
+        """Shut down gracefully: hand the keys to other instances, wait for requests in flight, and leave the service.
+
+        Requests that are still running after `drain_s` are cancelled. The ASGI lifespan and `async with service`
+        call this method for you.
+        """
+        await self._lifecycle.close()
+
+    @property
+    def is_unattended(self) -> bool:
+        """Whether a request started this instance, so that no lifespan will stop it."""
+        return self._instance is not None and self._lifecycle.is_unattended
+
+    @property
+    def has_runs(self) -> bool:
+        """Whether any keyed request is running in this instance."""
+        return self._instance is not None and self._instance.ownership.has_runs
+
+    @property
+    def drain_s(self) -> float:
+        """How many seconds a graceful shutdown waits for requests in flight. You can assign a new value."""
+        return max(DRAIN_S, self.longest_run_s or 0.0) if self._drain_s is None else self._drain_s
+
+    @drain_s.setter
+    def drain_s(self, seconds: float) -> None:
+        self._drain_s = self._lifecycle.drain_s = seconds
+
+    @property
+    def longest_run_s(self) -> float | None:
+        """The largest `run_s` that the application sets explicitly; None if it sets none."""
+        return self._keys.longest_run_s
+
+    @property
+    def cell(self) -> Cell:
+        """This instance's client of the cell, which you can use for locks, rate limits and `Transport`.
+
+        The service owns the client, so do not close it. The client is available in request handlers and inside
+        `async with service`. In the application's lifespan, use `synod.connect()` instead.
+
+        Raises:
+            UserError: The service has not started.
+        """
+        if self._instance is None:
+            raise UserError(
+                f"the service {self.name} has not started, so it has no client yet. Use `service.cell` in a request "
+                "handler. In a script or in the application's lifespan, use `synod.connect()`."
+            )
+        return self._instance.cell
+
+    @property
+    def _instance(self) -> LocalInstance | None:
+        return self._lifecycle.instance
+
+    def _make_instance(self) -> LocalInstance:
+        self._keys.decide(again=self._are_keys_provisional)
+        self._are_keys_provisional = False
+        self._lifecycle.drain_s = self.drain_s
+        instance = self._make_with(self._dispatcher.internal)
+        instance.is_standby = self._skips_lifespan
+        instance.call_limits = self._keys.functions.limits
+        instance.receivers = {name: each.receiver for name, each in self._keys.functions.functions.items()}
+        instance.delivers_calls = bool(self._keys.functions.functions)
+        return instance
+
+    def _make_provisional(self, internal: App) -> LocalInstance:
+        """Make a client or a temporary owner. The lifespan may add routes afterward, and those need their keys too."""
+        self._are_keys_provisional |= not self._keys.table.rules
+        return self._make_with(internal)
+
+    def _make_with(self, internal: App) -> LocalInstance:
+        if self._is_atomic or self._tables is not None:
+            adapt("deferring", "atomic")
+            adapt_thread_pools()
+        if self._state_options is not None or is_at_edge():
+            adapt("errors")
+        if self._views or self._tables is not None:
+            adapt("views")
+        if self._state_options is not None and self._state_options.is_pipelined:
+            adapt("deferring")
+        table, delivering = self._keys.decide(), partial(deliver, self._calls.serve)
+        if self._state_options is not None:
+            adapt("state")  # after the routes are read, which imports Django's views and their libraries
+        return self._new_instance(
+            self.name,
+            table.published(),
+            internal,
+            state=self._state_options,
+            key_table=table,
+            deliver=delivering,
+            borrow=local_loan,
+            catalog=self._calls.catalog,
+        )
+
+    # -- requests -------------------------------------------------------------------------------------
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """The ASGI entry point: serve an external request, or the lifespan."""
+        if scope["type"] == "http" and self._websocket_start.loop is None:
+            await self._dispatcher.external(scope, receive, send)
+        elif scope["type"] == "http":
+            await self._websocket_start.serve(self._dispatcher.external, scope, receive, send)
+        elif scope["type"] == "lifespan":
+            await self.run_lifespan(self._app, scope, receive, send)
+        else:
+            async with self._websocket_start.joined():
+                watches = RequestWatches()
+                try:
+                    outside = contextlib.nullcontext() if self._tables is None else self._tables.catalog.entered(None)
+                    with without_state(), outside:
+                        await run_without_key(self._app, scope, receive, send)
+                finally:
+                    watches.end()
+
+    async def request(self, scope: Scope, body: bytes, send: Send) -> None:
+        """Serve a call of a keyed function from this process, on any event loop. It is given as an HTTP request."""
+        await self._calls.call(partial(new_call, scope["path"], [*scope["headers"]], body, chain_of(scope)), send)
+
+
+def all_services() -> list[Service]:
+    """Return the services of this process, the oldest first."""
+    return list(_services.values())
+
+
+async def stop_jobs(service: Service) -> None:
+    """Stop the jobs of a service's lifespan, for a server that hands off the keys before the lifespan ends."""
+    await service._stop_jobs(service._access.lifespan_jobs)  # noqa: SLF001 -- its own module
+
+
+def spellings_of(service: Service) -> list[Spelling]:
+    """Return how a service spells its keys. The service need not have started."""
+    return service._keys.decide().spellings()  # noqa: SLF001 -- its own module
+
+
+def tables_of(service: Service) -> Sequence[Schema]:
+    """Return the declarations of a service's tables."""
+    return () if service._tables is None else service._tables.catalog.schemas  # noqa: SLF001 -- its own module
+
+
+def models_of(service: Service) -> list[Model]:
+    """Return the models of a service's tables and views."""
+    return declared_models(tables_of(service), service._views)  # noqa: SLF001 -- its own module
+
+
+def http_entry(service: Service) -> App:
+    """Return the function that serves a service's HTTP requests, for a server that has checked the scope's type."""
+    return service._dispatcher.external  # noqa: SLF001 -- its own module

@@ -1,0 +1,260 @@
+"""The keys of one service: collects their declarations, decides them at startup, and lists them for `synod routes`."""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import secrets
+from collections.abc import Iterable, Mapping
+from functools import cached_property
+from typing import Final, Literal, NamedTuple
+
+from synod.base import UserError
+from synod.framework.shards import CREATION_KEY, RUN_S, creation_key, is_creation_key
+
+from ._functions import Functions
+from .asgi import SERVES_WSGI, layer_with, root_of
+from .instance import LocalInstance
+from .kinds import Write
+from .retries import idempotency_key_of
+from .routes import (
+    WEBSOCKET,
+    Creates,
+    Declarations,
+    Keyed,
+    KeyTable,
+    Mark,
+    ReadKeys,
+    RouteRule,
+    Unkeyed,
+    declared,
+    describe,
+    describe_all,
+    is_write,
+    misspellings,
+    options_of,
+    routes_of,
+    stored_shape,
+)
+
+_log = logging.getLogger("synod.service._service_keys")
+
+_DRAWS_MAX: Final = 200
+"""Maximum number of random keys that an instance tries in order to find one that it owns."""
+
+KEYLESS_WRITE: Final = Creates(Keyed(read_only=True))
+"""With `atomic=True`, a write without a key is a transaction too, and needs a place for its stored response."""
+
+
+class RouteKey(NamedTuple):
+    """A route and its key, as returned by `Service.route_keys` and shown by `synod routes`.
+
+    Example:
+        ```python
+        routes, warnings = app.route_keys()
+        assert not [route.path for route in routes if route.kind == "unprotected"]
+        ```
+
+    Attributes:
+        method: The HTTP method, `"WEBSOCKET"`, or `"*"` for a key template or a mounted application.
+        path: The route's path.
+        kind: `"writes"` and `"creates"` have a key. `"read"` and `"websocket"` need no key, and `"unkeyed"` is declared
+            to need none. `"unprotected"` is a write without a key. `"unknown"` is an application whose routes synod
+            cannot read.
+        key: The key template if `kind` is `"writes"`. For a `"read"` in a service with state, the template of the key
+            whose state the route sees. Otherwise `None`.
+        options: The route's options, such as `busy` and `run_s`, or `None` if the route has no key.
+    """
+
+    method: str
+    path: str
+    kind: Literal["writes", "creates", "unkeyed", "read", "websocket", "unprotected", "unknown"]
+    key: str | None
+    options: Keyed | None
+
+
+class ServiceKeys:
+    """The declarations that map a service's requests to keys. Routes and functions may be added until `decide` is called.
+
+    Args:
+        service: the name of the service.
+        app: its application.
+        key: templates without options.
+        keys: templates with their marks.
+
+    Raises:
+        UserError: a template is not valid.
+    """
+
+    def __init__(self, service: str, app: object, key: Iterable[str], keys: Mapping[str, Mark]) -> None:
+        self.functions: Final = Functions()
+        self.table_rules: Final[list[RouteRule]] = []
+        self.table = KeyTable((), root_of(app))
+        """Has no rules until the keys are decided."""
+        self._service = service
+        self._app = app
+        self._unowned = itertools.count(secrets.randbits(127))
+        self._declarations = Declarations(key, keys)
+        describe(layer_with(app, "routes"), self._rules)  # for scripts that export the schema without starting
+
+    def decide(self, *, again: bool = False) -> KeyTable:
+        """Fix the keys, unless that is done and `again` is false, and log the doubtful ones.
+
+        Raises:
+            UserError: the service has no keys, or they contradict each other.
+        """
+        if again or not self.table.rules:
+            vars(self).pop("reads", None)
+            vars(self).pop("has_own_keys", None)
+            self.table = table = self._checked()
+            for warning in self._declarations.warnings(table):
+                _log.warning("%s: one resource may have two keys: %s", self._service, warning)
+            for template in self._declarations.unused(routes_of(self._app), self._function_rules(), root_of(self._app)):
+                _log.warning(
+                    "%s: a key template matches no route that writes, so it protects nothing: %s. Check its spelling. "
+                    "`synod routes` shows the key of each route.",
+                    self._service,
+                    template,
+                )
+            for key, similar in misspellings(self._function_rules(), table.rules):
+                _log.warning(
+                    "%s: the key of a function resembles another key: %s and %s. They do not exclude each other, and "
+                    "share no state. Correct the function's key. If it is right, add it to Service(key=[...]).",
+                    self._service,
+                    key,
+                    similar,
+                )
+            with_path = {shape.replace("{path}", "{}") for shape in table.shapes() if "{path}" in shape}
+            for rule in self._function_rules():
+                if stored_shape(rule.key) in with_path:
+                    _log.warning(
+                        "%s: a function escapes slashes in its key %s, but another write declares that parameter as a "
+                        "path. An ID with a slash therefore has two keys. Add :path to the function's parameter.",
+                        self._service,
+                        rule.key,
+                    )
+            for spelling in table.spellings():
+                if spelling.annotated_types.count(["uuid"]) > spelling.types.count(["uuid"]):
+                    _log.warning(
+                        "%s: a function takes a UUID, but its key has no type: %s. A read with an uppercase UUID "
+                        "therefore finds no state. Add :uuid to the parameter in the function's key, as in {id:uuid}.",
+                        self._service,
+                        spelling.shape,
+                    )
+            describe_all(table.rules)
+        return self.table
+
+    @cached_property
+    def reads(self) -> ReadKeys:
+        """The keys whose state reads see. Using this decides the keys."""
+        return ReadKeys(self.decide())
+
+    @cached_property
+    def has_own_keys(self) -> bool:
+        """Whether a route or a keyed function has a key. Using this decides the keys."""
+        tables = {rule.route for rule in self.table_rules}
+        rules = (rule for rule in self.decide().rules if rule.route not in tables)
+        return any(rule.has_state or isinstance(rule.mark, Creates) for rule in rules)
+
+    @property
+    def longest_run_s(self) -> float | None:
+        """The largest `run_s` that the application sets explicitly."""
+        marks = [*self._declarations.marks, *(route.mark for route in routes_of(self._app))]
+        options = [*map(options_of, marks), *(function.keyed for function in self.functions.functions.values())]
+        # The default is recognized by its identity, so that an explicit `run_s=60` counts.
+        return max((keyed.run_s for keyed in options if keyed is not None and keyed.run_s is not RUN_S), default=None)
+
+    def report(self, *, has_state: bool) -> tuple[list[RouteKey], list[str]]:
+        """Return each route with its key, and the warnings about resources that may have two keys.
+
+        Raises:
+            UserError: the service would not start.
+        """
+        table = self._checked()
+        is_readable = all(rule.route.method or rule.mark for rule in table.rules)
+        functions = {rule.route.path for rule in self._function_rules() if rule.has_state}
+        rules = (
+            rule
+            for rule in table.rules
+            if rule.route.handler is not None or rule.route.path in functions or (rule.mark and not is_readable)
+        )
+        reads = ReadKeys(table) if has_state else None
+        return [_row_of(rule, reads) for rule in rules], self._declarations.warnings(table)
+
+    def _rules(self) -> tuple[RouteRule, ...]:
+        return self.table.rules or self._planned().rules
+
+    def _planned(self) -> KeyTable:
+        return self._declarations.table(
+            routes_of(self._app), [*self._function_rules(), *self.table_rules], root_of(self._app)
+        )
+
+    def _function_rules(self) -> list[RouteRule]:
+        return [
+            declared(function.template, function.keyed)._replace(annotated=function.codec.key_types())
+            for function in self.functions.functions.values()
+        ]
+
+    def _checked(self) -> KeyTable:
+        table = self._planned()
+        for rule in table.rules if hasattr(self._app, SERVES_WSGI) else ():
+            if "<" in rule.key + rule.route.path:  # as literal text, it would give all resources one key and one state
+                raise UserError(
+                    f"the key {rule.key!r} for {rule.route} uses Flask's syntax, so the service cannot start. In "
+                    "keys, write a parameter as {sku}, not as <sku>."
+                )
+        if not any(options_of(rule.mark) for rule in table.rules):
+            raise UserError(
+                f"the service {self._service} has no keys, so it cannot start. Pass `key`, such as "
+                "key='/items/{id}', or decorate its routes with @synod.writes(). Or declare a table with app.table()."
+            )
+        return table
+
+    def adapt_unpublished(self, write: Write, path: str, instance: LocalInstance) -> None:
+        """Prepare a write whose key others cannot compute from the templates in the cell. `path` has given it that key.
+
+        A caller cannot know the owner, so its write may be forwarded. Instances of 0.2.0 use the path's own spelling. While any
+        of them runs, a caller that always sends uppercase UUIDs has one key there, and must not have a second one here.
+        """
+        write.may_forward |= "synod.forwarded" not in write.scope
+        instances = instance.ownership.directory.instances.values()
+        if (
+            instance.edge is None
+            and not is_creation_key(write.key)
+            and not all(one.canonical_keys for one in instances)
+        ):
+            write.key = self.table.literal_key(write.method, path, write.scope.get("root_path", "")) or write.key
+
+    def key_for_creation(self, write: Write, instance: LocalInstance) -> str:
+        """Return the key of a request that creates something.
+
+        Without an `Idempotency-Key`, any new key is correct. One that this instance owns saves forwarding the request.
+        An edge site owns none.
+        """
+        if (given := idempotency_key_of(write.headers)) is None and not write.needs_owner:
+            return f"{CREATION_KEY}/{next(self._unowned):032x}"
+        path = self.table.local_path(write.path, write.scope.get("root_path", "")).rstrip("/")
+        if given is not None:
+            return creation_key(path, given)
+        for _ in range(_DRAWS_MAX):
+            key = creation_key(path, secrets.token_hex(16))
+            if instance.edge is not None:
+                break
+            owner = instance.ownership.directory.owner_of(key)
+            if owner is not None and owner.name == instance.name:
+                break
+        return key
+
+
+def _row_of(rule: RouteRule, reads: ReadKeys | None) -> RouteKey:
+    route = rule.route
+    row = RouteKey(route.method or "*", route.path, "read", rule.key or None, options_of(rule.mark))
+    if route.method == WEBSOCKET:
+        return row._replace(kind="websocket")
+    if rule.mark is None and reads is not None and route.method in ("GET", "HEAD"):
+        return row._replace(key=reads.template_of(route.path))
+    if rule.mark is None:
+        return row._replace(kind="unprotected" if is_write(rule) else "read" if route.method else "unknown")
+    if isinstance(rule.mark, Unkeyed):
+        return row._replace(kind="unkeyed")
+    return row._replace(kind="creates" if isinstance(rule.mark, Creates) else "writes")

@@ -1,0 +1,149 @@
+"""Connects the tables of a service to its keys, its functions and its instance."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextvars import Context
+from typing import Any
+
+from synod.base import UserError
+from synod.framework._loops import running_loop
+from synod.framework.tables import Catalog, Engine, Fields, Schema
+
+from ._calls import Calls
+from ._functions import KeyedFunction
+from ._service_keys import ServiceKeys
+from ._table_functions import SENT_KEY, add_senders, as_task, as_transaction, body_of
+from .adapters import BYPASSING, adapt, table_services
+from .asgi import App, Receive, Scope, Send, layers
+from .instance import InstanceLifecycle, LocalInstance, ServiceAccess, test_fixtures
+from .routes import Keyed, KeyTable, RouteRule, routes_of, table_rule
+from .tasks import CallLimits
+
+
+class ServiceTables:
+    """The tables, transaction functions and tasks of one service. `serve` is that service, and `app` its application."""
+
+    def __init__(
+        self,
+        serve: App,
+        app: object,
+        keys: ServiceKeys,
+        calls: Calls,
+        lifecycle: InstanceLifecycle,
+        access: ServiceAccess,
+    ) -> None:
+        self.catalog = Catalog(calls.name, self._engine, self._engine_in_thread)
+        self._app, self._keys, self._calls, self._lifecycle, self._access = app, keys, calls, lifecycle, access
+        self._serve = serve
+        table_services[id(self)] = self
+        adapt("keys", "tables")
+        if test_fixtures:
+            adapt("tests")
+
+    # -- declarations ---------------------------------------------------------------------------------
+
+    def add_table(self, template: str, model: type, *, index: Fields, unique: Fields, ttl_s: float | None) -> Schema:
+        """Declare a table, or raise `UserError`."""
+        spelled: dict[KeyTable, RouteRule] = {}
+
+        def spell(texts: dict[str, str]) -> str:
+            if (table := self._keys.decide()) not in spelled:  # deciding the keys may replace a rule
+                spelled.clear()
+                spelled[table] = next(each for each in table.rules if each.route is rule.route)
+            return table.key_of(spelled[table], texts)
+
+        schema = Schema(template, model, index=index, unique=unique, ttl_s=ttl_s, spell=spell)
+        rule = table_rule(template, {field.name: field.key_type for field in schema.ids if field.key_type})
+        self.catalog.add(schema)
+        self._keys.table_rules.append(rule)
+        self._access.background.close()  # its client lacks the table
+        return schema
+
+    def add_function(
+        self,
+        function: Callable[..., Any],
+        *,
+        is_task: bool,
+        is_late: bool,
+        name: str | None,
+        run_s: float,
+        limits: CallLimits,
+    ) -> Callable[..., Any]:
+        """Declare a task or a transaction function. The latter needs no name of its own, and no deployment, unless it is sent."""
+        if (
+            not hasattr(function, "__name__")
+            or inspect.isgeneratorfunction(function)
+            or inspect.isasyncgenfunction(function)
+        ):
+            raise UserError(f"{function!r:.100} must be a `def` or `async def` function without `yield`")
+        keyed: KeyedFunction[..., Any] | str
+        if is_late:
+            keyed = "it was declared after the service had started. Declare it at module level."
+        elif not (name or function.__name__.isidentifier()):
+            keyed = "it has no name. Pass name=."
+        elif (name or function.__name__) in self._keys.functions.functions:
+            keyed = "the service has another function of that name. Rename one of them, or pass name=."
+        else:
+            options = Keyed(SENT_KEY, run_s=run_s, read_only=True).checked()
+            keyed = KeyedFunction(self._calls, body_of(function, self._app), options, name, limits.checked())
+            keyed.is_task = is_task
+            self._keys.functions.add(keyed)
+            self._access.background.close()  # its client lacks the function
+        if isinstance(keyed, str) and (is_task or name):
+            raise UserError(f"cannot add {function.__name__}: {keyed}")
+        wrapper = (as_task if is_task else as_transaction)(self.catalog, function)
+        add_senders(wrapper, keyed)
+        return wrapper
+
+    # -- the engine -----------------------------------------------------------------------------------
+
+    async def _engine(self) -> Engine:
+        self._refuse_bypass()
+        return _engine_of(await self._access.for_tables())
+
+    @contextlib.contextmanager
+    def _engine_in_thread(self) -> Iterator[Engine]:
+        self._refuse_bypass()
+        with self._access.for_tables_in_thread() as instance:
+            yield _engine_of(instance)
+
+    # -- requests that bypass the service -------------------------------------------------------------
+
+    def _refuse_bypass(self) -> None:
+        if self.catalog.current.get() is None and (app := BYPASSING.get()) is not None and self.wraps(app):
+            raise UserError(
+                f"this request has bypassed the service {self.catalog.service}, so it cannot use its tables. Nothing was "
+                "read or saved. Serve the synod.Service, not the application in it: use `synod run MODULE:app --reload` "
+                "instead of `manage.py runserver` or `flask run`. In a test, pass the service to TestClient. The test "
+                "clients of Django and Flask need the fixture synod_cell, or synod.testing.CellFixture."
+            )
+
+    def wraps(self, app: object) -> bool:
+        """Return whether this is the service's application. All handlers of Django serve the same project."""
+        django = getattr(sys.modules.get("django.core.handlers.base"), "BaseHandler", ())
+        return any(one is app or (isinstance(one, django) and isinstance(app, django)) for one in layers(self._app))
+
+    def serve_test(self, scope: Scope, receive: Receive, send: Send) -> Future[None]:
+        """Serve the request of a test client that has no event loop. The first request starts the instance."""
+
+        async def serve() -> None:
+            await self._serve(scope, receive, send)
+
+        if not self._keys.table.rules:
+            routes_of(self._app)  # imports views and middleware, whose declarations would end the event loop
+        loop = self._access.test_loop
+        if loop is not running_loop():
+            Context().run(asyncio.run_coroutine_threadsafe, self._lifecycle.joined(), loop).result()
+        return asyncio.run_coroutine_threadsafe(serve(), loop)
+
+
+def _engine_of(instance: LocalInstance) -> Engine:
+    instance.check_process()
+    assert instance.tables is not None
+    return instance.tables.engine

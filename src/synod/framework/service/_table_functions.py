@@ -1,0 +1,214 @@
+"""What `@app.transaction` and `@app.task` return: the function itself, with `send` and `send_after`.
+
+A sent function is a keyed function whose key is new for each call. The owner of that key keeps two deliveries of one call apart.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import inspect
+from collections.abc import Awaitable, Callable, Iterator
+from datetime import timedelta
+from typing import Any, Concatenate, Final, ParamSpec, Protocol, Self, TypeVar, overload
+
+from synod.base import NotApplied, UserError
+from synod.client import rng_here
+from synod.framework._must_await import must_await
+from synod.framework.shards import CREATION_KEY, run_if_any
+from synod.framework.tables import Catalog, run_transaction, run_transaction_blocking
+
+from ._functions import KeyedFunction
+from .asgi import Effects, layer_with
+
+P = ParamSpec("P")
+Q = ParamSpec("Q")
+S = TypeVar("S")
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+
+_CALL: Final = "_call"
+SENT_KEY: Final = f"{CREATION_KEY}/{{{_CALL}}}"
+
+
+class Task(Protocol[P, R_co]):
+    """A function that a transaction can send. Create it with `Service.task`.
+
+    Example:
+        ```python
+        @app.task
+        def send_mail(to: str) -> None: ...
+
+
+        send_mail.send(user.email)  # in a transaction
+        ```
+    """
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
+        """Run the function now, as a test or another task may. A transaction must send it instead."""
+        ...
+
+    def send(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Store a call with the current transaction, and run it after the commit. Do not await this method.
+
+        The call is retried until it succeeds or is set aside. Calls have no order, and their results are discarded. The
+        arguments are stored as JSON, and are converted by their annotations. A task can send too, and its calls are stored
+        when it succeeds.
+
+        Args:
+            *args: The positional arguments of the function.
+            **kwargs: The keyword arguments of the function.
+
+        Raises:
+            UserError: The calling code is neither in a transaction nor in a task, or an argument is invalid.
+        """
+        ...
+
+    def send_after(self, seconds: float | timedelta, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Store a call as `send` does, and run it after a delay. The call cannot be canceled.
+
+        Args:
+            seconds: The delay, as a number or a `timedelta`, of at most 10 years. A negative delay counts as 0.
+            *args: The positional arguments of the function.
+            **kwargs: The keyword arguments of the function.
+
+        Raises:
+            UserError: The delay is invalid, or `send` would raise this error.
+        """
+        ...
+
+
+class TransactionFunction(Protocol[P, R_co]):
+    """A function that changes records atomically, wherever it is called. Create it with `Service.transaction`.
+
+    Example:
+        ```python
+        @app.transaction
+        async def deposit(name: str, amount: int) -> None:
+            account = await accounts.get(name) or await accounts.add(Account(name=name))
+            account.balance += amount
+
+
+        await deposit("ann", 5)
+        deposit.send_after(60, "ann", 5)  # in a transaction
+        ```
+    """
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
+        """Run the function in this process, as often as needed, and commit its changes.
+
+        In another transaction, the function joins it. Its changes are then undone if it raises an exception.
+
+        Before a restart, the records among its arguments are changed back. The first 10,000 lists, dicts, sets and models in
+        the arguments are compared. Objects of other classes, such as a queue, are not looked into.
+
+        Raises:
+            UserError: Nothing was saved, because a conflict requires a restart, and an argument is an iterator or a file, or has changed.
+            NotApplied: Nothing was saved, because of an outage, an invalid record, or other transactions that kept winning.
+            OutcomeUnknown: The store did not confirm the commit.
+        """
+        ...
+
+    @overload
+    def __get__(self, instance: None, owner: type, /) -> Self: ...
+    @overload
+    def __get__(
+        self: TransactionFunction[Concatenate[S, Q], R], instance: S, owner: type | None = None, /
+    ) -> Callable[Q, R]: ...
+
+    def send(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Store a call as `Task.send` does. Its changes are applied exactly once."""
+        ...
+
+    def send_after(self, seconds: float | timedelta, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Store a call that runs after a delay: see `Task.send_after`."""
+        ...
+
+
+def as_transaction(catalog: Catalog, function: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a function so that each call is a transaction."""
+    name = function.__qualname__
+
+    @functools.wraps(function)
+    async def call(*args: object, **kwargs: object) -> object:
+        with _counted(catalog, name):
+            attempt = functools.partial(function, *args, **kwargs)
+            return await run_transaction(catalog, name, attempt, arguments=(*args, *kwargs.values()))
+
+    def run_blocking(*args: object, **kwargs: object) -> object:
+        if inspect.isawaitable(result := function(*args, **kwargs)):
+            raise UserError(f"{name} returned an awaitable, which would run outside the transaction. Use `async def`.")
+        return result
+
+    @functools.wraps(function)
+    def call_blocking(*args: object, **kwargs: object) -> object:
+        with _counted(catalog, name):
+            attempt = functools.partial(run_blocking, *args, **kwargs)
+            return run_transaction_blocking(catalog, name, attempt, arguments=(*args, *kwargs.values()))
+
+    return must_await(call, on_call=catalog.expect) if inspect.iscoroutinefunction(function) else call_blocking
+
+
+@contextlib.contextmanager
+def _counted(catalog: Catalog, name: str) -> Iterator[None]:
+    """Count a separate commit as an effect of the calling request, which must then neither restart nor deny it."""
+    is_separate, run = catalog.work() is None, run_if_any()
+    effects = Effects.current() if is_separate else Effects()
+    calls = run.calls if run is not None and is_separate else []
+    calls.append(name)
+    effects.note()
+    try:
+        yield
+    except NotApplied:
+        calls.remove(name)
+        effects.retract()
+        raise
+
+
+def as_task(catalog: Catalog, function: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a function so that no transaction calls it directly."""
+
+    def check() -> None:
+        if catalog.work() is not None:
+            name = function.__name__
+            raise UserError(f"the task {name} was not called, because a transaction may run twice. Use {name}.send().")
+
+    @functools.wraps(function)
+    async def call(*args: object, **kwargs: object) -> object:
+        check()
+        return await function(*args, **kwargs)
+
+    @functools.wraps(function)
+    def call_blocking(*args: object, **kwargs: object) -> object:
+        check()
+        return function(*args, **kwargs)
+
+    return must_await(call, on_call=catalog.expect) if inspect.iscoroutinefunction(function) else call_blocking
+
+
+def body_of(function: Callable[..., Any], app: object) -> Callable[..., Any]:
+    """Return the keyed function for a sent one. Its first argument is its key."""
+
+    async def in_loop(_call: str, /, *args: object, **kwargs: object) -> None:
+        await function(*args, **kwargs)
+
+    def in_thread(_call: str, /, *args: object, **kwargs: object) -> Awaitable[object] | None:
+        flask = layer_with(app, "app_context")
+        with contextlib.nullcontext() if flask is None else flask.app_context():
+            return result if inspect.isawaitable(result := function(*args, **kwargs)) else None
+
+    body: Any = functools.wraps(function)(in_loop if inspect.iscoroutinefunction(function) else in_thread)
+    signature, first = inspect.signature(function), inspect.Parameter(_CALL, inspect.Parameter.POSITIONAL_ONLY)
+    body.__signature__ = signature.replace(parameters=[first, *signature.parameters.values()])
+    return body  # type: ignore[no-any-return]  # it is `Any` so that it can take a signature
+
+
+def add_senders(wrapper: Any, keyed: KeyedFunction[..., Any] | str) -> None:  # noqa: ANN401 -- a function
+    """Give a function `send` and `send_after`. A text in place of the keyed function says why it cannot be sent."""
+
+    def send_after(seconds: float | timedelta, /, *args: object, **kwargs: object) -> None:
+        if isinstance(keyed, str):
+            raise UserError(f"the call of {wrapper.__name__} was not sent: {keyed}")
+        keyed.send_after(seconds, f"{rng_here().getrandbits(64):016x}", *args, **kwargs)
+
+    wrapper.send, wrapper.send_after = functools.partial(send_after, 0), send_after

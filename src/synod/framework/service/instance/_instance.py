@@ -1,0 +1,689 @@
+"""This process as one instance of a service: its client of the cell, its internal port, and the keys that it owns.
+
+`Service` is the API for applications. It starts and stops a `LocalInstance` through `_lifecycle`. Start with
+`LocalInstance.start`, then `LocalInstance.leave`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import secrets
+import socket
+import weakref
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import cached_property, partial
+from ipaddress import ip_address
+from typing import Any, Final
+
+from synod.base import SynodError, UserError, is_loopback
+from synod.client import Cell, SessionInfo, State, clock_here, find_credentials, is_simulated, parse_hosts
+from synod.client._internal import check_environment, connect_or_local, is_at_edge, is_cell_named, is_hosted_here
+from synod.formats.state import StoredCall
+from synod.framework._job_context import current_job
+from synod.framework.service.asgi import App, Send
+from synod.framework.service.hosting import probe, report_sibling_workers, server_of_worker, supervisor
+from synod.framework.service.kinds import Write
+from synod.framework.service.peers import LINK_VERSION, Links, PeerClient, caller_hash
+from synod.framework.service.routes import KeyTable
+from synod.framework.service.saving import StatefulApp
+from synod.framework.service.tasks import CallLimits, Outbox, Receiver, ReleaseCheck
+from synod.framework.service.transactions import Borrower, Hold
+from synod.framework.shards import ContendedKeys, Instance, KeyRules, Ownership, Stalls
+from synod.framework.state import Store
+from synod.framework.state.admin import StateAdmin
+from synod.framework.state.changes import Watchers
+from synod.framework.state.location import LocatedStore, StateOptions, StateReader, open_store, reader_of
+from synod.framework.state.views import PostgresViews, SqliteViews, Views, ViewSpec
+from synod.framework.tables import Catalog
+from synod.system.own_address import LOOPBACK, host_variable, means_loopback, published_address
+from synod.system.version import __version__
+
+from ._edge import EdgeLink, check_service, check_state
+from ._editor import Editor
+from ._first_load import FirstLoad, LoadReport, read_instances
+from ._health import Health
+from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
+from ._instance_reports import InstanceReports, address_text
+from ._instance_tables import InstanceTables
+from ._instance_views import InstanceViews, check_view_keys
+from ._internal_port import InternalPort
+from ._model_check import ModelCheck
+from ._models import declared_models
+from ._stored_keys import check_and_record_keys, check_client_keys, digest_of_keys
+from ._traffic import Traffic
+from ._varying_defaults import settle_defaults
+
+_log = logging.getLogger("synod.service._member")
+
+SESSION_MS: Final = 4_000
+"""Default session timeout of an instance: after this time, others take over the keys of one that has died unseen."""
+
+READY_S: Final = 10.0
+"""Maximum time that the start waits for the first shards. After it, the instance starts nevertheless."""
+
+ANSWER_S: Final = 1.0
+"""Minimum time at shutdown for the internal port to send its responses, such as those of cancelled runs."""
+
+DEVELOPMENT_SHARDS: Final = 32
+"""Number of shards in a cell for tests or development. Each shard has a lock, and locks take most of the time of a start."""
+
+
+PRIVATE_CELL: Final = "SYNOD_SUPERVISOR_CELL"
+"""The environment variable in which `synod run` names the cell that it has started for its instances."""
+
+_local_instances: Final[weakref.WeakKeyDictionary[LocalInstance, int]] = weakref.WeakKeyDictionary()
+"""The instances that are starting or running, each with the id of its process."""
+
+
+class LocalInstance:
+    """This process as an instance of a service.
+
+    Args:
+        service: the name of the service.
+        rules: which requests write to which key.
+        app: serves the internal port.
+        hosts: the cell's addresses; None is the cell that `SYNOD_CELL` or the user's `client.toml` names, else one inside
+            this process, for development.
+        host: the address of this machine for other instances; None finds it.
+        fenced: whether the store checks the token of every write.
+        weight: the share of the keys, relative to other instances.
+        session_timeout_ms: None uses `SYNOD_SESSION_TIMEOUT_MS`, else `SESSION_MS`.
+        internal_ports: a range such as "7200-7210"; None uses `SYNOD_INTERNAL_PORTS`, else any free port.
+        state: where the state of its keys is kept; None if they have none.
+        key_table: its keys, which are checked against the stored state.
+        deliver: runs a stored call through an instance.
+        borrow: serves a loan that an instance asks for.
+        version: of the application, for operators.
+        traffic: counts the requests.
+        views: what `Service.view` and `Service.table` have declared.
+        catalog: its tables, if it has any.
+
+    Raises:
+        UserError: the session timeout or the range of ports is not valid.
+    """
+
+    def __init__(
+        self,
+        service: str,
+        rules: KeyRules,
+        app: App,
+        *,
+        hosts: str | None,
+        host: str | None,
+        fenced: bool,
+        weight: float,
+        session_timeout_ms: int | None = None,
+        internal_ports: str | int | range | None = None,
+        state: StateOptions | None = None,
+        key_table: KeyTable,
+        deliver: Callable[[LocalInstance, StoredCall], Awaitable[None]],
+        borrow: Callable[[LocalInstance, Write, Hold, Send], Awaitable[None]],
+        version: str = "",
+        traffic: Traffic | None = None,
+        views: Sequence[ViewSpec] = (),
+        catalog: Catalog | None = None,
+    ) -> None:
+        self.name = f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
+        self.peer_client = PeerClient()
+        self.links = Links()
+        self.service = service
+        self._rules = rules
+        self._app = app
+        self._hosts = hosts
+        self._host = host
+        self._fenced = fenced
+        self._weight = weight
+        self._session_timeout_ms = session_timeout_of(session_timeout_ms)
+        self._internal_ports = internal_ports_of(internal_ports)
+        self._state_options = state
+        self._key_table = key_table
+        self._deliver = deliver
+        self._borrow = borrow
+        self.is_atomic = state is not None and state.is_atomic
+        self.has_transactions = self.is_atomic or catalog is not None
+        """Whether each write is a `Transaction`. Only with `is_atomic` do keyed functions join it."""
+        self._version = version
+        self._traffic = traffic or Traffic()
+        self.contended = ContendedKeys(service)
+        self._pid = os.getpid()
+        self._view_specs = views
+        self._catalog = catalog
+        self.tables: InstanceTables | None = None
+        self._views: InstanceViews | None = None
+        self._first_load: FirstLoad | None = None
+        self._reports: InstanceReports | None = None
+        self._health: Health | None = None
+        self._editor: Editor | None = None
+        self.stateful: StatefulApp | None = None
+        """Runs requests with their state, if the service has any."""
+        self.edge: EdgeLink | None = None
+        self._reader: StateReader | None = None
+        self.watchers: Watchers | None = None
+        self._cell: Cell | None = None
+        self._port: InternalPort | None = None
+        self._ownership: Ownership | None = None
+        self._named_cell = find_credentials(hosts).named
+        self._has_started = False
+        self.is_discarded = False
+        self.is_standby = False
+        """Set this before `start`: see `Instance.standby`."""
+        self.call_limits: dict[str, CallLimits] = {}
+        """Set this before `start`, for each keyed function."""
+        self.receivers: dict[str, Receiver] = {}
+        """Set this before `start`, for each keyed function."""
+        self._release_check: ReleaseCheck | None = None
+        self._model_check: ModelCheck | None = None
+        self.delivers_calls = False
+        """Set this before `start`. A standby delivers none, because functions may need what the lifespan sets up."""
+        self.loop: asyncio.AbstractEventLoop | None = None
+        """The event loop that the connections, the keys and their queues belong to."""
+        self._calls: set[asyncio.Future[None]] = set()
+
+    @cached_property
+    def ownership(self) -> Ownership:
+        """The keys of this instance."""
+        assert self._ownership is not None, "the instance has not started"
+        return self._ownership
+
+    @cached_property
+    def borrower(self) -> Borrower:
+        """Borrows keys for the transactions that run here."""
+        return Borrower(self.ownership, self._key_table, partial(self._borrow, self))
+
+    @property
+    def cell(self) -> Cell:
+        """The client of the cell."""
+        assert self._cell is not None, "the instance has not started"
+        return self._cell
+
+    @property
+    def has_cell(self) -> bool:
+        """Whether `cell` is available. A request at the public port can outlive `stop`."""
+        return self._cell is not None
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether this instance can serve all keys. With state in the cell, that needs the cell, even if it is fenced."""
+        if self._health is not None and self._health.has_given_up_keys:
+            return False  # reads would still run here, and fail
+        cell, state = self.cell, self._state_options
+        if self.edge is not None:
+            return cell.state == "connected"
+        is_cut_off = cell.state != "connected" and cell.now() >= cell.lease_deadline  # a reconnect does not count
+        return self.ownership.is_ready and not (is_cut_off and state is not None and state.url is None)
+
+    def why_loading(self) -> str:
+        """Return why the copy of the tables keeps this instance from being ready; empty if it does not."""
+        instances = self.ownership.directory.instances.values()
+        return "" if self._first_load is None else self._first_load.why_unready(instances)
+
+    async def start(self, state: dict[str, Any]) -> None:
+        """Join the service: connect, open the internal port, and wait for the first keys.
+
+        Args:
+            state: of the application's lifespan, for requests at the internal port.
+
+        Raises:
+            SynodError: the cell cannot be reached, or the running instances disagree with this one; nothing is left.
+        """
+        if is_at_edge():
+            await self._start_at_edge()
+            return
+        self.loop = asyncio.get_running_loop()
+        _local_instances[self] = os.getpid()
+        try:
+            for other in self._others():
+                if other.is_abandoned and not other.ownership.has_runs:
+                    await other.discard()  # otherwise its keys stay taken until its session times out
+            cell = self._cell = await self._client()
+            supervisor.follow(cell)
+            cell.add_listener(partial(self._log_loss, Stalls.of(cell)))
+            self._check_cell(cell)
+            make = partial(Ownership, cell, self.service, self._rules, self.name, fenced=self._fenced)
+            is_disposable = _is_private(cell) or is_hosted_here(cell)
+            ownership = self._ownership = make(count=DEVELOPMENT_SHARDS) if is_disposable else make()
+            await check_environment(cell, ownership.directory.path, f"the service {self.service}")
+            await ownership.agree()
+            store = await self._open_state(cell)
+            host = await _own_address(cell, self._host or host_variable())
+            path = ownership.directory.path
+            own = Instance(self.name, public_address=_public_address(host))
+            await self._load_views(own, LoadReport(cell, path, self.name), partial(read_instances, cell, path))
+            self._port = InternalPort(self._app, host=host, port=self._internal_ports or 0, state=state)
+            await self._port.open()
+            peer = self._port.peer
+            await ownership.start(
+                self._described(
+                    Instance(self.name, peer.address, self._weight, peer.certificate or "", peer.secret), host
+                ),
+                partial(probe, self.peer_client),
+                expects_others=self._expects_others(host),
+            )
+            self._publish_copy()  # it may have changed since the entry was made
+            if self._model_check is not None:
+                await self._model_check.publish()
+            self._reports = InstanceReports(cell, ownership, self._traffic, self.contended)
+            self._reports.start()
+            self._health = Health(
+                cell, ownership, None if self.stateful is None else self.stateful.store, self.contended
+            )
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(READY_S):
+                    await ownership.ready()
+            if self._release_check is not None:
+                await self._release_check.start()
+        except BaseException:
+            await self.stop()
+            raise
+        self._has_started = True
+        if store is not None:
+            self._editor = Editor(store, self.borrower, self._view_specs, lambda: self.tables)
+        self._start_deliveries()
+        if self.tables is not None:
+            self.tables.note_started()
+
+    async def _start_at_edge(self) -> None:
+        """Serve requests as a client of the service. The cell never learns of this instance, so nothing there waits for it."""
+        await self.connect(needs_cell=True)
+        try:
+            check_service(self.ownership.directory, self._rules)
+            if self._reader is not None:
+                store = self._reader.located
+                self.stateful = StatefulApp(
+                    self.service, store, SESSION_MS / 1000, self._key_table, self._outbox(store)
+                )
+                self.stateful.reader = self._reader
+            await self._load_views(Instance(self.name), None, _no_instances)
+        except BaseException:
+            await self.stop()
+            raise
+
+    def end_standby(self) -> None:
+        """Become a regular instance, now that the application's lifespan has started."""
+        self.is_standby = False
+        self.ownership.end_standby()
+        self._start_deliveries()
+
+    def _start_deliveries(self) -> None:
+        if self.stateful is not None and self.delivers_calls and not self.is_standby:
+            self.stateful.outbox.start()
+
+    async def connect(self, *, needs_cell: bool) -> None:
+        """Become a client of the service, in place of `start`: forward every call, and record nothing.
+
+        Args:
+            needs_cell: whether this process is only a client. It then refuses the empty in-process cell that is used when
+                no cell is configured, and key types that differ from those of the instances.
+        """
+        if needs_cell and not is_cell_named(self._hosts):
+            raise UserError(
+                f"cannot connect to the service {self.service}, because no cell is configured. Set SYNOD_CELL to the "
+                "cell that its instances use."
+            )
+        if is_at_edge():
+            check_state(self.service, self._state_options)
+        self.loop = asyncio.get_running_loop()
+        try:
+            cell = self._cell = await self._client()
+            ownership = self._ownership = Ownership(cell, self.service, self._rules, self.name)
+            if cell.read_only:
+                self.edge = EdgeLink(cell, partial(connect_or_local, self._hosts))
+                self.links = self.edge.links
+                await self.edge.start()
+            else:
+                await cell.sync()
+            if await cell.exists(f"{ownership.directory.path}/.environment"):
+                await check_environment(cell, ownership.directory.path, f"the service {self.service}")
+            await ownership.follow()
+            if self._state_options is not None:
+                await check_client_keys(cell, self.service, self._key_table, may_refuse=needs_cell)
+                self._reader = reader_of(self._state_options, cell, self.service)
+                self.watchers = Watchers(self._reader)
+                if self._catalog is not None:
+                    tables = self._open_tables(self._catalog, self._reader.located, self._outbox(self._reader.located))
+                    if self.edge is not None:
+                        tables.commit_through(self.edge, self._store_on)
+                if (job := current_job()) is not None and job.is_once:
+                    # A migration precedes its instance's check. It would skip the hidden keys, and then count as done.
+                    await check_and_record_keys(cell, self.service, self._reader, self._key_table, dry_run=True)
+        except BaseException:
+            await self.stop()
+            raise
+
+    @property
+    def store(self) -> Store | StateReader:
+        """Where to read the state of a service that has state."""
+        store = self._reader if self.stateful is None else self.stateful.reader
+        assert store is not None
+        return store
+
+    def check_process(self) -> None:
+        """Raise `UserError` in a forked child, where this instance's event loop would never respond."""
+        if self._pid != os.getpid():
+            raise UserError(
+                f"the service {self.service} was started before a fork, and belongs to the parent process. Start it, or "
+                "connect to it, only after the fork."
+            )
+
+    def views(self) -> InstanceViews:
+        """Return the views of a service that has some."""
+        if self._views is None:
+            check_view_keys(self._view_specs, self._key_table, self.service)
+            self._views = InstanceViews(
+                self._view_specs,
+                self._view_engine,
+                has_copy=self._state_options is not None and self._state_options.url is None,
+                on_change=self._publish_copy,
+            )
+        return self._views
+
+    async def _load_views(
+        self, own: Instance, report: LoadReport | None, find_others: Callable[[], Awaitable[list[Instance]]]
+    ) -> None:
+        if self._view_specs:
+            self._first_load = FirstLoad(self.views(), own, report, self._publish_copy)
+            await self._first_load.wait(find_others)
+
+    def _publish_copy(self) -> None:
+        if self._first_load is not None:
+            self.ownership.publish_copy(self._first_load.state, self.views().copied)
+
+    def _view_engine(self) -> Views:
+        options = self._state_options
+        assert options is not None
+        if options.url is not None:
+            return PostgresViews(self._view_specs, self.store)
+        return SqliteViews(
+            self._view_specs, self.another_client, options, self.service, is_patient=self.stateful is None
+        )
+
+    def _described(self, entry: Instance, host: str) -> Instance:
+        """Add what operators and other instances need to know of this instance to its entry."""
+        state = self._state_options
+        if self._first_load is not None:
+            entry = entry._replace(copy=self._first_load.state, copied=self.views().copied)
+        return entry._replace(
+            link=LINK_VERSION,
+            caller_hash=caller_hash(self.cell),
+            standby=self.is_standby,
+            version=self._version,
+            synod=__version__,
+            public_address=_public_address(host),
+            started_ms=clock_here().wall_ms(),
+            is_replaceable=self._fenced and state is not None and state.url is None,
+            is_atomic=self.is_atomic,
+            digests=() if self._model_check is None else (*self._model_check.release, digest_of_keys(self._key_table)),
+        )
+
+    def _meet_tables(self, store: LocatedStore, stateful: StatefulApp) -> None:
+        """Let this release's transactions take turns with those of a release that has tables, and ignores owners."""
+        catalog = Catalog.empty(self.service)
+        stateful.use_tables(self._open_tables(catalog, store, stateful.outbox).checked_store(), catalog)
+
+    def _outbox(self, store: Store, *, is_pipelined: bool = False) -> Outbox:
+        deliver, table = partial(self._deliver, self), self._key_table
+        return Outbox(
+            store, self.ownership, table, deliver, self.call_limits, self.receivers, is_pipelined=is_pipelined
+        )
+
+    def _store_on(self, cell: Cell) -> tuple[LocatedStore, Outbox]:
+        assert self._state_options is not None
+        located = reader_of(self._state_options, cell, self.service).located
+        return located, self._outbox(located)
+
+    def _open_tables(self, catalog: Catalog, located: LocatedStore, outbox: Outbox) -> InstanceTables:
+        self.tables = InstanceTables(
+            catalog, self.store.read, lambda: self.views().engine, located, outbox, self.contended
+        )
+        return self.tables
+
+    async def _open_state(self, cell: Cell) -> LocatedStore | None:
+        options = self._state_options
+        if options is None:
+            return None
+        store = await open_store(options, cell, self.service)
+        await settle_defaults(cell, self.service, self._view_specs)
+        outbox = self._outbox(store, is_pipelined=options.is_pipelined)
+        self.stateful = StatefulApp(
+            self.service,
+            store,
+            cell.session_timeout_ms / 1000,
+            self._key_table,
+            outbox,
+            is_pipelined=options.is_pipelined,
+        )
+        if self._catalog is not None:
+            self.stateful.use_tables(
+                await self._open_tables(self._catalog, store, outbox).open_for_writes(), self._catalog
+            )
+        elif options.is_atomic and not options.is_pipelined:
+            store.on_tables = partial(self._meet_tables, store, self.stateful)
+        self.watchers = Watchers(store)
+        old_shapes = await StateAdmin(cell, self.service).shapes()
+        self._release_check = ReleaseCheck(self.ownership, store.calls, self.receivers, old_shapes)
+        models = declared_models(() if self._catalog is None else self._catalog.schemas, self._view_specs)
+        self._model_check = ModelCheck(self.ownership, store, models)
+        await self._model_check.check()
+        await check_and_record_keys(cell, self.service, store, self._key_table)
+        is_supervisors = self._named_cell is not None and self._named_cell == os.environ.get(PRIVATE_CELL)
+        if options.url is None and (cell.is_in_process or is_supervisors):
+            _log.warning(
+                "%s keeps its state in a temporary cell, so the state is lost when %s. To keep it, start a cell with "
+                "`synod up`, and set SYNOD_CELL.",
+                self.service,
+                "`synod run` exits" if is_supervisors else "the service stops",
+            )
+        return store
+
+    def _others(self) -> list[LocalInstance]:
+        """Return the other instances of this service in this process, as tests have them."""
+        here = [
+            instance for instance, pid in list(_local_instances.items()) if pid == os.getpid() and instance is not self
+        ]
+        return [other for other in here if (other.service, other._named_cell) == (self.service, self._named_cell)]  # noqa: SLF001 -- same class
+
+    def _expects_others(self, host: str) -> bool:
+        """Return whether other instances are likely to start at the same time as this one."""
+        if any(not other._has_started for other in self._others()):  # noqa: SLF001 -- same class
+            return True
+        if _is_private(self.cell):
+            return False
+        return supervisor.is_there or server_of_worker() is not None or not is_loopback(host)
+
+    def _check_cell(self, cell: Cell) -> None:
+        """Warn if the cell is not what the service needs or has asked for."""
+        if not is_cell_named(self._hosts):
+            _log.warning(
+                "no cell is configured, so %s uses an in-process cell. If the service runs in several processes, "
+                "each of them owns every key, and updates are lost. Set SYNOD_CELL to one cell for all of them, or "
+                "to `local` for a single process.",
+                self.service,
+            )
+        if cell.is_in_process:
+            report_sibling_workers(self.service)
+        elif self._session_timeout_ms not in (None, cell.session_timeout_ms) and not _is_private(cell):
+            _log.warning(
+                "%s: the cell has granted a session timeout of %d ms instead of the requested %d ms. To allow that "
+                "value, change session.timeout_ms_min or timeout_ms_max on the replicas (ZooKeeper: "
+                "minSessionTimeout or maxSessionTimeout).",
+                self.service,
+                cell.session_timeout_ms,
+                self._session_timeout_ms,
+            )
+
+    def _log_loss(self, stalls: Stalls, state: State) -> None:
+        if state == "suspended" and (stall := stalls.explain()):
+            _log.warning("%s: the connection to the cell was lost because %s", self.service, stall)
+        elif state == "suspended" and self._state_options is not None and self._state_options.url is None:
+            _log.warning("%s: the cell is not responding. Requests with a key get 503 if this persists.", self.service)
+        elif state == "suspended":
+            after = "continue too" if self._fenced else "get 503 if this persists"
+            _log.warning("%s: the cell is not responding. Reads continue, and writes %s.", self.service, after)
+        elif state == "expired":
+            _log.warning("%s: the session expired. This instance is acquiring its keys again.", self.service)
+
+    def another_client(self) -> Cell:
+        """Return a new client of this instance's cell, for long reads behind which no write should queue."""
+        return connect_or_local(self._hosts, read_only=is_at_edge())
+
+    def _client(self, session: SessionInfo | None = None) -> Cell:
+        if is_at_edge():
+            return connect_or_local(self._hosts, read_only=True)
+        return connect_or_local(self._hosts, session_timeout_ms=self._session_timeout_ms or SESSION_MS, session=session)
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the event loop of this instance was closed while the instance was running."""
+        return self._has_started and self.loop is not None and self.loop.is_closed()
+
+    @property
+    def is_stranded(self) -> bool:
+        """Whether this instance is abandoned, and can serve no more requests.
+
+        Test clients without a lifespan have an event loop for each request. They share an instance until its lease is over,
+        or until the next test names another cell.
+        """
+        if self.is_discarded:
+            return True
+        if self.loop is None or not self.loop.is_closed():
+            return False
+        if self.stateful is not None:  # every request uses the store, whose connections belong to that loop
+            return True
+        return self._cell is None or self._cell.lease_deadline <= self._cell.now() or self.has_other_cell
+
+    @property
+    def has_other_cell(self) -> bool:
+        """Whether another cell is configured by now."""
+        return find_credentials(self._hosts).named != self._named_cell
+
+    async def discard(self) -> None:
+        """End an instance whose event loop does not run any more, from another event loop, so that its keys are free."""
+        if self.is_discarded:
+            return
+        self.is_discarded = True
+        _local_instances.pop(self, None)
+        cell, loop = self._cell, self.loop
+        if loop is not None and not loop.is_closed():  # if that loop runs again, the instance must not rejoin
+            loop.call_soon_threadsafe(lambda: loop.create_task(self.stop()))
+        if cell is not None and not self.has_other_cell:
+            with contextlib.suppress(SynodError, TimeoutError):  # it has expired, or will
+                async with asyncio.timeout(READY_S), self._client(cell.session):
+                    pass
+
+    @contextlib.contextmanager
+    def calling(self) -> Iterator[None]:
+        """Note that this process calls a function of the service, so that `leave` waits for its result."""
+        call = asyncio.get_running_loop().create_future()
+        self._calls.add(call)
+        try:
+            yield
+        finally:
+            self._calls.remove(call)
+            call.cancel()
+
+    def end_watches(self) -> None:
+        """End the iterations of `Service.watch` and `Service.changes`, so that their clients go to another instance."""
+        if self.watchers is not None:
+            self.watchers.close()
+
+    async def leave(self, drain_s: float) -> None:
+        """Hand all keys off, wait for the runs in flight, and leave the service.
+
+        A run that is cancelled after `drain_s` may have a thread that keeps running, and this waits for that thread
+        without limit. Another instance gets the key only when the thread or this process has exited, so the session
+        must last until then.
+
+        Args:
+            drain_s: maximum seconds for all runs in flight, including calls from this process. Then they are cancelled.
+        """
+        self.end_watches()
+        if self._port is not None and self._ownership is not None:
+            loop = asyncio.get_running_loop()
+            until = loop.time() + drain_s
+            if self._editor is not None:
+                await self._editor.close(min(drain_s, ANSWER_S))
+            if self.stateful is not None and not self._ownership.has_heirs:
+                self.stateful.outbox.stop()
+            await self._ownership.drain()
+            await self._ownership.end_runs(drain_s)
+            if self.stateful is not None:
+                await self.stateful.outbox.close(ANSWER_S)
+            if self._calls:  # of functions that run in other instances
+                await asyncio.wait(self._calls, timeout=max(until - loop.time(), 0.0))
+            await self._port.close(max(until - loop.time(), ANSWER_S))
+        elif self._calls:
+            await asyncio.wait(self._calls, timeout=drain_s)
+        await self.stop()
+
+    async def stop(self) -> None:
+        """Stop immediately, without waiting for requests."""
+        self.end_watches()
+        _local_instances.pop(self, None)
+        if self._editor is not None:
+            await self._editor.close()
+        if self._health is not None:
+            self._health.stop()
+        if self._release_check is not None:
+            self._release_check.stop()
+        if self._model_check is not None:
+            self._model_check.stop()
+        if self.stateful is not None:
+            await self.stateful.outbox.close()
+        port, self._port = self._port, None
+        if port is not None:
+            await port.close(0.0)
+        if self.tables is not None:
+            self.tables.close()
+        if self._first_load is not None:
+            await self._first_load.stop()
+        if self._views is not None:
+            await self._views.stop()
+        self.links.close()
+        await self.peer_client.aclose()
+        if self.stateful is not None:
+            await self.stateful.store.close()
+        if self._reader is not None:
+            await self._reader.close()
+        if self.edge is not None:
+            await self.edge.close()
+        if self.watchers is not None:
+            await self.watchers.wait_closed()
+        cell, self._cell = self._cell, None
+        if cell is not None:
+            with contextlib.suppress(SynodError):
+                if self._reports is not None:
+                    await self._reports.close()
+                if self._ownership is not None:
+                    await self._ownership.close()
+                await cell.close()
+
+
+def _public_address(host: str) -> str:
+    """Return the address of the port of `synod run` on this host; empty under another server."""
+    public = supervisor.listening
+    if public is not None and ip_address(public[0]).is_unspecified:
+        public = (host, public[1])
+    return address_text(public)
+
+
+async def _no_instances() -> list[Instance]:
+    """The instances at an edge site have no entries, and those elsewhere serve other callers."""
+    return []
+
+
+def _is_private(cell: Cell) -> bool:
+    """Return whether a cell serves only this process. `synod run` shows that with the longest session that a cell grants."""
+    return cell.is_in_process or cell.session_timeout_ms >= SESSION_TIMEOUT_MS_MAX
+
+
+async def _own_address(cell: Cell, chosen: str) -> str:
+    """Return the address at which other instances reach this one. `chosen` is the host that the user has set, if any."""
+    if is_simulated() or cell.is_in_process:
+        return chosen or LOOPBACK
+    replicas = [replica.host for replica in (*parse_hosts(cell.session.address), *cell.hosts)]
+    if chosen and all(map(means_loopback, (chosen, *replicas))):
+        return chosen
+    return await asyncio.to_thread(published_address, chosen, replicas)

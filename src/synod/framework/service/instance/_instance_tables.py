@@ -1,0 +1,119 @@
+"""The engine of the tables in one instance or client. A client joins the state only for its first transaction."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable
+from contextvars import Context
+
+from synod.base import SynodError, UserError
+from synod.client import Cell
+from synod.framework.service.tasks import Outbox
+from synod.framework.shards import ContendedKeys
+from synod.framework.state.cell import CellStore
+from synod.framework.state.location import LocatedStore, recorded_shapes
+from synod.framework.state.views import SqliteViews, Views
+from synod.framework.tables import Catalog, CheckedStore, Engine, Writer, report_duplicates, report_lifetimes
+
+from ._edge import EdgeLink
+
+
+class InstanceTables:
+    """Call `close` at the end.
+
+    Args:
+        read: returns the current state of a key.
+        located: the store through which transactions commit.
+        outbox: takes the calls that transactions send.
+        contended: counts the collisions of transactions.
+    """
+
+    def __init__(
+        self,
+        catalog: Catalog,
+        read: Callable[[str], Awaitable[bytes]],
+        views: Callable[[], Views],
+        located: LocatedStore,
+        outbox: Outbox,
+        contended: ContendedKeys,
+    ) -> None:
+        self.engine = Engine(catalog, read, views, self._joined_writer)
+        self._located, self._outbox, self._contended = located, outbox, contended
+        self._writer: Writer | None = None
+        self._is_prepared, self._joining = False, 0
+        self._site: tuple[EdgeLink, Callable[[Cell], tuple[LocatedStore, Outbox]]] | None = None
+        self._old_shapes: set[str] = set()
+        self._checks: asyncio.Task[None] | None = None
+
+    def commit_through(self, link: EdgeLink, store_on: Callable[[Cell], tuple[LocatedStore, Outbox]]) -> None:
+        """Use the regular session of an edge site. `store_on` returns the store and the outbox for such a session."""
+        self._site = link, store_on
+        link.is_in_use = lambda: self._joining > 0 or (self._writer is not None and self._writer.attempts > 0)
+
+    async def _joined_writer(self) -> Writer:
+        if self._site is not None:
+            link, store_on = self._site
+            if (cell := await link.session_for_commits()) is not self._located.locator.cell:
+                if self._writer is not None:
+                    self._writer.close()
+                (self._located, self._outbox), self._writer = store_on(cell), None
+        self._joining += 1
+        try:
+            await self._located.join()
+            if not self._is_prepared:  # a script may precede the first instance
+                await self._located.committer.backend.repair()
+                self._is_prepared = True
+        finally:
+            self._joining -= 1
+        return self._writer_now()
+
+    def _writer_now(self) -> Writer:
+        if self._writer is None:
+            catalog, outbox = self.engine.catalog, self._outbox
+            self._writer = Writer(
+                catalog, self._located, outbox, lambda: outbox.is_running, self._views, self._contended
+            )
+        return self._writer
+
+    def _views(self) -> Views:
+        views = self.engine.views()
+        return views.after(self._located.locator.cell) if self._site and isinstance(views, SqliteViews) else views
+
+    async def open_for_writes(self) -> CheckedStore:
+        """Prepare an instance, and return what loads its writes. Raise `UserError` if the store cannot serve its tables."""
+        store = self._located.store
+        expiring = [schema.template for schema in self.engine.catalog.schemas if schema.ttl_s]
+        if expiring and isinstance(store, CellStore) and not store.can_expire:
+            raise UserError(
+                f"ttl_s of the table {expiring[0]} needs znodes with a time to live, which the server lacks. A synod "
+                "cell has them once all its members have connected and are upgraded: check `synod status`. Apache "
+                "ZooKeeper needs extendedTypesEnabled=true."
+            )
+        writer = await self._joined_writer()
+        self._old_shapes = await recorded_shapes(self._located.locator.cell, self.engine.catalog.service)
+        writer.follow_calls(self._outbox.scan_soon)
+        return self.checked_store()
+
+    def checked_store(self) -> CheckedStore:
+        """Return what loads the writes of an instance."""
+        return CheckedStore(self.engine, self._writer_now())
+
+    def note_started(self) -> None:
+        """Start the checks that must not delay an instance."""
+        self._checks = Context().run(self._located.locator.cell.run_in_background, self._check_records())
+
+    async def _check_records(self) -> None:
+        with contextlib.suppress(SynodError):
+            await report_lifetimes(
+                self.engine.catalog, self._located.locator, self._old_shapes, self._located.store.ttl_s
+            )
+        await report_duplicates(self.engine, self._located)
+
+    def close(self) -> None:
+        """Stop the background work."""
+        if self._checks is not None:
+            self._checks.cancel()
+        self.engine.unsaved.close()
+        if self._writer is not None:
+            self._writer.close()

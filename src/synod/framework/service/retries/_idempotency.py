@@ -1,0 +1,58 @@
+"""Identifies a write by its `Idempotency-Key` and a hash of its content, so that a retry can be recognized."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from synod.framework.service.asgi import Problem
+from synod.framework.service.kinds import Write
+from synod.framework.shards import KEY_BYTES_MAX, NO_IDS, RunIds
+
+_BOUNDARY: Final = re.compile(rb'multipart/.*;\s*boundary=(?:"([^"]+)"|([^\s;"]+))', re.IGNORECASE)
+
+
+def idempotency_key_of(headers: Iterable[tuple[bytes, bytes]]) -> str | None:
+    """Return the `Idempotency-Key` of a request, if it has one."""
+    for name, value in headers:
+        if name == b"idempotency-key" and (key := value.decode("latin-1").strip().strip('"')):
+            return str(key)
+    return None
+
+
+def ids_of(write: Write) -> RunIds:
+    """Return what identifies a write: its `Idempotency-Key` and a hash of it, if it has one.
+
+    Raises:
+        Problem: the `Idempotency-Key` is too long.
+    """
+    key, upload, chain = idempotency_key_of(write.headers), write.upload, write.chain
+    if key is None:
+        return RunIds(None, None, chain) if chain else NO_IDS
+    if len(key.encode()) > KEY_BYTES_MAX:
+        raise Problem(400, f"the Idempotency-Key is longer than {KEY_BYTES_MAX:,} bytes. The request was not applied.")
+    digest = hashlib.sha256(f"{write.method} {write.path}?".encode("utf-8", "surrogatepass"))
+    digest.update(write.query + b"\n")
+    parts: Iterable[bytes] = upload.parts() if upload.whole is None else (upload.whole,)
+    for name, value in write.headers:
+        if name == b"content-type":
+            if found := _BOUNDARY.match(value):
+                parts = _without(found[1] or found[2], parts)
+            break
+    for part in parts:
+        digest.update(part)
+    return RunIds(key, digest.hexdigest(), chain)
+
+
+def _without(boundary: bytes, parts: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield a body without its multipart boundary, which libraries choose at random each time they send a form."""
+    rest = b""
+    for part in parts:
+        *whole, rest = (rest + part).split(boundary)
+        yield from whole
+        end = max(len(rest) - len(boundary) + 1, 0)  # the rest may be the beginning of a boundary
+        yield rest[:end]
+        rest = rest[end:]
+    yield rest

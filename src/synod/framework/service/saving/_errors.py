@@ -1,0 +1,40 @@
+"""Builds the response for a request whose state could not be loaded or saved, from the cause and the outcome."""
+
+from __future__ import annotations
+
+import logging
+
+from synod.base import NoAuth, OutcomeUnknown, QuotaExceeded, SynodError, UserError
+from synod.framework.service.asgi import Problem
+from synod.framework.service.routes import BadKeyArgument
+from synod.framework.service.transactions import OwnKey
+from synod.framework.shards import KeyTooLong
+from synod.framework.state import BadQuery, cause_of
+from synod.framework.tables import Taken
+
+_log = logging.getLogger("synod.state")
+
+
+def problem_of(service: str, error: SynodError, *, is_applied: bool) -> Problem:
+    """Return the response for an error. `is_applied` says whether an earlier part of the request may have had an effect."""
+    if isinstance(error, OutcomeUnknown):
+        return Problem(502, str(error), applied=True)
+    detail = str(error)
+    if is_applied:
+        detail = (
+            f"{cause_of(error)} This change was not saved, but an earlier part of the request may have been applied."
+        )
+    if isinstance(error, QuotaExceeded):
+        return Problem(507, detail, applied=is_applied)
+    if isinstance(error, BadQuery):
+        return Problem(400, detail, applied=is_applied)
+    if isinstance(error, KeyTooLong):
+        return Problem(414, detail, applied=is_applied)
+    if isinstance(error, BadKeyArgument) and not is_applied:
+        return Problem(404, detail)
+    if isinstance(error, OwnKey | Taken):
+        return Problem(409, detail, applied=is_applied)
+    if isinstance(error, UserError | NoAuth):
+        _log.error("%s: %s", service, detail)
+        return Problem(500, detail, applied=is_applied)
+    return Problem(503, detail, applied=is_applied, retry_after_s=1)

@@ -1,0 +1,385 @@
+"""Holds a response back until its state is saved, as `_decision` says. Start with `SavingResponse.send`.
+
+The headers of a streamed write wait for the first part of the body, except with `text/event-stream`. If the save before
+the last byte fails, the connection is closed, so the caller sees an incomplete response. `BaseHTTPMiddleware` hides
+failures from this module: it runs the handler in a separate task, passes the response on later, and ends a stream
+normally when its generator has raised. So `adapters` reports the exceptions of views to `SavingResponse.note_raised`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import sys
+from contextvars import ContextVar
+from functools import partial
+from typing import Final
+
+from synod.base import OutcomeUnknown, QuotaExceeded, SynodError
+from synod.framework.service.asgi import App, Effects, Message, Send, layer_with
+from synod.framework.service.hosting import on_loop
+from synod.framework.service.retries import (
+    BODY_BYTES_MAX,
+    CHANGED,
+    RESULT_BYTES_MAX,
+    UNDONE,
+    CallIds,
+    Fingerprint,
+    record_of,
+    without_response,
+)
+from synod.framework.service.transactions import Restart, Transaction
+from synod.framework.shards import Run, run_if_any
+from synod.framework.state import KeyState, StateMismatch
+from synod.framework.tables import Taken, Work
+
+from ._decision import Decision, decide
+from ._errors import problem_of
+from ._pipelined_write import PipelinedWrite
+from ._view_failure import ViewFailure, storable
+
+_log = logging.getLogger("synod.state")
+
+START: Final = "http.response.start"
+BODY: Final = "http.response.body"
+
+CURRENT_RESPONSE: Final[ContextVar[SavingResponse | None]] = ContextVar("synod_response", default=None)
+
+
+def current_response() -> SavingResponse | None:
+    """Return the response of the write that the calling code serves, or None if that is no write with state."""
+    response, run = CURRENT_RESPONSE.get(), run_if_any()
+    return response if response is not None and run is not None and response.run is run else None
+
+
+class SavingResponse:
+    """Wraps the server's `send`. Its properties are the `Facts` of the decision.
+
+    Args:
+        app: produces the response; None for a function.
+        state: of the request.
+        send: receives the response.
+        run: the request's hold on its key; None for a read, for which saving only checks that nothing has changed.
+        fingerprint: of a request with an `Idempotency-Key`.
+        calls: of such a request.
+        pipelined: for a write in a pipeline.
+        transaction: for a write with `atomic=True`.
+    """
+
+    __slots__ = (
+        "_calls",
+        "_fingerprint",
+        "_held",
+        "_is_sized",
+        "_send",
+        "_silent_views",
+        "app",
+        "hides_changes",
+        "is_aborted",
+        "is_begun",
+        "is_call",
+        "is_saved",
+        "is_transaction_result",
+        "pipelined",
+        "run",
+        "state",
+        "status",
+        "transaction",
+        "view_failure",
+    )
+
+    def __init__(
+        self,
+        app: App | None,
+        state: KeyState,
+        send: Send,
+        run: Run | None = None,
+        fingerprint: Fingerprint | None = None,
+        calls: CallIds | None = None,
+        pipelined: PipelinedWrite | None = None,
+        transaction: Transaction | None = None,
+    ) -> None:
+        self.app = app
+        self.state = state
+        self.run = run
+        self.pipelined = pipelined
+        self.transaction = transaction
+        self.status = 0
+        """Of the response. Once a response that hides an exception has begun, the status that the exception stands for."""
+        self.view_failure: ViewFailure | None = None
+        self.hides_changes = False
+        """Whether changes were discarded behind a status below 400."""
+        self.is_call = calls is not None and run is not None and run.is_call
+        self.is_transaction_result = False
+        self.is_begun = False
+        """Whether a part of the response has been passed on."""
+        self.is_aborted = False
+        """Whether the rest of the response is dropped, because a save has failed or the handler will run again."""
+        self.is_saved = False
+        """Whether the save at the end of the response has succeeded."""
+        self._send = send
+        self._fingerprint = fingerprint
+        self._calls = calls
+        self._held: list[Message] = []
+        self._is_sized = False
+        self._silent_views: dict[object, object] = {}  # the route of each view that runs, and has not begun to respond
+
+    @property
+    def raised_status(self) -> int:
+        return 0 if self.view_failure is None else self.view_failure.status
+
+    @property
+    def has_failed(self) -> bool:
+        return self.state.failure is not None
+
+    @property
+    def has_saved(self) -> bool:
+        return self.state.is_saved
+
+    @property
+    def has_changes(self) -> bool:
+        return (self.transaction is not None and self.transaction.has_changes) or self.state.is_changed
+
+    @property
+    def has_written(self) -> bool:
+        return self.run is not None and self.run.has_written
+
+    @property
+    def has_changed_others(self) -> bool:
+        return self._calls is not None and self._calls.has_changed
+
+    @property
+    def has_applied(self) -> bool:
+        """Whether the request has saved state, or may have written to a database or through a keyed function or `Transport`."""
+        run = run_if_any()  # a request with `busy="share"` has one too
+        has_effects = run is not None and (run.has_effects or run.has_sent_write)
+        return self.state.is_saved or has_effects or (self.run is None and Effects.current().may_be_applied)
+
+    def note_raised(self, error: BaseException, status: int | None, route: object, *, has_begun: bool) -> None:
+        """Save nothing more, unless the view has raised a response such as a redirect. See `ViewFailure.of`."""
+        is_response = status is not None and status < 400 and not has_begun
+        is_of_function = self.transaction is not None and self.transaction.has_function_raised(error)
+        if self.view_failure is None and (is_of_function or not is_response):
+            self.view_failure = ViewFailure.of(error, status, route, has_begun=has_begun)
+
+    def note_view_responds(self, view: object) -> None:
+        """Note that a view has begun its response, or has ended."""
+        self._silent_views.pop(view, None)
+
+    def note_view_begins(self, view: object, route: object) -> None:
+        """Note a view that starts. Middleware may run one again after a failure that has left no change behind."""
+        self._silent_views[view] = route
+        if self.view_failure is not None and not self.status and not self.has_changes:
+            self.view_failure = None
+
+    async def send(self, message: Message) -> None:
+        """Take a message from the application.
+
+        Raises:
+            SynodError: the state was not saved. That stops the application before its stream or its background tasks.
+            Restart: the handler will run again.
+        """
+        if self.is_aborted:
+            return
+        kind, held = message["type"], self._held
+        is_last = kind == BODY and not message.get("more_body")
+        if is_last or kind == "http.response.pathsend" or (kind == START and message["status"] >= 400):
+            self.state.can_send = False
+        try:
+            if self.is_begun or (kind != START and not held):
+                await self._pass_on(message, is_last=is_last)
+                return
+            if kind == START:  # ASGI allows an iterator, which can be read only once
+                message = {**message, "headers": [*message.get("headers", ())]}
+            held.append(message)
+            # Middleware turns small responses into streams.
+            if self._waits_for_body(message) if kind == START else kind == BODY and not is_last and self._is_sized:
+                return
+            self._held = []
+            await self._save_and_begin(held, is_whole=is_last)
+        except (SynodError, Restart):
+            # Django has no background tasks to stop, and an exception would keep it from releasing its connections.
+            if is_last and layer_with(self.app, "get_response_async"):
+                with contextlib.suppress(Restart):
+                    await self._abort()
+            else:
+                await self._abort()
+                raise
+
+    def _waits_for_body(self, start: Message) -> bool:
+        """Return whether the body may be small enough to be stored. Without a length, its first part decides."""
+        self.status = start["status"]
+        for name, value in start["headers"]:
+            lower = name.lower()
+            if lower == b"content-length":
+                self._is_sized = value.isdigit() and int(value) <= BODY_BYTES_MAX
+                return self._is_sized or self._fingerprint is not None  # a body in one part needs only one save
+            if lower == b"content-type" and value.startswith(b"text/event-stream"):
+                return False  # its first event may take long
+        return self.run is not None
+
+    async def _save_and_begin(self, held: list[Message], *, is_whole: bool) -> None:
+        transaction, status = self.transaction, self.status
+        for route in [*self._silent_views.values()]:
+            self.view_failure = self.view_failure or ViewFailure.overtaken(route)
+        if status < 400 and transaction is not None and self.view_failure is None:
+            await transaction.seal()
+        if status < 400 and (failure := self.view_failure) is not None:
+            self.status, self.state.can_send, self.hides_changes = failure.status, False, self.has_changes
+            if failure.has_begun and self.hides_changes:  # the view's own success would claim that they were saved
+                await self._abort()
+                return
+        if status == 500:
+            self.note_unhandled(sys.exception())
+        elif self.status >= 400 and transaction is not None and transaction.is_repeatable:
+            self.is_transaction_result = transaction.has_read or self.state.is_used
+        if self.pipelined is not None and is_whole:
+            self.pipelined.defer()
+        match decision := decide(status, self, has_idempotency_key=self._fingerprint is not None):
+            case Decision.SAVE | Decision.SAVE_AND_STORE:
+                await self._commit(held if is_whole else None, is_stored=decision is Decision.SAVE_AND_STORE)
+            case Decision.DISCARD:
+                await self._roll_back()
+            case Decision.DISCARD_AND_STORE:
+                await self._roll_back()
+                await self._store_error(held if is_whole else None, status)
+            case Decision.REPLACE:
+                await self._abort()
+                return
+        if self.pipelined is not None:
+            await self.pipelined.respond(partial(self._begin, held))
+            return
+        self.is_begun = True
+        for message in held:
+            await self._send(message)
+
+    async def _commit(self, whole: list[Message] | None, *, is_stored: bool) -> None:
+        """Save the changes of a successful response. `whole` is None for a stream."""
+        transaction = self.transaction
+        if self._calls and not self._calls.may_succeed():
+            self.state.failure = OutcomeUnknown(UNDONE)  # the save raises it
+        if not is_stored:
+            self._fingerprint = None  # the end of a stream stores nothing either
+        record = self._record_of(whole) if self._fingerprint else None
+        try:
+            await self.state.save(record, is_forced=transaction is not None and transaction.must_commit)
+        except Taken as taken:
+            await self._reject(taken)
+            raise
+        self.is_saved = whole is not None and self.run is not None
+        if transaction is not None:
+            transaction.close(is_committed=True)
+
+    async def _reject(self, taken: Taken) -> None:
+        """Treat a unique value that is taken at the commit like a 409 of the handler, which synod's own response replaces."""
+        await self._roll_back(is_sealed=True)
+        if self._fingerprint:
+            self.is_transaction_result, had_saved = True, self.state.is_saved
+            problem = problem_of("", taken, is_applied=self.has_applied)
+            await self._store_error(problem.messages(), problem.status)
+            self.state.is_saved = had_saved  # a stored rejection is no effect
+        self.state.failure = taken
+
+    async def _begin(self, held: list[Message]) -> None:
+        self.is_begun = True
+        for message in held:
+            await self._send(message)
+
+    def note_unhandled(self, error: BaseException | None) -> None:
+        """Keep an error of synod that the framework's 500 would hide. `error` is None if the framework has swallowed it."""
+        refusal, work = (None, None) if self.transaction is None else (self.transaction.refusal, self.transaction.work)
+        refusal = refusal if work is None else refusal or work.refusal
+        while isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
+        if error is None:
+            error = refusal
+        if isinstance(error, StateMismatch) or (refusal is not None and type(error) is type(refusal)):
+            assert isinstance(error, SynodError)
+            self.state.failure = self.state.failure or error
+
+    async def _abort(self) -> None:
+        self.state.can_send = False
+        self.is_aborted = True
+        await self.end_in_failure()
+
+    async def end_in_failure(self) -> None:
+        """End a transaction that no response of the application has ended. If its reads are not true, that is its failure.
+
+        Raises:
+            Restart: the handler will run again.
+        """
+        if (transaction := self.transaction) is None:
+            return
+        try:
+            if Work.may_rest_on_reads(self.state.failure):
+                with contextlib.suppress(SynodError):  # it is `state.failure` now
+                    await self._roll_back(is_sealed=True)
+        finally:
+            transaction.close()
+
+    async def _roll_back(self, *, is_sealed: bool = False) -> None:
+        if self.transaction is not None:
+            try:
+                await (self.transaction.roll_back() if is_sealed else self.transaction.reject())
+            except SynodError as error:
+                if not isinstance(self.state.failure, OutcomeUnknown):
+                    self.state.failure = error
+                raise
+
+    async def _store_error(self, whole: list[Message] | None, status: int) -> None:
+        """Store an error response, so that a retry gets it too. Changes that are not saved yet are discarded."""
+        if not self.has_applied:
+            whole = storable(whole, status)
+        elif status < 400 and storable(whole, status) is not whole:
+            whole = None
+        try:
+            await self.state.save(self._record_of(whole), with_changes=False)
+        except SynodError as error:
+            if self.is_transaction_result and not isinstance(error, QuotaExceeded):  # another attempt may succeed
+                raise
+            _log.info("a retry will not get this request's response: %s", error)
+
+    async def _pass_on(self, message: Message, *, is_last: bool) -> None:
+        """Send a later part of a stream. The last part waits for another save."""
+        if self.pipelined is not None and not self.is_begun:
+            await self.pipelined.confirm()
+        if is_last and self.status < 400:
+            if self.run is None or not (self.run.loss or self.view_failure):
+                await self._save_end()
+                self.is_saved = self.run is not None
+            elif self.state.is_changed:  # stopped midway: a complete response would claim that this was saved
+                return
+        await self._send(message)
+
+    async def _save_end(self) -> None:
+        """Save at the end of a stream, and record that the request is complete."""
+        record = without_response(self._fingerprint, is_complete=True) if self._fingerprint else None
+        try:
+            await self.state.save(record)
+        except SynodError:
+            if record is None or self.state.is_changed:  # otherwise the response is true, and a retry gets "perhaps"
+                raise
+
+    async def save_now(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Save the state before the response is complete. A retry must not apply these changes again."""
+        await on_loop(loop, self._save_part())
+
+    async def _save_part(self) -> None:
+        if self.pipelined is not None:
+            await self.pipelined.confirm()
+        transaction = self.transaction
+        if transaction is not None and transaction.is_joined and transaction.is_sealed:
+            await transaction.committed()
+        await self.state.save(self._record_of(None), is_forced=transaction is not None and transaction.must_commit)
+
+    def _record_of(self, whole: list[Message] | None) -> bytes | None:
+        """Return what a save stores for a retry: the whole response, or at the first save that the request has begun."""
+        if not self._fingerprint:
+            return None
+        if whole is None:
+            return None if self.state.is_saved else without_response(self._fingerprint, is_complete=False)
+        if self._calls and self.is_call:
+            whole[0]["headers"] += [CHANGED, self._calls.own_order.header()]
+        body = b"".join([part.get("body", b"") for part in whole[1:]])
+        return record_of(self._fingerprint, whole[0], body, RESULT_BYTES_MAX if self.is_call else BODY_BYTES_MAX)
