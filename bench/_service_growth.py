@@ -30,8 +30,8 @@ from typing import Any, Final
 import synod
 from synod.base import NodeExists
 from synod.formats.state import ID_DIGITS, Layout, StateValue
-from synod.framework.state import encode
 from synod.framework.state.cell import Quotas
+from synod.framework.state.models import encode
 from synod.wire import CREATE_TTL, Create
 
 from ._growth import Sizes, rest

@@ -21,7 +21,7 @@ from typing import Any, Final
 from synod.core.rescue import encode_backup
 from synod.core.tree import Tree
 from synod.formats.state import ID_DIGITS, Layout, StateValue, encode_shapes
-from synod.framework.state import encode
+from synod.framework.state.models import encode
 
 _LAYOUT: Final = Layout("shop")
 _QUERY: Final = "COPY items TO 'items.parquet'; SELECT count(*) AS keys, sum(stock) AS stock FROM 'items.parquet'"

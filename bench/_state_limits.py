@@ -20,8 +20,10 @@ from typing import Any, Final, NamedTuple
 
 import synod
 from synod.formats.state import ID_DIGITS, Layout, StateValue
-from synod.framework.state import RESPONSE_KEPT_S, Usage, encode
+from synod.framework.state import Usage
 from synod.framework.state.cell import CellStore, Quotas
+from synod.framework.state.commit import RESPONSE_KEPT_S
+from synod.framework.state.models import encode
 
 from . import _state_app
 from ._load import pace

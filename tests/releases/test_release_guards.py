@@ -11,7 +11,7 @@ from _waiting import wait_for
 from releases.fleet import Fleet
 from releases.processes import NEW, PATIENCE_S, state_command
 from releases.stores import site
-from synod.framework.state import guard_of
+from synod.framework.state.commit import guard_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(600)]
 

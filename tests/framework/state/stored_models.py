@@ -6,7 +6,8 @@ import enum
 import json
 
 import synod
-from synod.framework.state import KeyState, encode
+from synod.framework.state.keyed import KeyState
+from synod.framework.state.models import encode
 
 
 class Key:

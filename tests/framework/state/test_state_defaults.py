@@ -10,7 +10,8 @@ import pytest
 
 import synod
 from framework.state.stored_models import Key
-from synod.framework.state import KeyState, as_model
+from synod.framework.state.keyed import KeyState
+from synod.framework.state.models import as_model
 
 
 @pytest.fixture(params=["dataclass", "slots", "pydantic"])

@@ -18,7 +18,7 @@ from pydantic import AfterValidator, BaseModel, Field, PlainSerializer, SecretSt
 
 import synod
 from framework.state.stored_models import Color, Key
-from synod.framework.state._native_view import NativeView
+from synod.framework.state.models._native_view import NativeView
 
 NOON = datetime(2030, 1, 2, 12, tzinfo=UTC)
 

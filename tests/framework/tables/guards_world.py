@@ -21,7 +21,7 @@ from synod.framework.state import Conflict
 from synod.framework.state.admin import StateAdmin
 from synod.framework.state.cell import CellCommits, _cell_guards
 from synod.framework.state.changes import CopyFeed
-from synod.framework.state.views import _view_sqlite
+from synod.framework.state.queries import _view_sqlite
 from synod.framework.tables._search import TableSearch
 from synod.sim import Plan, run
 

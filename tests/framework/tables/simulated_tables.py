@@ -69,11 +69,11 @@ from framework.tables.table_history import EXPIRING, LIFETIME_S, TAKEN, Fields, 
 from synod.base import STATE_BUCKETS
 from synod.core.tree import _reaper
 from synod.framework.service.peers import Broken, NotSent, PeerClient
-from synod.framework.state import GUARDS, VALUE_GUARDS, guard_of
 from synod.framework.state.cell import CellCommits, _cell_commits
 from synod.framework.state.cell._cell_guards import CellGuards
 from synod.framework.state.changes import _feed_marks
-from synod.framework.state.views import _value_guards
+from synod.framework.state.commit import GUARDS, VALUE_GUARDS, guard_of
+from synod.framework.state.queries import _value_guards
 from synod.framework.tables._search import TableSearch
 from synod.framework.tables._turns import Turns
 from synod.sim import Outcome, Plan, Simulation, run

@@ -14,7 +14,7 @@ from framework.state.state_stores import few_shards, options
 from framework.tables.library_world import in_cell
 from synod.framework.conversion import _load
 from synod.framework.service._internal import models_of
-from synod.framework.state import decode, encode
+from synod.framework.state.models import decode, encode
 from synod.framework.tables import edited_record
 
 STORED = {"id": 1, "joined": "2026-01-02T03:04:05+00:00"}

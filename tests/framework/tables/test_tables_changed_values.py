@@ -21,8 +21,8 @@ from framework.state.state_stores import few_shards, options
 from framework.tables.library_world import in_cell
 from synod.framework.service._internal import models_of
 from synod.framework.service.instance import _model_check
-from synod.framework.state import encode
 from synod.framework.state.location import read_schemas
+from synod.framework.state.models import encode
 
 ABSENT = object()
 Lower = Annotated[str, AfterValidator(str.lower)]

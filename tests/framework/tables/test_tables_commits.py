@@ -10,8 +10,10 @@ import pytest
 import synod
 from framework.state.postgres.postgres_world import HUNDRED, ONE, TWO, opened, proxy
 from framework.state.state_databases import server, url
-from synod.framework.state import EMPTY, Conflict, Plan, Proof, Seen, guard_of
+from synod.framework.state import Conflict
+from synod.framework.state.commit import Plan, Proof, Seen, guard_of
 from synod.framework.state.location import Locator, StateOptions, open_store
+from synod.framework.state.models import EMPTY
 
 KEY, OTHER = "/seats/1", "/seats/2"
 

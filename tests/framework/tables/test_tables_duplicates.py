@@ -11,7 +11,7 @@ from _waiting import wait_until
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options
 from framework.tables.library_world import accept, in_both, in_cell
-from synod.framework.state.views import _selection_sql
+from synod.framework.state.queries import _selection_sql
 from synod.framework.tables import _duplicates
 
 

@@ -12,7 +12,7 @@ import synod
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, needing, options
 from framework.tables.library_world import Library, Member
-from synod.framework.state import Committer
+from synod.framework.state.commit import Committer
 
 pytestmark = pytest.mark.parametrize("options", ["cell", needing("postgres")], indirect=True)
 

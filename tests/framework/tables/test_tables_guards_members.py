@@ -12,7 +12,7 @@ from framework.tables.guards_world import CLIENTS, INDEXES, UNDISTURBED, Book, C
 from synod.framework.state.admin import parse_lines
 from synod.framework.state.cell import CellCommits
 from synod.framework.state.changes import _copy_feed
-from synod.framework.state.views import _value_guards
+from synod.framework.state.queries import _value_guards
 
 REPEATED = Cost(runs=1, repeats=1, refusals=1)
 

@@ -12,9 +12,10 @@ import synod
 from _waiting import wait_until
 from framework.state.state_stores import few_shards, needing, options, zookeeper
 from framework.tables.guards_world import Book, Note, simulate, town
-from synod.framework.state import EMPTY, VALUE_GUARDS, Committer, guard_of
 from synod.framework.state.cell._cell_guards import NARROW_MAX
-from synod.framework.state.views import _value_guards
+from synod.framework.state.commit import VALUE_GUARDS, Committer, guard_of
+from synod.framework.state.models import EMPTY
+from synod.framework.state.queries import _value_guards
 
 
 @contextlib.asynccontextmanager

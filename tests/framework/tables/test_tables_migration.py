@@ -18,7 +18,7 @@ import synod
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, needing, options
 from framework.tables.library_world import Library, Loan, Member, accept, in_both, in_cell, library
-from synod.framework.state import _progress
+from synod.framework.state.bulk import _progress
 from synod.framework.state.postgres import PostgresCommits
 from synod.framework.tables import _migration
 

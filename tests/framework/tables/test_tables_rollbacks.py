@@ -24,7 +24,7 @@ import synod
 from framework.state.state_stores import few_shards, options, zookeeper
 from framework.tables.library_world import Loan, Member, in_cell, library
 from framework.tables.random_programs import CLASSES, IDS, Line, Model, Order, Refused, run_steps, shown
-from synod.framework.state import _typed
+from synod.framework.state.models import _typed
 
 
 @dataclass

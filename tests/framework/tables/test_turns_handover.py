@@ -92,7 +92,7 @@ async def test_changes_that_follow_the_first_listing_are_not_overtaken_by_it(syn
 
 @in_cell
 async def test_a_turn_reads_its_keys_once_and_commits_one_group(library, monkeypatch):
-    monkeypatch.setattr("synod.framework.state._committer._HOLD_S", 600.0)
+    monkeypatch.setattr("synod.framework.state.commit._committer._HOLD_S", 600.0)
     await add_popular(library, "ann", "bob", "cy")
     reads, groups, read, write = [], [], CellCommits.read, CellCommits.write
     monkeypatch.setattr(CellCommits, "read", lambda self, keys, **kw: reads.append([*keys]) or read(self, keys, **kw))

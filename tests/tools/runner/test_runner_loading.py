@@ -18,7 +18,7 @@ import asyncio, dataclasses, itertools, os
 import synod
 from fastapi import FastAPI
 from synod.framework.service.instance import _first_load
-from synod.framework.state.views import LoadProgress, SqliteViews
+from synod.framework.state.queries import LoadProgress, SqliteViews
 
 run, steps = SqliteViews.run, itertools.count()
 

@@ -116,7 +116,7 @@ import asyncio, pathlib, types
 from synod.formats.services import Instance
 from synod.framework.service.instance._first_load import FirstLoad
 from synod.framework.service.instance._instance_views import InstanceViews
-from synod.framework.state.views import LoadProgress
+from synod.framework.state.queries import LoadProgress
 
 async def main():
     engine = types.SimpleNamespace(

@@ -22,7 +22,7 @@ from collections.abc import Awaitable
 from functools import partial
 from urllib.parse import unquote
 
-from synod.framework.state import without_state
+from synod.framework.state.keyed import without_state
 
 from ._calls import Calls
 from ._service_keys import KEYLESS_WRITE, ServiceKeys

@@ -35,7 +35,8 @@ from synod.framework.shards import (
     is_creation_key,
     run_if_any,
 )
-from synod.framework.state import Delivery, send_call
+from synod.framework.state.commit import Delivery
+from synod.framework.state.keyed import send_call
 from synod.framework.state.location import TTL_S_MAX
 from synod.framework.tables import Catalog, watching_sent_call
 

@@ -24,10 +24,12 @@ from synod.client._internal import is_at_edge
 from synod.framework._job_context import LIFESPAN_JOBS, StopJobs
 from synod.framework._must_await import must_await
 from synod.framework.shards import RUN_S, WAIT_S, Busy, current_gate, run_if_any
-from synod.framework.state import Store, as_model, without_state
 from synod.framework.state.changes import Feed, FeedSubscription, Subscription
+from synod.framework.state.commit import Store
+from synod.framework.state.keyed import without_state
 from synod.framework.state.location import StateOptions, StateReader, options_of
-from synod.framework.state.views import ViewSpec
+from synod.framework.state.models import as_model
+from synod.framework.state.queries import ViewSpec
 from synod.framework.tables import Fields, Schema, Table
 
 from ._calls import Calls

@@ -12,8 +12,8 @@ from weakref import WeakSet
 
 from synod.base import SynodError
 from synod.framework.shards import Run, run_if_any
-from synod.framework.state import as_model
 from synod.framework.state.changes import FeedSubscription, Subscription
+from synod.framework.state.models import as_model
 
 from .hosting import on_loop
 

@@ -13,8 +13,8 @@ from urllib.parse import unquote
 from synod.base import UserError
 from synod.framework._must_await import must_await
 from synod.framework.conversion import try_load_text
-from synod.framework.state import StateMismatch, as_model
-from synod.framework.state.views import Query, ViewSpec, cursor_of
+from synod.framework.state.models import StateMismatch, as_model
+from synod.framework.state.queries import Query, ViewSpec, cursor_of
 
 from .hosting import on_loop
 from .instance import LocalInstance

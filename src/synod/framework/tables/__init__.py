@@ -33,13 +33,13 @@ from ._engine import Engine, Writer
 from ._entry import CheckedEntry, CheckedStore
 from ._functions import forced_restarts, run_transaction, run_transaction_blocking
 from ._lifetime_changes import report_lifetimes
-from ._reading import Reading
+from ._read_session import Reading
 from ._schema import Fields, Schema
 from ._sent_records import watching_sent_call
 from ._table import RecordPage, Table
 from ._test_clock import fixture_lifetimes
+from ._transaction import ENDINGS, Level, Restart, Work
 from ._unique import Taken
-from ._work import ENDINGS, Level, Restart, Work
 
 __all__ = [
     "ENDINGS",

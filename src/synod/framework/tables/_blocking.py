@@ -11,7 +11,7 @@ from typing import Any, Generic, TypeVar
 from synod.framework._loops import refuse_event_loop, wait_on
 
 from ._catalog import Catalog
-from ._reading import Reading
+from ._read_session import Reading
 from ._table import OrderBy, RecordPage, Table
 
 T = TypeVar("T")

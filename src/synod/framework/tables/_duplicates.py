@@ -12,7 +12,7 @@ import logging
 
 from synod.base import BadVersion, NodeExists, NoNode, SynodError
 from synod.framework.state.location import LocatedStore
-from synod.framework.state.views import duplicates
+from synod.framework.state.queries import duplicates
 
 from ._engine import Engine
 

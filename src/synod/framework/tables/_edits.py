@@ -7,13 +7,14 @@ from typing import Any
 
 from synod.base import UserError
 from synod.framework.conversion import DETAILS_SUFFIX, dump, load
-from synod.framework.state import EMPTY, Commit, Seen, check_size, decode, encode, origins
+from synod.framework.state.commit import Commit, Seen
+from synod.framework.state.models import EMPTY, check_size, decode, encode, origins
 
 from ._engine import Engine
 from ._record import Record
 from ._schema import Schema
+from ._transaction import Work
 from ._unique import Taken, stored_claims
-from ._work import Work
 
 
 def edited_record(schema: Schema, key: str, data: dict[str, Any]) -> bytes:

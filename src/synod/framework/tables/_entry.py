@@ -6,19 +6,12 @@ from collections.abc import Sequence
 
 from synod.formats.state import RequestId, StoredCall
 from synod.framework.shards import Run, is_creation_key
-from synod.framework.state import (
-    Borrowed,
-    Collision,
-    Commit,
-    Delivery,
-    KeyState,
-    Loan,
-    StoredEntry,
-)
+from synod.framework.state.commit import Borrowed, Collision, Commit, Delivery, Loan, StoredEntry
+from synod.framework.state.keyed import KeyState
 
 from ._engine import Engine, Writer
 from ._test_clock import fixture_lifetimes
-from ._work import Work
+from ._transaction import Work
 
 
 class CheckedEntry:

@@ -9,14 +9,15 @@ from typing import Final, TypeVar
 
 from synod.base import UserError, measure
 from synod.framework._loops import on_loop, refuse_event_loop, running_loop, wait_on
-from synod.framework.state import Collision, cause_of, unsaved
+from synod.framework.state import cause_of, unsaved
+from synod.framework.state.commit import Collision
 
 from ._arguments import Arguments
 from ._catalog import Catalog
 from ._contention import Contention
 from ._engine import Engine
-from ._reading import Reading
-from ._work import ENDINGS, Level, Mark, Work
+from ._read_session import Reading
+from ._transaction import ENDINGS, Level, Mark, Work
 
 T = TypeVar("T")
 

@@ -13,16 +13,16 @@ from synod.framework._loops import on_loop
 from synod.framework._must_await import must_await
 from synod.framework.conversion import field_value
 from synod.framework.state import BadQuery, unsaved
-from synod.framework.state.views import Selection
+from synod.framework.state.queries import Selection
 
 from ._catalog import Catalog
 from ._engine import Engine
 from ._migration import Migration
-from ._reading import Reading
+from ._read_session import Reading
 from ._schema import Schema
 from ._test_clock import fixture_lifetimes
+from ._transaction import Work
 from ._unique import Taken
-from ._work import Work
 
 if TYPE_CHECKING:
     from ._blocking import BlockingTable

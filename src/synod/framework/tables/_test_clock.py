@@ -12,7 +12,8 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from synod.client import SystemClock
-from synod.framework.state import EMPTY, Collision, Commit, Seen, is_same_state
+from synod.framework.state.commit import Collision, Commit, Seen, is_same_state
+from synod.framework.state.models import EMPTY
 
 if TYPE_CHECKING:
     from ._catalog import Catalog

@@ -6,9 +6,10 @@ import logging
 from collections.abc import Callable
 
 from synod.base import UserError
-from synod.framework.state import EMPTY, decode, unsaved
-from synod.framework.state.views import Claim as Claim
-from synod.framework.state.views import unique_claims
+from synod.framework.state import unsaved
+from synod.framework.state.models import EMPTY, decode
+from synod.framework.state.queries import Claim as Claim
+from synod.framework.state.queries import unique_claims
 
 from ._schema import Schema
 

@@ -27,7 +27,7 @@ from collections.abc import Callable
 from contextvars import Context, ContextVar
 from typing import Final
 
-from synod.framework.state import watch_assignments
+from synod.framework.state.models import watch_assignments
 
 from ._schema import Schema
 

@@ -22,7 +22,7 @@ from starlette.routing import Route
 
 from synod.framework.service import Service
 from synod.framework.shards import Run, current_run
-from synod.framework.state import state
+from synod.framework.state.keyed import state
 
 from ._ledger import NEW_ITEM, applied, next_row
 from ._stream import parse_change

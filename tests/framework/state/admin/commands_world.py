@@ -9,7 +9,7 @@ from starlette.testclient import TestClient
 
 import synod
 from synod.framework.state.cell import _cell_rows
-from synod.framework.state.location import _location
+from synod.framework.state.location import _located_store as _location
 from synod.framework.state.postgres import PostgresEdits, _postgres_tables
 from synod.tools.cli._app import app
 

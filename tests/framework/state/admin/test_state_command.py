@@ -17,10 +17,11 @@ from _peers import JVM, ZooKeeper
 from framework.state.admin.commands_world import LINES, exported, interrupt, run, shop
 from framework.state.state_databases import server, sql, url
 from synod.base import NoNode
-from synod.framework.state import Row, _progress
 from synod.framework.state.admin import StateAdmin, _admin, parse_lines
+from synod.framework.state.bulk import Row, _progress
 from synod.framework.state.cell import _cell_rows
-from synod.framework.state.location import _location, open_store, options_of
+from synod.framework.state.location import _located_store as _location
+from synod.framework.state.location import open_store, options_of
 from synod.framework.state.postgres import Database
 from synod.tools.cli.state import _export, _import
 

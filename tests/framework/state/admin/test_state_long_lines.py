@@ -3,8 +3,8 @@
 import pytest
 
 from synod.base import UserError
-from synod.framework.state import STATE_BYTES_MAX
 from synod.framework.state.admin import parse_lines
+from synod.framework.state.models import STATE_BYTES_MAX
 
 
 @pytest.mark.parametrize(("start", "cure"), [(b'{"key":"/a","state":{"a":[', "one object"), (b"[", "jq -c")])

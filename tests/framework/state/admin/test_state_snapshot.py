@@ -34,7 +34,7 @@ from synod.client import Unavailable
 from synod.core.tree import TTL, _snapshot, live_znodes
 from synod.core.tree._znode import TtlZnode
 from synod.formats.state import Layout, Location, StateValue
-from synod.framework.state import Progress
+from synod.framework.state.bulk import Progress
 from synod.framework.state.postgres import Database
 from synod.tools.cli import _backup
 from synod.tools.cli.state import _sql

@@ -12,8 +12,9 @@ from _waiting import wait_until
 from framework.state.state_databases import server, sql, url
 from framework.state.state_stores import few_shards, options
 from framework.tables.library_world import Member, in_both, library
-from synod.framework.state import EMPTY, PAGE_ROWS, Row, encode
 from synod.framework.state.admin import KeyChange, StateAdmin, change_keys
+from synod.framework.state.bulk import PAGE_ROWS, Row
+from synod.framework.state.models import EMPTY, encode
 from synod.framework.state.postgres import Database, PostgresEdits
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("few_shards")]

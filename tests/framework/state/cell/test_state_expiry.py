@@ -13,8 +13,8 @@ from framework.state.state_world import problem, serving, shop, shop_api
 from framework.state.transactions.transactions_world import bump, running
 from synod.core.tree import _reaper
 from synod.formats.state import Layout
-from synod.framework.state import KEYS
 from synod.framework.state.admin import StateAdmin
+from synod.framework.state.bulk import KEYS
 from synod.framework.state.cell import _cell_expiry
 from synod.framework.state.changes import _watchers
 

@@ -12,9 +12,9 @@ from framework.state.state_world import intercept_next_commit, once, problem, se
 from synod.formats.state import Layout
 from synod.framework.service.retries import _lifetime
 from synod.framework.shards._shard import Shard
-from synod.framework.state import _store
 from synod.framework.state.admin import StateAdmin
 from synod.framework.state.cell import Quotas, _batches, _cell_commits, _cell_store
+from synod.framework.state.commit import _store
 
 LAYOUT = Layout("shop")
 

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 import synod
-from synod.framework.state import KEYS, Row
 from synod.framework.state.admin import StateAdmin, _admin
+from synod.framework.state.bulk import KEYS, Row
 from synod.framework.state.cell import _cell_rows
 
 

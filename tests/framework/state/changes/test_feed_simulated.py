@@ -16,10 +16,10 @@ import pytest
 import synod
 from framework.state.saving.simulated_world import SEQUENTIAL_CELL, _use_one_bucket
 from synod.formats.state import CELL, Layout, Location, StateValue
-from synod.framework.state import encode
 from synod.framework.state.cell import CellStore
 from synod.framework.state.changes import Feed, _feed_marks
 from synod.framework.state.location import StateOptions
+from synod.framework.state.models import encode
 from synod.sim import Simulation, run
 from synod.wire import Create, Delete, SetData
 

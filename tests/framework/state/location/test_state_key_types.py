@@ -18,7 +18,7 @@ import synod
 from framework.state.location.keys_world import ID, add_one, called, imported, posted
 from framework.state.state_commands import run as command
 from framework.state.state_databases import server, url  # noqa: F401 -- fixtures
-from synod.framework.state.location import _location
+from synod.framework.state.location import _located_store as _location
 from synod.framework.state.postgres import _postgres_tables
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("synod_cell")]

@@ -15,7 +15,8 @@ import synod
 from _docs import example, page
 from framework.state.location.keys_world import add_one, imported, posted
 from framework.state.state_databases import server, url
-from synod.framework.state.location import _location, pattern_of
+from synod.framework.state.location import _located_store as _location
+from synod.framework.state.location import pattern_of
 
 pytestmark = pytest.mark.slow
 

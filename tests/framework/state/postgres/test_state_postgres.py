@@ -11,8 +11,8 @@ import pytest
 import synod
 from framework.state.postgres.postgres_world import HUNDRED, ONE, REQUEST, TWO, Unaware, opened, proxy, put
 from framework.state.state_databases import server, sql, url
-from synod.framework.state import EMPTY
 from synod.framework.state.location import options_of
+from synod.framework.state.models import EMPTY
 from synod.framework.state.postgres import _postgres_pool, _postgres_store
 from synod.stores import include_name
 

@@ -12,7 +12,7 @@ import synod
 from framework.state.postgres.postgres_world import ONE, REQUEST, TWO, Unaware, opened, put
 from framework.state.postgres.state_pgbouncer import MODES, empty_database
 from framework.state.state_databases import direct_url, emptied, server, sql
-from synod.framework.state import EMPTY
+from synod.framework.state.models import EMPTY
 from synod.framework.state.postgres import _postgres_pool
 
 pytestmark = [pytest.mark.requires("postgres"), pytest.mark.slow]

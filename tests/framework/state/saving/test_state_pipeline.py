@@ -16,7 +16,9 @@ from framework.state.state_world import serving, shop, shop_api
 from synod.base import QuotaExceeded
 from synod.framework.service.saving import _pipelining_hint
 from synod.framework.shards import Run, shard_of
-from synod.framework.state import Committer, RequestId, _pipeline
+from synod.framework.state import RequestId
+from synod.framework.state.commit import Committer
+from synod.framework.state.keyed import _pipeline
 
 NO, PERHAPS = (503, "no"), (502, "perhaps")
 

@@ -20,8 +20,8 @@ from framework.state.state_stores import few_shards, needing, options
 from framework.state.stored_calls.calls_world import LATER_S, World
 from synod.formats.state import CallFields, FunctionRecord, Layout, describe_call, shown_call
 from synod.framework.service.tasks import _release_check
-from synod.framework.state import read_functions
 from synod.framework.state.admin import StateAdmin, drop_call
+from synod.framework.state.commit import read_functions
 from synod.tools.cli.state._calls import drop, retry, show_calls
 
 pytestmark = pytest.mark.usefixtures("synod_cell")

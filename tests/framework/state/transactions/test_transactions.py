@@ -20,7 +20,7 @@ from framework.state.transactions.transactions_world import Node, bump, running
 from synod.base import hook
 from synod.framework.service.routes import Keyed
 from synod.framework.service.transactions import _savepoint
-from synod.framework.state import StoredEntry
+from synod.framework.state.commit import StoredEntry
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 

@@ -32,7 +32,8 @@ from framework.state.transactions.transactions_apps import urls
 from framework.state.transactions.transactions_world import bump, running
 from releases.processes import Site
 from synod.base import hook
-from synod.framework.state import Conflict, StoredEntry
+from synod.framework.state import Conflict
+from synod.framework.state.commit import StoredEntry
 from synod.service import CallFailed
 
 pytestmark = pytest.mark.usefixtures("synod_cell")

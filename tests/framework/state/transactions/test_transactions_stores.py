@@ -22,21 +22,13 @@ from synod.base import ConnectionLoss, NotApplied, OutcomeUnknown, QuotaExceeded
 from synod.client import ACL, PERM_READ, Unavailable
 from synod.formats.state import StoredCall
 from synod.framework.shards import creation_key
-from synod.framework.state import (
-    CALL_BYTES_MAX,
-    CALLS_MAX,
-    EMPTY,
-    KEYS,
-    Conflict,
-    Delivery,
-    RequestId,
-    cause_of,
-    guard_of,
-    unsaved,
-)
+from synod.framework.state import Conflict, RequestId, cause_of, unsaved
+from synod.framework.state.bulk import KEYS
 from synod.framework.state.cell import CellStore
 from synod.framework.state.changes._change_signals import _WRITE_IDS
+from synod.framework.state.commit import CALL_BYTES_MAX, CALLS_MAX, Delivery, guard_of
 from synod.framework.state.location import StateOptions, open_store
+from synod.framework.state.models import EMPTY
 from synod.framework.state.postgres import _postgres_commits
 from synod.framework.state.postgres._postgres_tables import id_of
 from synod.wire import OP_MULTI, SetData

@@ -6,9 +6,9 @@ import pytest
 
 from framework.state.views.stored_spellings import SPELLINGS
 from framework.state.views.view_values import UNPARSABLE, VALID
-from synod.framework.state.views import _limits
-from synod.framework.state.views._column_shortcuts import SHORTCUTS, column_values
-from synod.framework.state.views._columns import Column
+from synod.framework.state.queries import _limits
+from synod.framework.state.queries._column_shortcuts import SHORTCUTS, column_values
+from synod.framework.state.queries._columns import Column
 
 EDGES = [
     *(None, 2**63, -(2**63), "-0.0", "0.000", "100", "100.00", "0.0000001", "9" * 20 + "." + "9" * 20),

@@ -18,7 +18,7 @@ from framework.state.state_databases import server, sql, url
 from framework.state.views.table_world import start, state
 from synod.framework.state import BadQuery
 from synod.framework.state.changes import _copy_feed, _feed_marks, _feed_rounds
-from synod.framework.state.views import (
+from synod.framework.state.queries import (
     Selection,
     TableSpec,
     _locked_tables,

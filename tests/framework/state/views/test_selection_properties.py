@@ -21,7 +21,7 @@ from framework.state.state_databases import server, url
 from framework.state.views import view_values
 from framework.state.views.table_world import start, state
 from framework.state.views.view_values import LISTS, TWINS, UNPARSABLE, Thing, plain
-from synod.framework.state.views import Selection, TableSpec, count, duplicates, escape_id, select
+from synod.framework.state.queries import Selection, TableSpec, count, duplicates, escape_id, select
 
 
 class Record(Thing):

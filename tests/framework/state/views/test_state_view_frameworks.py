@@ -25,7 +25,7 @@ import synod
 from _docs import example, page
 from framework.django_urls import urls
 from framework.state.state_world import serving
-from synod.framework.state.views import SqliteViews
+from synod.framework.state.queries import SqliteViews
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 

@@ -15,7 +15,7 @@ from synod.framework.service.hosting import _lifespan, _supervisor
 from synod.framework.service.instance import _first_load
 from synod.framework.service.instance._instance_views import InstanceViews
 from synod.framework.state.changes._feed_marks import Marks
-from synod.framework.state.views import LoadProgress, SqliteViews
+from synod.framework.state.queries import LoadProgress, SqliteViews
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 

@@ -16,7 +16,7 @@ from framework.state.views.table_world import start, state
 from synod.formats.state import ModelSchema
 from synod.framework.conversion import json_schema
 from synod.framework.state import BadQuery
-from synod.framework.state.views import Selection, TableSpec, duplicates, published_columns, unique_claims
+from synod.framework.state.queries import Selection, TableSpec, duplicates, published_columns, unique_claims
 
 LONG = "1.00000000000000000001"
 

@@ -10,10 +10,10 @@ import pytest
 import synod
 from framework.state.views.table_world import start
 from synod.formats.state import Layout, StateValue
-from synod.framework.state import encode
 from synod.framework.state.cell._key_listing import take_names
 from synod.framework.state.changes import _copy_feed, _feed_marks
-from synod.framework.state.views import LoadProgress, TableSpec, _view_sqlite
+from synod.framework.state.models import encode
+from synod.framework.state.queries import LoadProgress, TableSpec, _view_sqlite
 from synod.wire import Create, Delete, Reader
 from synod.wire._jute import pack_string
 

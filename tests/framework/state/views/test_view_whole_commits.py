@@ -14,9 +14,9 @@ import pytest
 import synod
 from framework.state.views.table_world import start
 from synod.formats.state import Layout, StateValue
-from synod.framework.state import decode, encode
 from synod.framework.state.changes import _copy_feed, _feed_marks
-from synod.framework.state.views import Selection, TableSpec, _view_sqlite, select
+from synod.framework.state.models import decode, encode
+from synod.framework.state.queries import Selection, TableSpec, _view_sqlite, select
 from synod.wire import Create, Delete, SetData
 
 WARNING = "may have seen only a part of a commit"

@@ -48,9 +48,9 @@ from typing import Any, Final, NamedTuple
 from synod.base import BadVersion, NoNode, NotApplied, SynodError, UserError
 from synod.client import Unavailable, directories
 from synod.formats.state import StateValue
-from synod.framework.state import EMPTY
 from synod.framework.state.cell import CellStore
 from synod.framework.state.location import LocatedStore
+from synod.framework.state.models import EMPTY
 from synod.wire import (
     CREATE_TTL,
     ERR_BAD_VERSION,

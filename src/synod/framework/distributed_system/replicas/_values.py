@@ -12,7 +12,7 @@ from functools import cache
 from typing import Any, Final
 
 from synod.base import UserError
-from synod.framework.state import encode_and_copy
+from synod.framework.state.models import encode_and_copy
 
 _log = logging.getLogger("synod.service._system")
 

@@ -33,8 +33,8 @@ from synod.framework.conversion import (
     load,
     stored_fields,
 )
-from synod.framework.state import decode
-from synod.framework.state.views import respell
+from synod.framework.state.models import decode
+from synod.framework.state.queries import respell
 from synod.framework.tables import Schema
 
 _Place = tuple[str | int, ...]

@@ -22,10 +22,11 @@ from synod.formats.state import EditOutcome, EditRequest, KeyEdit, ModelSchema, 
 from synod.framework.conversion import Mismatch, load
 from synod.framework.service.routes import Keyed, Spelling, spell_key, stored_shape
 from synod.framework.service.transactions import Borrower, HeldKeys
-from synod.framework.state import EMPTY, Collision, Commit, Seen, StoredEntry, decode
 from synod.framework.state.admin import APPLY_S, EditTaker, distinct_warnings, parse_state, review_members
+from synod.framework.state.commit import Collision, Commit, Seen, StoredEntry
 from synod.framework.state.location import LocatedStore
-from synod.framework.state.views import TableSpec, ViewSpec
+from synod.framework.state.models import EMPTY, decode
+from synod.framework.state.queries import TableSpec, ViewSpec
 from synod.framework.tables import Schema, commit_edit, edited_record
 
 from ._instance_tables import InstanceTables

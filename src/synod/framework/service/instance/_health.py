@@ -24,8 +24,8 @@ from typing import Final
 from synod.base import SynodError
 from synod.client import Cell
 from synod.framework.shards import ContendedKeys, Ownership, Stalls
-from synod.framework.state import Store
 from synod.framework.state.cell import CellStore
+from synod.framework.state.commit import Store
 from synod.framework.state.location import LocatedStore
 
 _log = logging.getLogger("synod.service._health")

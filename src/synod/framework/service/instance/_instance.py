@@ -32,11 +32,11 @@ from synod.framework.service.saving import StatefulApp
 from synod.framework.service.tasks import CallLimits, Outbox, Receiver, ReleaseCheck
 from synod.framework.service.transactions import Borrower, Hold
 from synod.framework.shards import ContendedKeys, Instance, KeyRules, Ownership, Stalls
-from synod.framework.state import Store
 from synod.framework.state.admin import StateAdmin
 from synod.framework.state.changes import Watchers
+from synod.framework.state.commit import Store
 from synod.framework.state.location import LocatedStore, StateOptions, StateReader, open_store, reader_of
-from synod.framework.state.views import PostgresViews, SqliteViews, Views, ViewSpec
+from synod.framework.state.queries import PostgresViews, SqliteViews, Views, ViewSpec
 from synod.framework.tables import Catalog
 from synod.system.own_address import LOOPBACK, host_variable, means_loopback, published_address
 from synod.system.version import __version__

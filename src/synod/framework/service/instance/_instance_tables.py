@@ -13,7 +13,7 @@ from synod.framework.service.tasks import Outbox
 from synod.framework.shards import ContendedKeys
 from synod.framework.state.cell import CellStore
 from synod.framework.state.location import LocatedStore, recorded_shapes
-from synod.framework.state.views import SqliteViews, Views
+from synod.framework.state.queries import SqliteViews, Views
 from synod.framework.tables import Catalog, CheckedStore, Engine, Writer, report_duplicates, report_lifetimes
 
 from ._edge import EdgeLink

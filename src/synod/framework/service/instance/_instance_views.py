@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Sequence
 from synod.base import UserError
 from synod.formats.services import Instance
 from synod.framework.service.routes import KeyTable
-from synod.framework.state.views import TableSpec, Views, ViewSpec
+from synod.framework.state.queries import TableSpec, Views, ViewSpec
 
 
 def check_view_keys(specs: Sequence[ViewSpec], table: KeyTable, service: str) -> None:

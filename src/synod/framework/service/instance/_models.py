@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 
 from synod.formats.state import ModelSchema, Schemas
 from synod.framework.conversion import Outline, json_schema, load, simple_schema, stored_fields, try_load_text
-from synod.framework.state import decode
 from synod.framework.state.location import Checker
-from synod.framework.state.views import TableSpec, ViewSpec
+from synod.framework.state.models import decode
+from synod.framework.state.queries import TableSpec, ViewSpec
 from synod.framework.tables import Schema
 
 from ._changed_values import changed_values

@@ -32,9 +32,10 @@ from synod.client import Cell
 from synod.formats.state import KeyTypes, Layout
 from synod.framework.service.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import ESCAPED_SLASH, KeyTable, Spelling, spell_key, stored_shape
-from synod.framework.state import EMPTY, Store
 from synod.framework.state.admin import StateAdmin
+from synod.framework.state.commit import Store
 from synod.framework.state.location import StateReader, keys_of_shapes, pattern_of, record_shapes
+from synod.framework.state.models import EMPTY
 
 from ._releases import RELEASES_MAX, running_instances
 

@@ -28,7 +28,7 @@ from synod.client import Cell
 from synod.framework.conversion import ClassField, class_fields
 from synod.framework.service.hosting import supervisor
 from synod.framework.state.location import read_schemas, write_schemas
-from synod.framework.state.views import ViewSpec, plain_column
+from synod.framework.state.queries import ViewSpec, plain_column
 
 _log = logging.getLogger("synod.state")
 

@@ -20,7 +20,7 @@ from synod.framework.service.asgi import App, Scope, Send, Upload
 from synod.framework.service.peers import Call
 from synod.framework.service.routes import Keyed
 from synod.framework.shards import NO_IDS, WAIT_S, Busy, RunIds
-from synod.framework.state import Delivery
+from synod.framework.state.commit import Delivery
 
 Kind = Literal["request", "call", "stored call", "loan"]
 

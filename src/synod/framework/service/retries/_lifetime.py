@@ -24,7 +24,8 @@ from synod.formats.state import BACKOFF_S_MAX
 from synod.framework.service.kinds import Write
 from synod.framework.service.transport import ATTEMPTS_MAX
 from synod.framework.shards import EXTENSION_S, GENERATED_KEY_PREFIX, DefaultWait
-from synod.framework.state import RESPONSE_KEPT_S, RequestId
+from synod.framework.state import RequestId
+from synod.framework.state.commit import RESPONSE_KEPT_S
 
 RETRY_S: Final = 30.0
 """How long after a failed instance's session has expired a retry may still arrive."""

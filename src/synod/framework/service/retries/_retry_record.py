@@ -6,7 +6,8 @@ from synod.framework.service.asgi import Send
 from synod.framework.service.kinds import Write
 from synod.framework.service.routes import KeyTable
 from synod.framework.shards import Run
-from synod.framework.state import Entry, EntryLoader, Stage
+from synod.framework.state.commit import Entry, EntryLoader
+from synod.framework.state.keyed import Stage
 
 from ._call_ids import CURRENT_CALLS
 from ._lifetime import Lifetime, request_id

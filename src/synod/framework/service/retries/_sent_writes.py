@@ -15,7 +15,7 @@ from synod.base import OutcomeUnknown
 from synod.framework.service.asgi import Problem
 from synod.framework.service.kinds import Write
 from synod.framework.shards import GENERATED_KEY_PREFIX, Run
-from synod.framework.state import EntryLoader
+from synod.framework.state.commit import EntryLoader
 
 from ._lifetime import request_id
 

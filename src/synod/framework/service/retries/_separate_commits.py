@@ -14,7 +14,7 @@ from typing import Final
 
 from synod.framework.service.asgi import Message, Send
 from synod.framework.shards import Run, run_if_any
-from synod.framework.state import KeyState
+from synod.framework.state.keyed import KeyState
 
 _log = logging.getLogger("synod.state")
 

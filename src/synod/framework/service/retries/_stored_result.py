@@ -26,7 +26,8 @@ from synod.framework.service.asgi import Problem
 from synod.framework.service.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import KeyTable, stored_shape
 from synod.framework.shards import Run
-from synod.framework.state import EntryLoader, RequestId
+from synod.framework.state import RequestId
+from synod.framework.state.commit import EntryLoader
 from synod.framework.state.location import pattern_of
 
 from ._call_ids import LATER, CallId, CallOrder

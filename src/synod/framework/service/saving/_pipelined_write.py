@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 
 from synod.base import OutcomeUnknown, SynodError
 from synod.framework.shards import Gate
-from synod.framework.state import KeyState, Stage
+from synod.framework.state.keyed import KeyState, Stage
 
 
 class PipelinedWrite(Gate):

@@ -8,7 +8,7 @@ from typing import Final
 
 from synod.formats.state import StoredCall
 from synod.framework.shards import Run
-from synod.framework.state import Entry
+from synod.framework.state.commit import Entry
 
 _log = logging.getLogger("synod.state")
 

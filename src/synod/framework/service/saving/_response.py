@@ -31,7 +31,8 @@ from synod.framework.service.retries import (
 )
 from synod.framework.service.transactions import Restart, Transaction
 from synod.framework.shards import Run, run_if_any
-from synod.framework.state import KeyState, StateMismatch
+from synod.framework.state.keyed import KeyState
+from synod.framework.state.models import StateMismatch
 from synod.framework.tables import Taken, Work
 
 from ._decision import Decision, decide

@@ -30,7 +30,8 @@ from synod.framework.service.routes import KeyTable
 from synod.framework.service.tasks import Outbox
 from synod.framework.service.transactions import Transaction
 from synod.framework.shards import Gate, KeyTurn, QueueEntry, Run, current_run
-from synod.framework.state import Entry, Identity, KeyState, Loan, Pipelines, Stage, Store, StoredEntry
+from synod.framework.state.commit import Entry, Identity, Loan, Store, StoredEntry
+from synod.framework.state.keyed import KeyState, Pipelines, Stage
 from synod.framework.state.location import StateReader
 from synod.framework.tables import ENDINGS, Catalog, CheckedEntry, CheckedStore
 

@@ -38,7 +38,7 @@ from synod.framework.service.asgi import Message, Problem, Send
 from synod.framework.service.kinds import Handler, Write
 from synod.framework.service.transactions import OwnKey, StatefulHandler, Transaction
 from synod.framework.shards import KeyTooLong, Run, RunCancelled, Stalls, call_after, current_run
-from synod.framework.state import CallTable
+from synod.framework.state.commit import CallTable
 
 from ._failure_log import for_log
 from ._limits import CONCURRENCY, CallLimits, Slots

@@ -27,7 +27,7 @@ from synod.formats.state import UNFINISHED_ERROR, CallFields, StoredCall
 from synod.framework.service.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import KeyTable
 from synod.framework.shards import KeyBusy, KeyTooLong, Ownership, shard_of
-from synod.framework.state import Store
+from synod.framework.state.commit import Store
 
 from ._attempts import Attempts
 from ._call_queue import PER_KEY, PER_PIPELINED_KEY, QUEUED_MAX, CallQueue, Queued

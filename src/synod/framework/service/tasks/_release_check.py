@@ -42,8 +42,8 @@ from synod.formats.state import (
 )
 from synod.framework.service.hosting import supervisor
 from synod.framework.shards import Ownership
-from synod.framework.state import CallTable, read_functions
 from synod.framework.state.admin import StateAdmin, all_calls
+from synod.framework.state.commit import CallTable, read_functions
 
 _log = logging.getLogger("synod.state")
 

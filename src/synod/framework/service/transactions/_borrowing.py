@@ -14,7 +14,7 @@ from synod.framework.service.kinds import LEND_PATH, LOAN_HEADER, LoanRequest, W
 from synod.framework.service.peers import Call
 from synod.framework.service.routes import Keyed, KeyTable
 from synod.framework.shards import DefaultWait, Ownership
-from synod.framework.state import Loan
+from synod.framework.state.commit import Loan
 
 from ._lending import Hold
 

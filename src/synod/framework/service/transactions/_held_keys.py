@@ -15,7 +15,7 @@ from typing import Final
 from synod.base import NotApplied
 from synod.framework.service.routes import Keyed
 from synod.framework.shards import EXTENSION_S, WAIT_S, is_creation_key
-from synod.framework.state import Loan
+from synod.framework.state.commit import Loan
 
 from ._borrowing import Borrower, Borrowing, LenderLost
 

@@ -23,7 +23,8 @@ from synod.framework.service.asgi import Problem, Receive, Send
 from synod.framework.service.kinds import LEND_PATH, LOAN_HEADER
 from synod.framework.service.peers import SETTLED, InstanceMonitor
 from synod.framework.shards import Holder, Ownership, Run, current_run, shard_of
-from synod.framework.state import Loan, Store, cause_of
+from synod.framework.state import cause_of
+from synod.framework.state.commit import Loan, Store
 
 Hold = Callable[[Loan], Awaitable[bool]]
 """Passes a loan to its borrower, and returns at its end whether the borrower has settled it."""

@@ -11,7 +11,8 @@ from synod.base import NotApplied
 from synod.formats.state import StoredCall
 from synod.framework.service.routes import Keyed
 from synod.framework.shards import RUN_S, Run, run_if_any
-from synod.framework.state import KeyState, Loan
+from synod.framework.state.commit import Loan
+from synod.framework.state.keyed import KeyState
 
 if TYPE_CHECKING:
     from ._transaction import Transaction

@@ -26,18 +26,9 @@ from synod.formats.state import StoredCall
 from synod.framework.service.asgi import Send
 from synod.framework.service.routes import Keyed
 from synod.framework.shards import Run, is_creation_key
-from synod.framework.state import (
-    CALL_BYTES_MAX,
-    CALLS_MAX,
-    Borrowed,
-    CallSender,
-    Conflict,
-    KeyState,
-    Loan,
-    Stage,
-    StoredEntry,
-    unsaved,
-)
+from synod.framework.state import Conflict, unsaved
+from synod.framework.state.commit import CALL_BYTES_MAX, CALLS_MAX, Borrowed, CallSender, Loan, StoredEntry
+from synod.framework.state.keyed import KeyState, Stage
 from synod.framework.tables import CheckedEntry, Contention, Work, forced_restarts
 
 from ._borrowing import Borrower

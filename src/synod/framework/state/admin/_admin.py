@@ -23,22 +23,12 @@ from typing import Final, NamedTuple, NoReturn
 from synod.base import STATE_PATH, BadVersion, NoNode, QuotaExceeded, UserError, counted
 from synod.client import Cell
 from synod.formats.state import CELL, POSTGRESQL, Location, StoredCall
-from synod.framework.state import (
-    CALLS,
-    EMPTY,
-    KEYS,
-    KINDS,
-    PAGE_ROWS,
-    RESPONSES,
-    UNCHANGED,
-    CallTable,
-    Kind,
-    Progress,
-    Row,
-    Rows,
-)
+from synod.framework.state import UNCHANGED
+from synod.framework.state.bulk import CALLS, KEYS, KINDS, PAGE_ROWS, RESPONSES, Kind, Progress, Row, Rows
 from synod.framework.state.cell import CellRows
+from synod.framework.state.commit import CallTable
 from synod.framework.state.location import Locator, forget_releases, recorded_shapes
+from synod.framework.state.models import EMPTY
 from synod.framework.state.postgres import CallReport, Database, PostgresEdits, PostgresRows
 
 from ._offline_checks import KeyChange, check_offline

@@ -12,7 +12,8 @@ from collections.abc import AsyncIterator, Callable
 
 from synod.base import NoNode, NotApplied
 from synod.formats.state import StoredCall, retried_call_name
-from synod.framework.state import PAGE_ROWS, CallTable
+from synod.framework.state.bulk import PAGE_ROWS
+from synod.framework.state.commit import CallTable
 
 
 async def all_calls(table: CallTable, *, latest_first: bool = False) -> AsyncIterator[StoredCall]:

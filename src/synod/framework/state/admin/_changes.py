@@ -19,8 +19,10 @@ from typing import Final
 
 from synod.base import BadVersion, NoNode, NotApplied, OutcomeUnknown, UserError, counted
 from synod.formats.state import KeyEdit, StoredCall, digest_of
-from synod.framework.state import EMPTY, KEYS, PAGE_ROWS, UNCHANGED, Row, Rows
+from synod.framework.state import UNCHANGED
+from synod.framework.state.bulk import KEYS, PAGE_ROWS, Row, Rows
 from synod.framework.state.location import pattern_of
+from synod.framework.state.models import EMPTY
 
 from ._admin import Imported, StateAdmin, refuse_overwrite
 from ._handoff import submit_edit

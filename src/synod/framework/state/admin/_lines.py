@@ -22,8 +22,11 @@ from typing import Any, Final
 
 from synod.base import UserError, counted
 from synod.formats.state import StoredCall
-from synod.framework.state import CALL_BYTES_MAX, EMPTY, NEVER_MS, Progress, Row, cause_of, encode, to_text
+from synod.framework.state import cause_of
+from synod.framework.state.bulk import Progress, Row
+from synod.framework.state.commit import CALL_BYTES_MAX, NEVER_MS
 from synod.framework.state.location import TTL_S_MAX
+from synod.framework.state.models import EMPTY, encode, to_text
 from synod.system.compression import packing_of
 
 _KEY_BYTES_MAX: Final = 65_536

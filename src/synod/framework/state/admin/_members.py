@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 from synod.base import UserError, printable
 from synod.formats.state import ModelSchema
 from synod.framework.conversion import DETAILS_SUFFIX
-from synod.framework.state import EMPTY, decode
+from synod.framework.state.models import EMPTY, decode
 
 _SHOWN_MAX: Final = 50
 

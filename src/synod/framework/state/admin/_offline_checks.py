@@ -7,9 +7,11 @@ from typing import Final, NamedTuple
 
 from synod.base import UserError
 from synod.formats.state import ModelSchema
-from synod.framework.state import EMPTY, KEYS, UNCHANGED, BadQuery, Progress, Rows, decode
+from synod.framework.state import UNCHANGED, BadQuery
+from synod.framework.state.bulk import KEYS, Progress, Rows
 from synod.framework.state.location import Locator, checker_of, pattern_of, read_schemas
-from synod.framework.state.views import Claim, published_columns, unique_claims
+from synod.framework.state.models import EMPTY, decode
+from synod.framework.state.queries import Claim, published_columns, unique_claims
 
 from ._members import distinct_warnings, review_members
 

@@ -31,8 +31,9 @@ from typing import Final
 from synod.base import STATE_PATH, NoAuth, UserError
 from synod.client import Cell
 from synod.formats.state import BUCKETS, CELL, ID_DIGITS, RESTORE, Location, StateValue, StoredCall
-from synod.framework.state import CALLS, KEYS, KINDS, RESPONSE_KEPT_S, RESPONSES, Kind
+from synod.framework.state.bulk import CALLS, KEYS, KINDS, RESPONSES, Kind
 from synod.framework.state.cell import Quotas
+from synod.framework.state.commit import RESPONSE_KEPT_S
 from synod.wire import ACL
 
 from ._admin import MOVE, StateAdmin

@@ -10,7 +10,8 @@ from typing import Final
 from synod.base import SECOND, NoAuth, NoNode, QuotaExceeded, SynodError
 from synod.client import Cell, Unavailable
 from synod.formats.state import BUCKETS, Layout, StoredCall, Usage
-from synod.framework.state import NEVER_MS, unsaved
+from synod.framework.state import unsaved
+from synod.framework.state.commit import NEVER_MS
 from synod.wire import Change, Create, Delete
 
 from ._batches import REQUEST_S, Batches

@@ -23,11 +23,11 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from synod.base import NodeExists, NoNode, SynodError
-from synod.framework.state import (
+from synod.framework.state import Conflict
+from synod.framework.state.commit import (
     GUARDS,
     VALUE_GUARDS,
     Backend,
-    Conflict,
     Fence,
     Plan,
     Search,

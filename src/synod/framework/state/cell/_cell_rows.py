@@ -14,18 +14,9 @@ from typing import Final, Protocol
 from synod.base import NoAuth, NodeExists, NoNode, NotApplied, NotEmpty, Unimplemented, UserError
 from synod.client import Cell
 from synod.formats.state import ID_DIGITS, Layout, StateValue, StoredCall, Usage
-from synod.framework.state import (
-    CALLS,
-    EMPTY,
-    KEYS,
-    PAGE_ROWS,
-    RESPONSE_KEPT_S,
-    RESPONSES,
-    CallTable,
-    Kind,
-    Progress,
-    Row,
-)
+from synod.framework.state.bulk import CALLS, KEYS, PAGE_ROWS, RESPONSES, Kind, Progress, Row
+from synod.framework.state.commit import RESPONSE_KEPT_S, CallTable
+from synod.framework.state.models import EMPTY
 from synod.wire import CREATE_TTL, Change, Check, Create, Delete
 
 from ._batches import Batches

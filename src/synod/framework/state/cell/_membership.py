@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple, Protocol
 
-from synod.framework.state import Fence, Narrowing
+from synod.framework.state.commit import Fence, Narrowing
 
 WITH_TABLES: Final = "tables-"
 """Begins the name of a client with tables. Its signature follows, except in 0.6.0."""

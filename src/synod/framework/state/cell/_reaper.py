@@ -14,7 +14,7 @@ from typing import Final
 
 from synod.base import BadVersion, NoNode, SynodError
 from synod.client import Cell
-from synod.framework.state import Slot
+from synod.framework.state.commit import Slot
 from synod.wire import Delete
 
 GRACE_S: Final = 20.0

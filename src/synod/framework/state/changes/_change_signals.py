@@ -12,8 +12,8 @@ import time
 from typing import Final, Protocol
 
 from synod.base import SynodError
-from synod.framework.state import Store
 from synod.framework.state.cell import CellStore, expires_at
+from synod.framework.state.commit import Store
 from synod.framework.state.location import LocatedStore, StateReader
 from synod.framework.state.postgres import CONNECTIONS_MAX, IS_LIVE, PostgresRows, id_of
 

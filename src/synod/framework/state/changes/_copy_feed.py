@@ -30,9 +30,10 @@ from itertools import islice
 from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
 from synod.client import Cell
-from synod.framework.state import EMPTY, PAGE_ROWS
+from synod.framework.state.bulk import PAGE_ROWS
 from synod.framework.state.cell import CellStore
 from synod.framework.state.location import StateOptions
+from synod.framework.state.models import EMPTY
 
 from ._change_signals import RETRY_S
 from ._feed_location import FeedLocation

@@ -25,8 +25,9 @@ from typing import Any, Final
 
 from synod.base import QuotaExceeded
 from synod.client import Unavailable
-from synod.framework.state import EMPTY, Store
+from synod.framework.state.commit import Store
 from synod.framework.state.location import StateReader
+from synod.framework.state.models import EMPTY
 
 from ._change_signals import PAUSE_S, RETRY_S, signals_of
 

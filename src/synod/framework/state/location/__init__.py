@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from synod.formats.state import pattern_of
 
-from ._location import LocatedStore, Locator
+from ._located_store import LocatedStore, Locator
 from ._options import TTL_S_MAX, TTL_S_MIN, StateOptions, open_store, options_of, reader_of
 from ._reader import StateReader
 from ._schemas import Checker, accept_release, checker_of, read_schemas, write_schemas

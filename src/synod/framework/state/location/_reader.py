@@ -13,10 +13,11 @@ from collections.abc import AsyncIterator
 from synod.base import SessionExpired
 from synod.client import Unavailable
 from synod.client._internal import check_served, silence_of
-from synod.framework.state import EMPTY, UNCHANGED, unsaved
+from synod.framework.state import UNCHANGED, unsaved
 from synod.framework.state.cell import REQUEST_S, CellStore
+from synod.framework.state.models import EMPTY
 
-from ._location import LocatedStore
+from ._located_store import LocatedStore
 
 
 class StateReader:

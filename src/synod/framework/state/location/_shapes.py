@@ -18,7 +18,8 @@ from collections.abc import AsyncGenerator, Collection
 from synod.base import NodeExists, NoNode, UserError
 from synod.client import Cell
 from synod.formats.state import KeyTypes, Layout, decode_shapes, encode_shapes, pattern_of
-from synod.framework.state import EMPTY, Store
+from synod.framework.state.commit import Store
+from synod.framework.state.models import EMPTY
 
 from ._reader import StateReader
 

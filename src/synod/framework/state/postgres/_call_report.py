@@ -25,7 +25,7 @@ from synod.formats.state import (
     StoredCall,
     describe_call,
 )
-from synod.framework.state import read_functions
+from synod.framework.state.commit import read_functions
 
 from ._postgres_calls import PostgresCalls
 from ._postgres_tables import PostgresRows

@@ -8,7 +8,8 @@ from typing import Final
 from synod.base import STATE_BUCKETS, NotApplied, UserError
 from synod.client import Unavailable
 from synod.formats.state import StoredCall
-from synod.framework.state import NEVER_MS, unsaved
+from synod.framework.state import unsaved
+from synod.framework.state.commit import NEVER_MS
 
 from ._postgres_pool import Database
 

@@ -15,7 +15,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from synod.base import BadVersion, NotApplied
-from synod.framework.state import UNCHANGED, Row, guard_of
+from synod.framework.state import UNCHANGED
+from synod.framework.state.bulk import Row
+from synod.framework.state.commit import guard_of
 
 from ._postgres_commits import CONFLICTS
 from ._postgres_guards import HAS_GUARDS, rows_of

@@ -24,10 +24,9 @@ from typing import Final
 
 from synod.base import NotApplied, UserError
 from synod.client import Unavailable
-from synod.framework.state import (
-    EMPTY,
+from synod.framework.state import Conflict
+from synod.framework.state.commit import (
     Backend,
-    Conflict,
     QueriesChanged,
     ReadGuards,
     Search,
@@ -39,6 +38,7 @@ from synod.framework.state import (
     prepare_proofs,
     voided_proofs,
 )
+from synod.framework.state.models import EMPTY
 
 from ._postgres_checks import CREATE_FUNCTIONS, HAS_FUNCTIONS, arguments_of
 from ._postgres_guards import Version

@@ -12,12 +12,9 @@ from typing import Any, Final
 from synod.base import NotApplied, SynodError, UserError
 from synod.client import Unavailable
 from synod.formats.state import Layout
-from synod.framework.state import (
-    EMPTY,
-    KEYS,
-    UNCHANGED,
-    unsaved,
-)
+from synod.framework.state import UNCHANGED, unsaved
+from synod.framework.state.bulk import KEYS
+from synod.framework.state.models import EMPTY
 
 from ._postgres_calls import PostgresCalls
 from ._postgres_durability import Durability

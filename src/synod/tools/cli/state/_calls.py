@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from synod.base import printable, shortened
 from synod.formats.state import CALL_OVERDUE_MS, CallFields, FunctionRecord, StoredCall, arguments_text, shown_call
-from synod.framework.state import read_functions
 from synod.framework.state.admin import StateAdmin, all_calls, drop_call, retry_call
+from synod.framework.state.commit import read_functions
 from synod.tools.cli._text import format_table
 from synod.tools.common import format_duration
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from synod.base import UserError, printable, shortened
 from synod.formats.state import pattern_of
 from synod.framework.service._internal import CHANGE_CURE, RENAME_CURE, Model, models_of
-from synod.framework.state import KEYS
+from synod.framework.state.bulk import KEYS
 from synod.framework.state.location import accept_release, checker_of, read_schemas
 from synod.tools.cli._output import print_error
 

@@ -20,8 +20,8 @@ from synod.tools.cli._output import print_error, print_json
 
 if TYPE_CHECKING:
     from synod.client import Cell
-    from synod.framework.state import Progress
     from synod.framework.state.admin import StateAdmin
+    from synod.framework.state.bulk import Progress
     from synod.framework.state.postgres import Database
 
 T = TypeVar("T")
@@ -238,7 +238,7 @@ def state(
         if is_wrong:
             raise UserError(f"{mistake}. Nothing was changed.")
 
-    from synod.framework.state import Progress
+    from synod.framework.state.bulk import Progress
     from synod.tools.cli._connect import with_cell
     from synod.tools.cli.state import _moments, _records, _restore
 

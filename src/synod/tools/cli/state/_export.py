@@ -11,8 +11,8 @@ from typing import Final
 
 from synod.base import SynodError, counted
 from synod.formats.state import StoredCall
-from synod.framework.state import KEYS, Row, Rows
 from synod.framework.state.admin import StateAdmin, all_calls, line_of, line_of_call
+from synod.framework.state.bulk import KEYS, Row, Rows
 from synod.tools.cli._output import print_error
 
 from ._snapshot import NoSnapshot, Snapshot, WithAdmin, check_unchanged, locate_complete

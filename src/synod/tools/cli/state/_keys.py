@@ -7,8 +7,8 @@ from urllib.parse import unquote
 from synod.base import NoNode, UserError, counted
 from synod.framework.service._internal import recorded_spellings
 from synod.framework.service.routes import Spelling, spell_key
-from synod.framework.state import Row
 from synod.framework.state.admin import StateAdmin
+from synod.framework.state.bulk import Row
 from synod.tools.cli._output import print_error
 
 

@@ -20,7 +20,7 @@ from uuid import UUID
 
 from synod.formats.state import ModelSchema
 from synod.framework.conversion import DETAILS_SUFFIX
-from synod.framework.state.views import respell
+from synod.framework.state.queries import respell
 
 _WARNINGS_MAX: Final = 10
 

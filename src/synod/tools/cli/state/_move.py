@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import partial
 
 from synod.base import SynodError, UserError, counted
-from synod.framework.state import CALLS, KEYS, Rows
 from synod.framework.state.admin import StateAdmin
+from synod.framework.state.bulk import CALLS, KEYS, Rows
 from synod.tools.cli._output import print_error
 
 

@@ -7,8 +7,8 @@ from typing import Any
 
 from synod.base import counted, printable
 from synod.client import Cell
-from synod.framework.state import KEYS, KINDS
 from synod.framework.state.admin import StateAdmin, state_names
+from synod.framework.state.bulk import KEYS, KINDS
 from synod.tools.cli._output import print_error
 from synod.tools.cli._text import format_table
 

@@ -20,9 +20,10 @@ import click
 
 from synod.base import BadVersion, UserError, printable
 from synod.formats.state import digest_of
-from synod.framework.state import EMPTY, UNCHANGED, decode
+from synod.framework.state import UNCHANGED
 from synod.framework.state.admin import KeyChange, StateAdmin, change_keys, parse_state
 from synod.framework.state.location import pattern_of
+from synod.framework.state.models import EMPTY, decode
 from synod.system.files import MIB, read_file, read_stream
 from synod.tools.cli._operator_name import operator_name
 from synod.tools.cli._output import print_error

@@ -17,8 +17,10 @@ from synod.base import BadVersion, NoNode, SynodError, UserError, counted
 from synod.formats.state import digest_of
 from synod.framework.service._internal import recorded_spellings
 from synod.framework.service.routes import spell_key
-from synod.framework.state import EMPTY, KEYS, UNCHANGED, Progress, Row
+from synod.framework.state import UNCHANGED
 from synod.framework.state.admin import KeyChange, StateAdmin
+from synod.framework.state.bulk import KEYS, Progress, Row
+from synod.framework.state.models import EMPTY
 from synod.tools.backup import backup_at, name_of
 from synod.tools.cli._backup import backups_of
 from synod.tools.cli._output import print_error

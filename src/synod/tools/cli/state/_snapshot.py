@@ -24,9 +24,10 @@ from synod.base import STATE_PATH, NoNode, SynodError, UserError, printable
 from synod.client import split_chroot
 from synod.core.tree import live_znodes
 from synod.formats.state import CELL, Layout, Location, Schemas, StateValue, StoredCall, decode_shapes
-from synod.framework.state import EMPTY, Progress, Row
 from synod.framework.state.admin import StateAdmin
+from synod.framework.state.bulk import Progress, Row
 from synod.framework.state.location import read_schemas
+from synod.framework.state.models import EMPTY
 from synod.framework.state.postgres import PostgresRows
 from synod.tools.backup import name_of, open_backup
 from synod.tools.cli._backup import FIND_S, backups_of

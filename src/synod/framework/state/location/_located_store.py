@@ -41,19 +41,9 @@ from synod.base import (
 from synod.client import Cell, State, Unavailable
 from synod.client._internal import barrier
 from synod.formats.state import CELL, HAS_CALLS, POSTGRESQL, Layout, Location, RequestId
-from synod.framework.state import (
-    UNCHANGED,
-    CallTable,
-    Committer,
-    Delivery,
-    Holder,
-    Lifetimes,
-    Loan,
-    Narrowing,
-    StoredEntry,
-    unsaved,
-)
+from synod.framework.state import UNCHANGED, unsaved
 from synod.framework.state.cell import REQUEST_S, WITH_TABLES, CellCommits, CellStore, Member
+from synod.framework.state.commit import CallTable, Committer, Delivery, Holder, Lifetimes, Loan, Narrowing, StoredEntry
 from synod.framework.state.postgres import CallReport, PostgresCommits, PostgresRows, PostgresStore
 from synod.wire import ACL, OPEN_ACL, Check, Create, Delete, SetData
 

@@ -16,9 +16,9 @@ from itertools import accumulate
 from typing import Final
 
 from synod.framework.conversion import BYTES_KEY
-from synod.framework.state import to_text
+from synod.framework.state.models import to_text
 from synod.framework.state.postgres import INDEX_PREFIX, IS_LIVE, as_text, literal
-from synod.framework.state.views import _spellings
+from synod.framework.state.queries import _spellings
 
 from ._columns import NESTED, NONE, NUMBER, NUMBER_CHARS_MAX, TEXT_MAX, Column
 from ._limits import DIGITS_MAX

@@ -13,10 +13,10 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
 from synod.formats.state import StoredCall
+from synod.framework.state.models import EMPTY, decode, to_text
 
-from ._encoding import decode, to_text
-from ._queries import QueryChecks, Search
-from ._store import EMPTY, Holder, Identity, Loan, Slot
+from ._proofs import QueryChecks, Search
+from ._store import Holder, Identity, Loan, Slot
 
 GUARDS: Final = 1024
 """The numbers of the guards are stored, so this must never change. Tables that share a guard only delay each other."""

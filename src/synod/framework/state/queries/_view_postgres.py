@@ -22,7 +22,7 @@ from urllib.parse import unquote
 
 from synod.base import SynodError, UserError
 from synod.client import Unavailable
-from synod.framework.state import Statement, Store
+from synod.framework.state.commit import Statement, Store
 from synod.framework.state.location import LocatedStore, StateReader
 from synod.framework.state.postgres import CREATE_TABLE, RENEWAL_S, PostgresStore, RejectedStatement, build, renew
 

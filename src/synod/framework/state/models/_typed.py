@@ -22,10 +22,10 @@ from typing import Any, TypeVar, cast
 
 from synod.base import UserError
 from synod.framework.conversion import Mismatch, Record, checked_dump, dump, is_model, load
+from synod.framework.state import unsaved
 
 from ._defaults import Defaults, fields_of, warn_of_renames
 from ._encoding import STATE_BYTES_MAX, check_size, encode_and_copy
-from ._errors import unsaved
 from ._unknown_fields import stored_names, with_unknown_fields
 from ._warnings import warn_once
 

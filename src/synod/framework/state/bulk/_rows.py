@@ -6,8 +6,7 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Final, Literal, NamedTuple, Protocol
 
 from synod.formats.state import Usage
-
-from ._calls import CallTable
+from synod.framework.state.commit import CallTable
 
 Kind = Literal["keys", "responses", "calls"]
 KEYS: Final = "keys"

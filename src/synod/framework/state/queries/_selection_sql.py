@@ -13,7 +13,7 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 from synod.base import SynodError, UserError
-from synod.framework.state import Proof
+from synod.framework.state.commit import Proof
 from synod.framework.state.postgres import as_text
 
 from ._columns import NONE

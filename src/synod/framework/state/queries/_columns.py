@@ -20,7 +20,7 @@ from typing import Any, Final, Literal, NamedTuple, get_args, get_origin
 from uuid import UUID
 
 from synod.framework.conversion import ClassField, alternatives, dump
-from synod.framework.state import to_text
+from synod.framework.state.models import to_text
 
 from ._spellings import Base64, respell, respell_text
 

@@ -11,8 +11,7 @@ from typing import Any
 from synod.framework.conversion import NativeCodec, native_codec
 
 from ._assignments import Assignments
-from ._encoding import STATE_BYTES_MAX, decode, to_text
-from ._store import EMPTY
+from ._encoding import EMPTY, STATE_BYTES_MAX, decode, to_text
 
 
 class NativeView:

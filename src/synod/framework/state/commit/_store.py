@@ -14,9 +14,6 @@ from ._calls import CallTable, Delivery
 if TYPE_CHECKING:
     from ._entry import StoredEntry
 
-EMPTY: Final = b"{}"
-"""The state of a key that is not stored. Saving it deletes the key."""
-
 RESPONSE_KEPT_S: Final = 600.0
 """How long the response to a request with an `Idempotency-Key` is kept. A later retry is applied again."""
 

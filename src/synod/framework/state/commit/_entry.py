@@ -18,11 +18,12 @@ from typing import Final
 from synod.base import NotApplied
 from synod.formats.state import StoredCall
 from synod.framework.shards import is_creation_key
+from synod.framework.state import conflict_of, unsaved
+from synod.framework.state.models import EMPTY
 
 from ._committer import Collision, Commit, Committer, Crowded, FenceLost
-from ._errors import conflict_of, unsaved
 from ._plan import Seen
-from ._store import EMPTY, Borrowed, Holder, Loan, Slot
+from ._store import Borrowed, Holder, Loan, Slot
 
 _CROWDED_MAX: Final = 8
 

@@ -40,10 +40,10 @@ from typing import Final
 from synod.base import LockLost, NotApplied, OutcomeUnknown, SynodError, UserError, state_znode_name
 from synod.client import Unavailable
 from synod.formats.state import StoredCall
+from synod.framework.state import Conflict, unsaved
 
-from ._errors import Conflict, unsaved
 from ._plan import Backend, Fence, Plan, Seen, guard_of, is_same_state
-from ._queries import QueriesChanged, Search
+from ._proofs import QueriesChanged, Search
 from ._store import Holder, Slot
 
 COMMIT_BYTES_MAX: Final = 900_000

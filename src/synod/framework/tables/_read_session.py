@@ -6,8 +6,10 @@ import asyncio
 from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import UserError
-from synod.framework.state import EMPTY, decode, is_same_state, unsaved
-from synod.framework.state.views import Selection, count, select
+from synod.framework.state import unsaved
+from synod.framework.state.commit import is_same_state
+from synod.framework.state.models import EMPTY, decode
+from synod.framework.state.queries import Selection, count, select
 
 from ._schema import Schema
 

@@ -12,8 +12,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
 from synod.base import NotApplied
-
-from ._errors import Conflict
+from synod.framework.state import Conflict
 
 Versions = dict[int, object]
 ReadGuards = Callable[[Collection[int]], Awaitable[Versions]]

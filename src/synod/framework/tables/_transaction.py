@@ -25,24 +25,15 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from synod.base import NotApplied, OutcomeUnknown, UserError
 from synod.client import Unavailable, rng_here
 from synod.formats.state import StoredCall
-from synod.framework.state import (
-    CALL_BYTES_MAX,
-    EMPTY,
-    PAGE_ROWS,
-    Collision,
-    Commit,
-    Conflict,
-    Crowded,
-    KeyState,
-    Seen,
-    decode,
-    is_same_state,
-    unsaved,
-)
-from synod.framework.state.views import Selection
+from synod.framework.state import Conflict, unsaved
+from synod.framework.state.bulk import PAGE_ROWS
+from synod.framework.state.commit import CALL_BYTES_MAX, Collision, Commit, Crowded, Seen, is_same_state
+from synod.framework.state.keyed import KeyState
+from synod.framework.state.models import EMPTY, decode
+from synod.framework.state.queries import Selection
 
 from ._contention import Contention
-from ._reading import RECORDS_PER_TURN, Reading
+from ._read_session import RECORDS_PER_TURN, Reading
 from ._record import Record, RecordMark
 from ._schema import Schema
 from ._search import TableSearch

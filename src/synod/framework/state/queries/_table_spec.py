@@ -20,7 +20,7 @@ from synod.framework.conversion import (
     stored_bytes,
     stored_fields,
 )
-from synod.framework.state import decode
+from synod.framework.state.models import decode
 
 from ._columns import NONE, Column, bases_of, column_of, column_value, plain_column
 from ._spellings import respell, respell_text

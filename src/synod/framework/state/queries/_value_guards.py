@@ -14,7 +14,8 @@ from typing import Any, Final, NamedTuple
 
 import xxhash
 
-from synod.framework.state import EMPTY, GUARDS, VALUE_GUARDS, Search, decode, guard_of
+from synod.framework.state.commit import GUARDS, VALUE_GUARDS, Search, guard_of
+from synod.framework.state.models import EMPTY, decode
 from synod.system.version import __version__
 
 from ._columns import column_value

@@ -13,8 +13,10 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from synod.base import UserError
 from synod.framework.conversion import ClassField, dump, encoded_text, field_value, stored_fields
-from synod.framework.state import BadQuery, Proof, check_model
+from synod.framework.state import BadQuery
+from synod.framework.state.commit import Proof
 from synod.framework.state.location import pattern_of
+from synod.framework.state.models import check_model
 
 from ._columns import NONE, Column, column_of, column_value
 from ._limits import Limit, Limits, limit_of

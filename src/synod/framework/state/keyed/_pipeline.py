@@ -19,12 +19,8 @@ from typing import Any, Final
 from synod.base import LockLost, NotApplied, QuotaExceeded, SynodError
 from synod.formats.state import StoredCall
 from synod.framework.shards import QueueEntry, Run
-
-from ._calls import CallSender, Delivery
-from ._committer import Collision
-from ._entry import StoredEntry
-from ._errors import unsaved
-from ._store import Identity, Slot, Store
+from synod.framework.state import unsaved
+from synod.framework.state.commit import CallSender, Collision, Delivery, Identity, Slot, Store, StoredEntry
 
 LOOKUPS_MAX: Final = 64
 """Maximum number of records that are looked up together."""

@@ -7,8 +7,10 @@ import math
 from typing import Any, Final
 
 from synod.base import UserError
+from synod.framework.state import unsaved
 
-from ._errors import unsaved
+EMPTY: Final = b"{}"
+"""The state of a key that is not stored. Saving it deletes the key."""
 
 STATE_BYTES_MAX: Final = 65_536
 """Maximum size of one encoded state. Every write sends all of it, and 60 KB cost almost three times as much as a counter."""

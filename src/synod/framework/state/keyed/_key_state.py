@@ -10,13 +10,9 @@ from typing import Any, Final, TypeVar, cast, overload
 from synod.base import OutcomeUnknown, SynodError, UserError
 from synod.formats.state import StoredCall
 from synod.framework.shards import Run, is_creation_key, run_if_any
-
-from ._calls import CALL_BYTES_MAX, CALLS_MAX, CallSender
-from ._encoding import decode, encode_and_copy, to_text
-from ._errors import unsaved
-from ._native_view import NativeView
-from ._store import EMPTY, Entry
-from ._typed import ModelView, check_model
+from synod.framework.state import unsaved
+from synod.framework.state.commit import CALL_BYTES_MAX, CALLS_MAX, CallSender, Entry
+from synod.framework.state.models import EMPTY, ModelView, NativeView, check_model, decode, encode_and_copy, to_text
 
 T = TypeVar("T")
 

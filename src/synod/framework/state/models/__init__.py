@@ -1,0 +1,38 @@
+"""A stored JSON object as a model or a dataclass.
+
+subject                                   module
+----------------------------------------  ---------------------------
+which values are valid, and their bytes   `_encoding`
+loading a model, and saving its changes   `_typed`, `_unknown_fields`
+a model's fields that are not stored yet  `_defaults`, `_assignments`
+the fast path for pydantic models         `_native_view`
+warnings about a class                    `_warnings`
+"""
+
+from __future__ import annotations
+
+from ._assignments import listen_to_assignments, watch_assignments
+from ._defaults import possible_renames
+from ._encoding import EMPTY, STATE_BYTES_MAX, check_size, decode, encode, encode_and_copy, to_text
+from ._native_view import NativeView
+from ._typed import ModelView, StateMismatch, as_model, check_model
+from ._unknown_fields import origins
+
+__all__ = [
+    "EMPTY",
+    "STATE_BYTES_MAX",
+    "ModelView",
+    "NativeView",
+    "StateMismatch",
+    "as_model",
+    "check_model",
+    "check_size",
+    "decode",
+    "encode",
+    "encode_and_copy",
+    "listen_to_assignments",
+    "origins",
+    "possible_renames",
+    "to_text",
+    "watch_assignments",
+]
