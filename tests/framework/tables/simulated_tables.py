@@ -514,10 +514,10 @@ class Hall:
         async def spy_read(backend, keys, **options):
             found = await read(backend, keys, **options)
             for key, new in zip(keys, found, strict=True):
-                self.seen["expired sessions"] += members.setdefault(backend, new.terms.member) != new.terms.member
-                members[backend] = new.terms.member
+                self.seen["expired sessions"] += members.setdefault(backend, new.version.member) != new.version.member
+                members[backend] = new.version.member
                 if (old := refused.get(backend, {}).get(key)) and EMPTY.encode() not in (old.state, new.state):
-                    is_recreated = old.terms.version == new.terms.version and old.state != new.state
+                    is_recreated = old.version.number == new.version.number and old.state != new.state
                     self.seen["keys recreated at the same version"] += is_recreated and bool(options)
             return found
 

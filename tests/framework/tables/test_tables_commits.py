@@ -11,7 +11,7 @@ import synod
 from framework.state.postgres.postgres_world import HUNDRED, ONE, TWO, opened, proxy
 from framework.state.state_databases import server, url
 from synod.framework.state import Conflict
-from synod.framework.state.commit import Plan, Proof, Seen, guard_of
+from synod.framework.state.commit import Plan, Proof, Versioned, guard_of
 from synod.framework.state.location import Locator, StateOptions, open_store
 from synod.framework.state.models import EMPTY
 
@@ -30,7 +30,7 @@ async def plan_for(backend, key, state, guards=()):
     searches = [SimpleNamespace(guard=guard, proof=Proof(guard, may_expire=False)) for guard in guards]
     for search in searches:
         search.proof.versions = await backend.guards([search.guard])
-    return Plan({key: seen}, {key: Seen(state)}, searches, [], [], [], set())
+    return Plan({key: seen}, {key: Versioned(state)}, searches, [], [], [], set())
 
 
 async def state_of(backend, key):

@@ -257,7 +257,11 @@ class KeyedFunction(Generic[P, R]):
         savepoint = None if self.keyed.busy == "share" else current_savepoint(self._caller.name)
         if savepoint is not None and (result := await self._join(savepoint, path, arguments)) is not None:
             return self.codec.decode_result(json.loads(result))  # type: ignore[no-any-return]
-        if (catalog := self._caller.catalog) is not None and (work := catalog.work()) and not work.other_changes:
+        if (
+            (catalog := self._caller.catalog) is not None
+            and (transaction := catalog.transaction())
+            and not transaction.other_changes
+        ):
             raise UserError(
                 f"{self.name} was not called, because it would commit separately, and once for each attempt of the "
                 "calling function with @app.transaction. Use a table there, or send the function."
@@ -277,20 +281,18 @@ class KeyedFunction(Generic[P, R]):
 
     async def _join(self, savepoint: Savepoint, path: str, arguments: dict[str, Any]) -> bytes | None:
         """Run the function here, as a part of the caller's transaction. Return None if that has committed."""
-        transaction = savepoint.transaction
+        attempt = savepoint.attempt
         try:
-            found = transaction.table.find("POST", path, "")
+            found = attempt.table.find("POST", path, "")
         except KeyTooLong:
-            transaction.refuse(KeyTooLong(self._too_long()))
+            attempt.refuse(KeyTooLong(self._too_long()))
         if found is None or not found[1]:
-            transaction.refuse(
-                BadKeyArgument(f"{self.name} was not called: its arguments do not fit {self.keyed.key}.")
-            )
+            attempt.refuse(BadKeyArgument(f"{self.name} was not called: its arguments do not fit {self.keyed.key}."))
 
         async def run() -> bytes:
             return self.codec.encode_result(await self.run(arguments))
 
-        return await on_loop(transaction.loop, savepoint.call(self.name, found[1], self.keyed, run))
+        return await on_loop(attempt.loop, savepoint.call(self.name, found[1], self.keyed, run))
 
     def send(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Store a call with the current write, and run it once that write has been saved. Do not await this method.
@@ -347,8 +349,8 @@ class KeyedFunction(Generic[P, R]):
         if is_creation_key(self.keyed.key or ""):  # a task's key is made up, and operators see only its real arguments
             del arguments[self._names[0]]
         catalog, to = self._caller.catalog, path.removeprefix(FUNCTIONS_PREFIX)
-        if catalog is not None and (work := catalog.work()) is not None:
-            work.send(seconds, to, arguments)
+        if catalog is not None and (transaction := catalog.transaction()) is not None:
+            transaction.send(seconds, to, arguments)
         else:
             send_call(self._caller.name, seconds, to, arguments)
 
@@ -404,7 +406,7 @@ class KeyedFunction(Generic[P, R]):
             return argument_in_path(text, parameter=parameter, function=self.name)
         except BadKeyArgument as error:
             if (savepoint := current_savepoint(self._caller.name)) is not None:
-                savepoint.transaction.refuse(error)
+                savepoint.attempt.refuse(error)
             raise
 
     def _too_long(self) -> str:

@@ -564,14 +564,14 @@ class Service:
         canonical = self._canonical(key)
         await self._confirm_own_key(canonical.__eq__)
         savepoint = current_savepoint(self.name) if hold else None
-        joined = None if savepoint is None else await on_loop(savepoint.transaction.loop, savepoint.read(canonical))
+        joined = None if savepoint is None else await on_loop(savepoint.attempt.loop, savepoint.read(canonical))
         if joined is None:
             self._state_of_warning.check(canonical.__eq__)
         encoded = await on_loop(loop, store.read(canonical)) if joined is None else joined
         state: dict[str, Any] = json.loads(encoded)
         value = state if model is None else as_model(canonical, state, model)
         if savepoint is not None and joined is not None:
-            savepoint.transaction.note_copy(canonical, value)
+            savepoint.attempt.note_copy(canonical, value)
         return value
 
     @overload

@@ -152,7 +152,7 @@ def as_transaction(catalog: Catalog, function: Callable[..., Any]) -> Callable[.
 @contextlib.contextmanager
 def _counted(catalog: Catalog, name: str) -> Iterator[None]:
     """Count a separate commit as an effect of the calling request, which must then neither restart nor deny it."""
-    is_separate, run = catalog.work() is None, run_if_any()
+    is_separate, run = catalog.transaction() is None, run_if_any()
     effects = Effects.current() if is_separate else Effects()
     calls = run.calls if run is not None and is_separate else []
     calls.append(name)
@@ -169,7 +169,7 @@ def as_task(catalog: Catalog, function: Callable[..., Any]) -> Callable[..., Any
     """Wrap a function so that no transaction calls it directly."""
 
     def check() -> None:
-        if catalog.work() is not None:
+        if catalog.transaction() is not None:
             name = function.__name__
             raise UserError(f"the task {name} was not called, because a transaction may run twice. Use {name}.send().")
 

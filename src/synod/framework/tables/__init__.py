@@ -6,7 +6,7 @@
     a table's declaration, and the keys of its records       `_schema`, `_ids`
     the tables of a service, and where the calling code is   `_catalog`
     what the transactions of one process share               `_engine`
-    one attempt of a transaction                             `_work`, `_record`
+    one attempt of a transaction                             `_transaction`, `_record`
     its queries, and unique values                           `_search`, `_unique`
     functions that are transactions, also in one another     `_functions`
     the commit of a write that holds a key                   `_entry`
@@ -19,7 +19,7 @@
     progress on popular keys. Safety does not depend on it   `_turns`, `_contention`
 
 `state._committer` has the commit, and the argument that transactions are serializable. Records are ordinary state. This package
-knows nothing of HTTP: `Service` decides which requests are transactions. Start with `Table.get`, then `Work.commit`.
+knows nothing of HTTP: `Service` decides which requests are transactions. Start with `Table.get`, then `Transaction.commit`.
 """
 
 from __future__ import annotations
@@ -29,36 +29,36 @@ from ._catalog import Catalog
 from ._contention import Contention
 from ._duplicates import report_duplicates
 from ._edits import commit_edit, edited_record
-from ._engine import Engine, Writer
-from ._entry import CheckedEntry, CheckedStore
+from ._engine import CommitContext, Engine
+from ._entry import RequestTransaction, RequestTransactions
 from ._functions import forced_restarts, run_transaction, run_transaction_blocking
 from ._lifetime_changes import report_lifetimes
-from ._read_session import Reading
+from ._read_session import ReadSession
 from ._schema import Fields, Schema
 from ._sent_records import watching_sent_call
 from ._table import RecordPage, Table
 from ._test_clock import fixture_lifetimes
-from ._transaction import ENDINGS, Level, Restart, Work
+from ._transaction import ENDINGS, Nesting, Restart, Transaction
 from ._unique import Taken
 
 __all__ = [
     "ENDINGS",
     "BlockingTable",
     "Catalog",
-    "CheckedEntry",
-    "CheckedStore",
+    "CommitContext",
     "Contention",
     "Engine",
     "Fields",
-    "Level",
-    "Reading",
+    "Nesting",
+    "ReadSession",
     "RecordPage",
+    "RequestTransaction",
+    "RequestTransactions",
     "Restart",
     "Schema",
     "Table",
     "Taken",
-    "Work",
-    "Writer",
+    "Transaction",
     "commit_edit",
     "edited_record",
     "fixture_lifetimes",

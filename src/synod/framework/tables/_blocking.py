@@ -11,7 +11,7 @@ from typing import Any, Generic, TypeVar
 from synod.framework._loops import refuse_event_loop, wait_on
 
 from ._catalog import Catalog
-from ._read_session import Reading
+from ._read_session import ReadSession
 from ._table import OrderBy, RecordPage, Table
 
 T = TypeVar("T")
@@ -55,7 +55,7 @@ class BlockingTable(Generic[T]):
         args = tuple(map(_unwrapped, args))
         if (session := self._catalog.session()) is not None:
             return wait_on(session.engine.loop, method(*args, **kwargs))
-        with self._catalog.engine_in_thread() as engine, self._catalog.entered(Reading(engine)):
+        with self._catalog.engine_in_thread() as engine, self._catalog.entered(ReadSession(engine)):
             return wait_on(engine.loop, method(*args, **kwargs))
 
     def get(self, /, *id: object) -> T | None:  # noqa: A002 -- the field's term

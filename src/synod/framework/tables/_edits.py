@@ -7,13 +7,13 @@ from typing import Any
 
 from synod.base import UserError
 from synod.framework.conversion import DETAILS_SUFFIX, dump, load
-from synod.framework.state.commit import Commit, Seen
+from synod.framework.state.commit import Commit, Versioned
 from synod.framework.state.models import EMPTY, check_size, decode, encode, origins
 
 from ._engine import Engine
 from ._record import Record
 from ._schema import Schema
-from ._transaction import Work
+from ._transaction import Transaction
 from ._unique import Taken, stored_claims
 
 
@@ -26,7 +26,7 @@ def edited_record(schema: Schema, key: str, data: dict[str, Any]) -> bytes:
     if completed := schema.load_completed(key, encode(key, filled)):
         check_size(key, len(completed[0]))
         return completed[0]
-    record = Record(schema, key, Seen(EMPTY))
+    record = Record(schema, key, Versioned(EMPTY))
     record.put(load(filled, schema.model))
     saved, form = decode(state := record.change() or EMPTY), dump(record.value)
     objects, has_others = {id(part): raw for part, raw in origins(form, saved)}, False
@@ -39,15 +39,15 @@ def edited_record(schema: Schema, key: str, data: dict[str, Any]) -> bytes:
 
 
 async def commit_edit(engine: Engine, commit: Commit, *, is_check: bool) -> dict[str, str]:
-    """Make one attempt, as `Work.commit` does. With `is_check`, only return the unique values that the keys would take."""
-    work = Work(engine, await engine.writer())
+    """Make one attempt, as `Transaction.commit` does. With `is_check`, only return the unique values that the keys would take."""
+    transaction = Transaction(engine, await engine.context())
     try:
-        await (work.check_unique(commit.reads, commit.writes) if is_check else work.commit(commit))
+        await (transaction.check_unique(commit.reads, commit.writes) if is_check else transaction.commit(commit))
     except Taken as error:
         raise UserError(f"the {' and '.join(error.fields)} must be unique. {error.__notes__[0]}") from None
     finally:
-        work.close()
-        work.contention.close()
+        transaction.close()
+        transaction.contention.close()
     claims = {}
     for key, new in commit.writes.items() if is_check else ():
         if (schema := engine.catalog.schema_of(key)) is not None:

@@ -1,4 +1,4 @@
-"""The store of a service with tables. A write that holds a key saves through the commit of its `Work`, like any transaction."""
+"""The store of a service with tables. A write that holds a key saves through the commit of its `Transaction`, like any transaction."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from synod.framework.shards import Run, is_creation_key
 from synod.framework.state.commit import Borrowed, Collision, Commit, Delivery, Loan, StoredEntry
 from synod.framework.state.keyed import KeyState
 
-from ._engine import Engine, Writer
+from ._engine import CommitContext, Engine
 from ._test_clock import fixture_lifetimes
-from ._transaction import Work
+from ._transaction import Transaction
 
 
-class CheckedEntry:
-    """An `Entry` whose save also commits the records of `work`."""
+class RequestTransaction:
+    """An `Entry` whose save also commits the records of `transaction`."""
 
-    def __init__(self, work: Work, entry: StoredEntry) -> None:
-        self.work, self._entry, self.state, self.response = work, entry, entry.state, entry.response
+    def __init__(self, transaction: Transaction, entry: StoredEntry) -> None:
+        self.transaction, self._entry, self.state, self.response = transaction, entry, entry.state, entry.response
 
     def share(self, state: KeyState) -> None:
         """Let a table use the request's own state as the record of its key."""
-        if self._entry.seen is not None:
-            self.work.own = self._entry.seen, state
+        if self._entry.versioned is not None:
+            self.transaction.own = self._entry.versioned, state
 
     async def save(
         self, state: bytes | None, response: bytes | None, calls: Sequence[StoredCall] = (), *, borrowed: Borrowed = ()
@@ -31,26 +31,26 @@ class CheckedEntry:
         """Commit the write's own key, the borrowed keys and the records."""
         if response is None:
             await self._check_slot()
-        await self.work.commit(commit := self._commit_of(state, response, calls, borrowed))
+        await self.transaction.commit(commit := self._commit_of(state, response, calls, borrowed))
         self._entry.note_saved(commit)
-        if self.work.own is not None:
-            self.share(self.work.own[1])
+        if self.transaction.own is not None:
+            self.share(self.transaction.own[1])
 
     async def validate(self, loans: Sequence[Loan]) -> None:
         """Check what an attempt has read before it was rejected, or has failed."""
-        self.work.discard()
+        self.transaction.discard()
         await self._check_slot()
         commit = self._commit_of(None, None, (), [(loan, None) for loan in loans])
         commit.delivered = ()
-        await self.work.reject(commit)
+        await self.transaction.reject(commit)
 
     def _commit_of(
         self, state: bytes | None, response: bytes | None, calls: Sequence[StoredCall], borrowed: Borrowed
     ) -> Commit:
         entry = self._entry
         commit = entry.commit_of(state, response, calls, borrowed)
-        if entry.seen is not None and self.work.is_used:
-            commit.reads[entry.key] = entry.seen
+        if entry.versioned is not None and self.transaction.is_used:
+            commit.reads[entry.key] = entry.versioned
         return commit
 
     async def _check_slot(self) -> None:
@@ -60,32 +60,32 @@ class CheckedEntry:
             raise Collision
 
 
-class CheckedStore:
+class RequestTransactions:
     """The `EntryLoader` of an instance whose state has tables."""
 
-    def __init__(self, engine: Engine, writer: Writer) -> None:
-        self._engine, self._writer, self._located = engine, writer, writer.located
+    def __init__(self, engine: Engine, context: CommitContext) -> None:
+        self._engine, self._context, self._located = engine, context, context.located
 
-    async def load(self, key: str, holder: Run, request: RequestId | None) -> CheckedEntry:
+    async def load(self, key: str, holder: Run, request: RequestId | None) -> RequestTransaction:
         """Begin a write. Without a key and an `Idempotency-Key`, there is nothing to read."""
         if fixture_lifetimes.ended:
             await fixture_lifetimes.delete_ended(self._engine)
         if not is_creation_key(key):
             return self._checked(await self._located.load(key, holder, request))
-        committer = self._writer.committer
+        committer = self._context.committer
         if self._located.member is None:
             await self._located.join()
         slot = None if request is None else (await committer.backend.look_up(key, [request]))[0]
         return self._checked(StoredEntry(committer, key, holder if holder.token else None, None, slot))
 
-    async def load_for_call(self, key: str, holder: Run, call: Delivery) -> CheckedEntry | None:
+    async def load_for_call(self, key: str, holder: Run, call: Delivery) -> RequestTransaction | None:
         """Begin a stored call, unless it is gone."""
         if fixture_lifetimes.ended:
             await fixture_lifetimes.delete_ended(self._engine)
         if (entry := await self._located.load_for_call(key, holder, call)) is None:
             return None
-        entry.seen = None if is_creation_key(key) else entry.seen
+        entry.versioned = None if is_creation_key(key) else entry.versioned
         return self._checked(entry)
 
-    def _checked(self, entry: StoredEntry) -> CheckedEntry:
-        return CheckedEntry(Work(self._engine, self._writer), entry)
+    def _checked(self, entry: StoredEntry) -> RequestTransaction:
+        return RequestTransaction(Transaction(self._engine, self._context), entry)

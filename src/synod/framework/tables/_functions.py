@@ -16,8 +16,8 @@ from ._arguments import Arguments
 from ._catalog import Catalog
 from ._contention import Contention
 from ._engine import Engine
-from ._read_session import Reading
-from ._transaction import ENDINGS, Level, Mark, Work
+from ._read_session import ReadSession
+from ._transaction import ENDINGS, Mark, Nesting, Transaction
 
 T = TypeVar("T")
 
@@ -30,40 +30,40 @@ forced_restarts: Final[set[object]] = set()
 class _Outermost:
     """The attempts of a function that no transaction has called. Its coroutines run on the engine's event loop."""
 
-    _work: Work | None = None
+    _transaction: Transaction | None = None
 
-    def __init__(self, engine: Engine, caller: Level | Reading | None, arguments: Arguments) -> None:
+    def __init__(self, engine: Engine, caller: Nesting | ReadSession | None, arguments: Arguments) -> None:
         self.loop, self._engine, self._caller, self._arguments = engine.loop, engine, caller, arguments
         self._contention: Contention | None = None
         self._must_restart = bool(forced_restarts)
 
-    async def begin(self) -> Level:
-        if isinstance(self._caller, Level):
-            await self._caller.work.committed()
-        writer = await self._engine.writer()
-        self._contention = self._contention or Contention(writer.popularity)
+    async def begin(self) -> Nesting:
+        if isinstance(self._caller, Nesting):
+            await self._caller.transaction.committed()
+        context = await self._engine.context()
+        self._contention = self._contention or Contention(context.popularity)
         await self._contention.before_attempt()
-        self._work = Work(self._engine, writer, self._contention)
-        return self._work.root
+        self._transaction = Transaction(self._engine, context, self._contention)
+        return self._transaction.root
 
     async def end(self, *, has_raised: bool) -> bool:
         """Return False if the function must run again. An exception may come from states that never existed together."""
-        work, reason = self._work, "conflict"
-        assert work is not None
+        transaction, reason = self._transaction, "conflict"
+        assert transaction is not None
         try:
-            await work.seal()
+            await transaction.seal()
             if self._restarts_for_test():
                 reason = "test"
             else:
-                await _commit(work, has_raised=has_raised)
-                work.close(
-                    is_committed=not has_raised, outer=self._caller if isinstance(self._caller, Reading) else None
+                await _commit(transaction, has_raised=has_raised)
+                transaction.close(
+                    is_committed=not has_raised, outer=self._caller if isinstance(self._caller, ReadSession) else None
                 )
                 return True
         except Collision as collision:
             if (obstacle := self._arguments.obstacle()) is not None:
                 raise obstacle from collision
-        work.close()
+        transaction.close()
         self._arguments.restore()
         measure("transaction.restarts", service=self._engine.catalog.service, reason=reason)
         return False
@@ -76,21 +76,21 @@ class _Outermost:
         return must_restart
 
     def close(self) -> None:
-        if self._work is not None:
-            self._work.close()
+        if self._transaction is not None:
+            self._transaction.close()
         if self._contention is not None:
             self._contention.close()
 
 
-async def _commit(work: Work, *, has_raised: bool) -> None:
+async def _commit(transaction: Transaction, *, has_raised: bool) -> None:
     if has_raised:
-        await work.reject()
+        await transaction.reject()
         return
     try:
-        await work.commit()
+        await transaction.commit()
     except Exception as error:
-        if work.may_rest_on_reads(error):
-            await work.reject()
+        if transaction.may_rest_on_reads(error):
+            await transaction.reject()
         raise
 
 
@@ -99,23 +99,28 @@ class _Joined:
 
     _mark: Mark | None = None
 
-    def __init__(self, caller: Level, name: str) -> None:
-        self.loop, self._caller, self._work, self._name = caller.work.engine.loop, caller, caller.work, name
-        self._level = Level(caller.work)
+    def __init__(self, caller: Nesting, name: str) -> None:
+        self.loop, self._caller, self._transaction, self._name = (
+            caller.transaction.engine.loop,
+            caller,
+            caller.transaction,
+            name,
+        )
+        self._level = Nesting(caller.transaction)
         self._has_lock = False
 
-    async def begin(self) -> Level:
+    async def begin(self) -> Nesting:
         self._has_lock = await self._caller.lock.acquire()
-        await self._work.yield_now_and_then()
-        self._work.engine.catalog.follow_assignments()
-        self._work.check_open()
-        self._work.is_joined = True
+        await self._transaction.yield_now_and_then()
+        self._transaction.engine.catalog.follow_assignments()
+        self._transaction.check_open()
+        self._transaction.is_joined = True
         self._caller.inner = self._level  # first, because a thread may assign a field during the mark
-        self._others, self._mark = self._other_changes(), self._work.mark()
+        self._others, self._mark = self._other_changes(), self._transaction.mark()
         return self._level
 
     def _other_changes(self) -> object:
-        return self._work.other_changes and self._work.other_changes()
+        return self._transaction.other_changes and self._transaction.other_changes()
 
     async def end(self, *, has_raised: bool) -> bool:
         async with self._level.lock:
@@ -125,20 +130,20 @@ class _Joined:
         return True
 
     def close(self) -> None:
-        mark, self._mark, work = self._mark, None, self._work
-        if mark is not None and work.is_open:
+        mark, self._mark, transaction = self._mark, None, self._transaction
+        if mark is not None and transaction.is_open:
             cause = (
                 f"{self._name} raised an exception, and its changes cannot be told from the others of its transaction"
             )
             advice = (
                 "Let the exception pass, or do not run it beside other code or with synod.state() or keyed functions."
             )
-            work.roll_back(mark)
-            failure, work.failure = work.failure, unsaved(UserError, cause, advice)
+            transaction.roll_back(mark)
+            failure, transaction.failure = transaction.failure, unsaved(UserError, cause, advice)
             with contextlib.suppress(UserError):  # an invalid state of a key leaves that failure in place
-                is_disturbed = self._level.is_disturbed or work.has_any_of(self._level.assigned_beside)
+                is_disturbed = self._level.is_disturbed or transaction.has_any_of(self._level.assigned_beside)
                 if not is_disturbed and self._other_changes() == self._others:
-                    work.failure = failure
+                    transaction.failure = failure
         if self._has_lock:
             self._has_lock, self._caller.inner = False, None
             self._caller.lock.release()
@@ -155,15 +160,15 @@ async def run_transaction(
     """Run an `async def` function, as often as needed. `arguments` are those that it gets in each attempt."""
     caller = catalog.current.get()
     attempts: _Joined | _Outermost
-    if isinstance(caller, Level) and caller.work.is_open:
+    if isinstance(caller, Nesting) and caller.transaction.is_open:
         attempts = _Joined(caller, name)
     else:
         attempts = _Outermost(engine or await catalog.engine(), caller, Arguments(name, arguments, catalog.schemas))
     try:
         while True:
-            level = await on_loop(attempts.loop, attempts.begin())
+            nesting = await on_loop(attempts.loop, attempts.begin())
             try:
-                with catalog.entered(level):
+                with catalog.entered(nesting):
                     result = await function()
             except ENDINGS:
                 if await on_loop(attempts.loop, attempts.end(has_raised=True)):
@@ -183,16 +188,16 @@ def run_transaction_blocking(
     caller = catalog.current.get()
     with contextlib.ExitStack() as stack:
         attempts: _Joined | _Outermost
-        if isinstance(caller, Level) and caller.work.is_open:
+        if isinstance(caller, Nesting) and caller.transaction.is_open:
             attempts = _Joined(caller, name)
         else:
             engine = stack.enter_context(catalog.engine_in_thread())
             attempts = _Outermost(engine, caller, Arguments(name, arguments, catalog.schemas))
         stack.callback(_close, attempts)
         while True:
-            level = wait_on(attempts.loop, attempts.begin())
+            nesting = wait_on(attempts.loop, attempts.begin())
             try:
-                with catalog.entered(level):
+                with catalog.entered(nesting):
                     result = function()
             except ENDINGS:
                 if wait_on(attempts.loop, attempts.end(has_raised=True)):

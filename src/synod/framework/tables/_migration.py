@@ -61,7 +61,7 @@ class Migration:
     def __init__(
         self, catalog: Catalog, schema: Schema, change: Change | None, batch: int, report: Report | None
     ) -> None:
-        if catalog.work() is not None:
+        if catalog.transaction() is not None:
             raise UserError(
                 "migrate makes its own transactions, so it cannot run in one. Nothing was changed. Call it in a script, "
                 "in a job or in a function with @app.task."
@@ -82,7 +82,7 @@ class Migration:
         """Return the number of changed records. The second pass finds those that were written behind the first."""
 
         async def open_store() -> LocatedStore:
-            return (await engine.writer()).located
+            return (await engine.context()).located
 
         store, spec = await on_loop(engine.loop, open_store()), self._schema.spec
         try:
@@ -142,28 +142,28 @@ class Migration:
         return done
 
     async def _convert_all(self, keys: list[str]) -> int:
-        work = self._catalog.work()
-        assert work is not None
-        records = await on_loop(work.engine.loop, work.records(self._schema, keys))
+        transaction = self._catalog.transaction()
+        assert transaction is not None
+        records = await on_loop(transaction.engine.loop, transaction.records(self._schema, keys))
         if self._change is None:
             for record in records:
                 record.rewrite_as_shown()
-            return len(work.changes())
+            return len(transaction.changes())
         for record in records:
             await self._convert(record, self._change)
-        changes, calls = work.changes(), len(work.calls)
+        changes, calls = transaction.changes(), len(transaction.calls)
         for record in records if changes or calls else ():
             try:
                 await self._convert(record, self._change)
             except Exception as error:
-                if error is work.refusal:
+                if error is transaction.refusal:
                     raise
                 raise UserError(
                     f"the function fails for its own result in {record.key}: {error!r}. {_REPEATABLE}"
                 ) from error
-            if len(work.calls) > calls:
+            if len(transaction.calls) > calls:
                 raise UserError(f"the function sends a call again for its own result in {record.key}. {_REPEATABLE}")
-        for key, state in work.changes().items():
+        for key, state in transaction.changes().items():
             if key not in changes or not is_same_state(state, changes[key]):
                 raise UserError(f"the function changes {key} again when it gets its own result. {_REPEATABLE}")
         return sum(key in changes for key in keys)

@@ -20,7 +20,7 @@ RECORDS_PER_TURN: Final = 500
 """How many records a query loads before it lets other requests run."""
 
 
-class Reading:
+class ReadSession:
     """The records that some code has read.
 
     Args:

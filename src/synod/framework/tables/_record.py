@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from synod.base import UserError
 from synod.framework.conversion import attribute_names, dump
 from synod.framework.state import unsaved
-from synod.framework.state.commit import Seen, is_same_state
+from synod.framework.state.commit import Versioned, is_same_state
 from synod.framework.state.keyed import KeyState
 from synod.framework.state.models import EMPTY, ModelView, StateMismatch, decode
 
@@ -48,7 +48,7 @@ class Record:
         shared: the request's own state, if this is its key. The record is then that state.
 
     Attributes:
-        seen: the state that the attempt has read, or has saved.
+        versioned: the state that the attempt has read, or has saved.
         is_checked: whether the commit checks the key even if it is unchanged. A query vouches for the records that it has found.
         value: the object, once it was loaded or given. None if the record was deleted.
     """
@@ -67,19 +67,19 @@ class Record:
         "is_checked",
         "key",
         "schema",
-        "seen",
         "value",
+        "versioned",
     )
 
-    def __init__(self, schema: Schema, key: str, seen: Seen, *, shared: KeyState | None = None) -> None:
-        self.schema, self.key, self.seen = schema, key, seen
+    def __init__(self, schema: Schema, key: str, versioned: Versioned, *, shared: KeyState | None = None) -> None:
+        self.schema, self.key, self.versioned = schema, key, versioned
         self.is_checked = False
         self.value: Any = None
-        self._base = seen.state  # with the ID, once the object is loaded
+        self._base = versioned.state  # with the ID, once the object is loaded
         self._unique: dict[str, tuple[object, Hashable]] = {}
         self._validated: dict[str, tuple[object, object]] = {}  # a field's form, and what validators make of it
         self._is_put = self._is_rewritten = False
-        self._exists, self._shared = seen.state != EMPTY, shared
+        self._exists, self._shared = versioned.state != EMPTY, shared
         self._view: ModelView | None = None
         self._as_loaded: tuple[RecordMark, Snapshot] | None = None  # only if it was loaded after a mark
         self._ids: list[object] | None = None  # only if `_base` is exact
@@ -91,7 +91,7 @@ class Record:
     @property
     def may_be_listed(self) -> bool:
         """Whether a view may have the key, although what the attempt has read is true."""
-        return self.seen.state != EMPTY or self.seen.terms is None
+        return self.versioned.state != EMPTY or self.versioned.version is None
 
     def get(self, *, is_marked: bool = False) -> Any:  # noqa: ANN401 -- an object of the model
         """Return the object, or None. `is_marked` says that a rollback to an earlier moment may follow."""
@@ -215,15 +215,15 @@ class Record:
 
     def showed(self, claim: Claim) -> bool:
         """Return whether the record had a unique value when it was loaded, even if it was stored in another spelling."""
-        if self._is_rewritten or self.seen.state == EMPTY:
+        if self._is_rewritten or self.versioned.state == EMPTY:
             return False
         try:
-            return claim in claims_of(self.schema, _forms_of(self.schema.load(self.key, self.seen.state)))
+            return claim in claims_of(self.schema, _forms_of(self.schema.load(self.key, self.versioned.state)))
         except UserError:
             return False
 
-    def note_saved(self, seen: Seen) -> None:
-        self.seen, self._base, self._is_put = seen, seen.state, False
+    def note_saved(self, versioned: Versioned) -> None:
+        self.versioned, self._base, self._is_put = versioned, versioned.state, False
         if self._view is not None or self._shared is not None:
             self._ids = None
 

@@ -18,10 +18,10 @@ from synod.framework.state.queries import Selection
 from ._catalog import Catalog
 from ._engine import Engine
 from ._migration import Migration
-from ._read_session import Reading
+from ._read_session import ReadSession
 from ._schema import Schema
 from ._test_clock import fixture_lifetimes
-from ._transaction import Work
+from ._transaction import Transaction
 from ._unique import Taken
 
 if TYPE_CHECKING:
@@ -97,22 +97,22 @@ class Table(Generic[T]):
 
         return BlockingTable(self, self._catalog)
 
-    async def _run(self, operation: Callable[[Work | Reading], Coroutine[Any, Any, R]]) -> R:
-        session = self._catalog.session() or Reading(await self._catalog.engine())
-        if isinstance(session, Work):
+    async def _run(self, operation: Callable[[Transaction | ReadSession], Coroutine[Any, Any, R]]) -> R:
+        session = self._catalog.session() or ReadSession(await self._catalog.engine())
+        if isinstance(session, Transaction):
             session.is_joined = True
         try:
             if fixture_lifetimes.ended:
                 await on_loop(session.engine.loop, fixture_lifetimes.delete_ended(session.engine))
-            work, loop = operation(session), session.engine.loop
-            return await (work if loop is get_running_loop() else on_loop(loop, work))
+            transaction, loop = operation(session), session.engine.loop
+            return await (transaction if loop is get_running_loop() else on_loop(loop, transaction))
         except NotApplied as error:
-            if isinstance(session, Work) and not isinstance(error, Taken | BadQuery):
+            if isinstance(session, Transaction) and not isinstance(error, Taken | BadQuery):
                 session.refusal = error
             raise
 
-    def _work(self, session: Work | Reading) -> Work:
-        if isinstance(session, Work):
+    def _transaction(self, session: Transaction | ReadSession) -> Transaction:
+        if isinstance(session, Transaction):
             return session
         raise unsaved(
             UserError,
@@ -132,7 +132,7 @@ class Table(Generic[T]):
             The record, or None if it is absent or no record can have such an ID.
         """
 
-        async def get(session: Work | Reading) -> T | None:
+        async def get(session: Transaction | ReadSession) -> T | None:
             for key in _keys_of(self._schema, id):
                 if (record := await session.get(self._schema, key)) is not None:
                     return cast("T", record)
@@ -176,9 +176,9 @@ class Table(Generic[T]):
         return await self._put(record, is_new=False)
 
     async def _put(self, record: T, *, is_new: bool) -> T:
-        async def put(session: Work | Reading) -> T:
-            await self._work(session).put(self._schema, self._schema.key_for_new(record), record, is_new=is_new)
-            self._catalog.work()  # a function may have begun in another task meanwhile, whose rollback would undo this
+        async def put(session: Transaction | ReadSession) -> T:
+            await self._transaction(session).put(self._schema, self._schema.key_for_new(record), record, is_new=is_new)
+            self._catalog.transaction()  # a function may have begun in another task meanwhile, whose rollback would undo this
             return record
 
         return await self._run(put)
@@ -194,15 +194,15 @@ class Table(Generic[T]):
             Whether the record existed.
         """
 
-        async def delete(session: Work | Reading) -> bool:
-            work, schema = self._work(session), self._schema
+        async def delete(session: Transaction | ReadSession) -> bool:
+            transaction, schema = self._transaction(session), self._schema
             is_record = len(record_or_id) == 1 and isinstance(record_or_id[0], schema.model)
             existed, keys = False, _keys_of(schema, schema.id_of(record_or_id[0]) if is_record else record_or_id)
-            if is_record and (loaded_from := work.other_key_of(schema, record_or_id[0])) is not None:
+            if is_record and (loaded_from := transaction.other_key_of(schema, record_or_id[0])) is not None:
                 keys = [loaded_from]
             for key in keys:
-                existed = existed or await work.delete(schema, key)
-            self._catalog.work()  # as in `_put`
+                existed = existed or await transaction.delete(schema, key)
+            self._catalog.transaction()  # as in `_put`
             return existed
 
         return await self._run(delete)
@@ -224,7 +224,7 @@ class Table(Generic[T]):
             UserError: There are more than 10,000 such records. Use `Table.page`.
         """
 
-        async def find(session: Work | Reading) -> list[T]:
+        async def find(session: Transaction | ReadSession) -> list[T]:
             kept = FIND_MAX if limit is None else _checked(limit, FIND_MAX)
             selection = Selection(self._schema.spec, filters, order_by, from_caller=True)
             records, rest = await session.select(self._schema, selection, kept + (limit is None), kept)
@@ -256,7 +256,7 @@ class Table(Generic[T]):
             BadQuery: A value, the order, the limit or the cursor is invalid.
         """
 
-        async def page(session: Work | Reading) -> RecordPage[T]:
+        async def page(session: Transaction | ReadSession) -> RecordPage[T]:
             kept = _checked(limit, PAGE_MAX)
             selection = Selection(self._schema.spec, filters, order_by, after, from_caller=True)
             return RecordPage(*await session.select(self._schema, selection, kept + 1, kept))
@@ -293,7 +293,7 @@ class Table(Generic[T]):
             BadQuery: A value is invalid.
         """
 
-        async def count(session: Work | Reading) -> int:
+        async def count(session: Transaction | ReadSession) -> int:
             return await session.count(self._schema, Selection(self._schema.spec, filters, from_caller=True))
 
         return await self._run(count)
@@ -347,7 +347,7 @@ class Table(Generic[T]):
         return await migration.run(await self._run(_engine_of))
 
 
-async def _engine_of(session: Work | Reading) -> Engine:
+async def _engine_of(session: Transaction | ReadSession) -> Engine:
     return session.engine
 
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from synod.client import SystemClock
-from synod.framework.state.commit import Collision, Commit, Seen, is_same_state
+from synod.framework.state.commit import Collision, Commit, Versioned, is_same_state
 from synod.framework.state.models import EMPTY
 
 if TYPE_CHECKING:
@@ -35,12 +35,12 @@ class FixtureLifetimes:
         self.ended: dict[tuple[str, str], bytes] = {}
         self._living: dict[tuple[str, str], tuple[float, bytes]] = {}
 
-    def note_written(self, catalog: Catalog, writes: Mapping[str, Seen]) -> None:
+    def note_written(self, catalog: Catalog, writes: Mapping[str, Versioned]) -> None:
         """Restart the lifetimes of a commit's records."""
-        for key, seen in writes.items():
+        for key, versioned in writes.items():
             if (schema := catalog.schema_of(key)) is not None and schema.ttl_s:
                 self.ended.pop((catalog.service, key), None)
-                self._living[catalog.service, key] = SystemClock().wall_ms() + schema.ttl_s * 1000, seen.state
+                self._living[catalog.service, key] = SystemClock().wall_ms() + schema.ttl_s * 1000, versioned.state
 
     def note_moved(self) -> None:
         """End the lifetimes that the clock has passed. Any thread may do that."""
@@ -54,12 +54,12 @@ class FixtureLifetimes:
         """Delete a service's records whose lifetimes have ended, unless another process has changed them."""
         service = engine.catalog.service
         while keys := [*itertools.islice((key for one, key in self.ended.copy() if one == service), _DELETIONS_MAX)]:
-            committer = (await engine.writer()).committer
+            committer = (await engine.context()).committer
             await committer.drain()
             stored = zip(keys, await committer.backend.read(keys, is_current=True), strict=True)
             due = {key: one for key, one in stored if is_same_state(one.state, self.ended.get((service, key), EMPTY))}
             with contextlib.suppress(Collision):
-                await committer.submit(Commit(due, {key: Seen(EMPTY) for key in due}))
+                await committer.submit(Commit(due, {key: Versioned(EMPTY) for key in due}))
                 for key in keys:
                     self.ended.pop((service, key), None)
 

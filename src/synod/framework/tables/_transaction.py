@@ -1,4 +1,4 @@
-"""One attempt of a transaction: its records, its queries and its calls. Start with `Work.commit`.
+"""One attempt of a transaction: its records, its queries and its calls. Start with `Transaction.commit`.
 
     phase    begins when                            code that runs now
     -------  -------------------------------------  ----------------------------------------------------------------
@@ -11,8 +11,8 @@ A `save` in an open attempt ends one transaction and begins another, which check
 must run on the engine's event loop.
 
 Reads take no locks, so until its commit an attempt may see records that never existed together. Two rules keep that harmless.
-An attempt that ends in any other way than by a successful commit passes `Work.reject`, which checks its reads. An attempt that
-may never end, because it keeps reading the same records, is checked on its way by `Work._note_repeat`.
+An attempt that ends in any other way than by a successful commit passes `Transaction.reject`, which checks its reads. An attempt that
+may never end, because it keeps reading the same records, is checked on its way by `Transaction._note_repeat`.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from synod.client import Unavailable, rng_here
 from synod.formats.state import StoredCall
 from synod.framework.state import Conflict, unsaved
 from synod.framework.state.bulk import PAGE_ROWS
-from synod.framework.state.commit import CALL_BYTES_MAX, Collision, Commit, Crowded, Seen, is_same_state
+from synod.framework.state.commit import CALL_BYTES_MAX, Collision, Commit, TableContended, Versioned, is_same_state
 from synod.framework.state.keyed import KeyState
 from synod.framework.state.models import EMPTY, decode
 from synod.framework.state.queries import Selection
 
 from ._contention import Contention
-from ._read_session import RECORDS_PER_TURN, Reading
+from ._read_session import RECORDS_PER_TURN, ReadSession
 from ._record import Record, RecordMark
 from ._schema import Schema
 from ._search import TableSearch
@@ -44,7 +44,7 @@ from ._unique import Claim, claims_of, stored_claims, taken, warn_of_duplicate
 if TYPE_CHECKING:
     from synod.framework._must_await import UnawaitedCall
 
-    from ._engine import Engine, Writer
+    from ._engine import CommitContext, Engine
 
 _HOLDERS_MAX: Final = 1000
 """How many records that already share a unique value are considered."""
@@ -70,25 +70,25 @@ ENDINGS: Final = (Exception, Restart, BaseExceptionGroup)
 """What a handler can raise because of its reads, unlike a cancellation or a signal. A task group wraps a `Restart`."""
 
 
-class Level:
+class Nesting:
     """The handler, or one function that has joined its transaction. `lock` runs the functions that it calls one at a time."""
 
-    __slots__ = ("assigned_beside", "inner", "is_disturbed", "lock", "work")
+    __slots__ = ("assigned_beside", "inner", "is_disturbed", "lock", "transaction")
 
-    def __init__(self, work: Work) -> None:
-        self.work, self.lock = work, asyncio.Lock()
-        self.inner: Level | None = None
+    def __init__(self, transaction: Transaction) -> None:
+        self.transaction, self.lock = transaction, asyncio.Lock()
+        self.inner: Nesting | None = None
         self.is_disturbed = False
         """Whether a caller has used a table while this function ran, so that their changes cannot be told apart."""
         self.assigned_beside: list[object] = []
         """The objects that a caller has assigned to while this function ran, in another task or thread."""
 
-    def enter(self) -> Work:
+    def enter(self) -> Transaction:
         """Return the transaction for an operation of this level."""
         inner = self.inner
         while inner is not None:
             inner.is_disturbed, inner = True, inner.inner
-        return self.work
+        return self.transaction
 
     def note_assignment(self, target: object) -> None:
         """Note that the code of this level has assigned a field."""
@@ -99,14 +99,14 @@ class Level:
 
 
 class Mark(NamedTuple):
-    """What `Work.roll_back` returns to."""
+    """What `Transaction.roll_back` returns to."""
 
     contents: Snapshot
     records: dict[str, RecordMark]
     calls: int
 
 
-class Work:
+class Transaction:
     """One attempt. Always `close` it.
 
     Attributes:
@@ -121,7 +121,7 @@ class Work:
     is_committed: bool | None = None
     refusal: NotApplied | None = None
     failure: NotApplied | None = None
-    own: tuple[Seen, KeyState] | None = None
+    own: tuple[Versioned, KeyState] | None = None
     other_changes: Callable[[], object] | None = None
     has_written = False
     has_submitted = False
@@ -134,11 +134,11 @@ class Work:
     _joined_calls, _repeats, _check_at = 0, 0, _UNCHECKED_REPEATS
     _ended: asyncio.Event | None = None
 
-    def __init__(self, engine: Engine, writer: Writer, contention: Contention | None = None) -> None:
-        self.engine, self.writer, self._committer = engine, writer, writer.committer
-        self.contention = contention or Contention(writer.popularity)
-        self.root = Level(self)
-        writer.attempts += 1
+    def __init__(self, engine: Engine, context: CommitContext, contention: Contention | None = None) -> None:
+        self.engine, self.context, self._committer = engine, context, context.committer
+        self.contention = contention or Contention(context.popularity)
+        self.root = Nesting(self)
+        context.attempts += 1
         self.calls: list[StoredCall] = []
         self.expected: list[UnawaitedCall] = []
         self._records: dict[str, Record] = {}
@@ -183,8 +183,8 @@ class Work:
         if self._collision is not None:
             raise Restart
 
-    def _checked_reads(self) -> dict[str, Seen]:
-        return {key: record.seen for key, record in self._records.items() if record.is_checked}
+    def _checked_reads(self) -> dict[str, Versioned]:
+        return {key: record.versioned for key, record in self._records.items() if record.is_checked}
 
     async def records(self, schema: Schema, keys: Sequence[str]) -> list[Record]:
         """Begin the attempt by reading keys together, without loading their objects."""
@@ -192,8 +192,8 @@ class Work:
             await self.contention.before_read(key)
         for start in range(0, len(keys), PAGE_ROWS):
             page = keys[start : start + PAGE_ROWS]
-            for key, seen in zip(page, await self._committer.backend.read(page), strict=True):
-                record = self._records[key] = Record(schema, key, self._committer.pending.get(key, seen))
+            for key, versioned in zip(page, await self._committer.backend.read(page), strict=True):
+                record = self._records[key] = Record(schema, key, self._committer.pending.get(key, versioned))
                 record.is_checked = True
         return [self._records[key] for key in keys]
 
@@ -204,7 +204,7 @@ class Work:
     async def put(self, schema: Schema, key: str, value: object, *, is_new: bool) -> None:
         """Add or replace a record, or raise `Taken` and change nothing."""
         record = await (self._record_to_add(schema, key, value) if is_new else self._record(schema, key))
-        claims = self._new_claims(schema, key, record.seen.state, record.forms_of(value))
+        claims = self._new_claims(schema, key, record.versioned.state, record.forms_of(value))
         if not (is_new and record.exists):
             for claim, filters in claims.items():
                 await self._search_holders(schema, claim, filters)
@@ -232,7 +232,7 @@ class Work:
             return presumed
         if not schema.unique:
             return await self._record(schema, key)
-        claims = claims_of(schema, Record(schema, key, Seen(EMPTY)).forms_of(value))
+        claims = claims_of(schema, Record(schema, key, Versioned(EMPTY)).forms_of(value))
         searches = [self._search_holders(schema, *claim) for claim in claims.items()]
         await asyncio.gather(self._record(schema, key), *searches)  # in one round trip
         self.check_open()
@@ -256,7 +256,9 @@ class Work:
 
     def send(self, delay_s: float, to: str, arguments: dict[str, Any]) -> None:
         """Add a call to the commit. Any thread may do that."""
-        call = self.writer.sender.new_call(str(rng_here().random()), delay_s, to, arguments)  # any instance may find it
+        call = self.context.sender.new_call(
+            str(rng_here().random()), delay_s, to, arguments
+        )  # any instance may find it
         if len(call.value) > CALL_BYTES_MAX:
             raise UserError(
                 f"the arguments of a call may have {CALL_BYTES_MAX:,} bytes, and those of {to.partition('/')[0]} have "
@@ -284,7 +286,7 @@ class Work:
         # A key with a lifetime can come and go again before the commit, which then finds it absent as expected.
         without = {record.key for record in self._known(schema) if schema.ttl_s or record.may_be_listed}
         while True:
-            search = TableSearch(self.writer.views, schema, selection, limit=limit, without=without)
+            search = TableSearch(self.context.views, schema, selection, limit=limit, without=without)
             await self._committer.backend.queries.run(search)
             if search.proof.value_guards and self.contention.is_in_turn:  # their latest change was probably this turn's
                 search.proof.is_recent = True
@@ -298,7 +300,7 @@ class Work:
         await self._note_repeat(_REPEATS_PER_QUERY)
         search = await self._search(schema, selection, limit)
         own = self._matching(schema, selection)
-        found = [Record(schema, key, Seen(state)) for key, state in search.rows]
+        found = [Record(schema, key, Versioned(state)) for key, state in search.rows]
         if own:
             found = sorted([*own, *found], key=lambda record: selection.position(record.key, record.forms()))
         records, values = [self._records.setdefault(record.key, record) for record in found[:kept]], []
@@ -333,15 +335,15 @@ class Work:
         """Make every record that has a unique value a record of this attempt."""
         if (schema, claim) not in self._claimed:
             for key, state in (await self._search(schema, Selection(schema.spec, filters), _HOLDERS_MAX)).rows:
-                self._records.setdefault(key, Record(schema, key, Seen(state)))
+                self._records.setdefault(key, Record(schema, key, Versioned(state)))
             self._claimed.add((schema, claim))
 
-    async def check_unique(self, reads: Mapping[str, Seen], writes: Mapping[str, Seen]) -> None:
+    async def check_unique(self, reads: Mapping[str, Versioned], writes: Mapping[str, Versioned]) -> None:
         """Raise `Taken` if the new states would repeat a unique value. Two records may swap theirs."""
         claims: dict[Schema, dict[Claim, tuple[str, dict[str, object]]]] = {}
         kept: dict[Schema, dict[str, dict[Claim, dict[str, object]]]] = {}
-        for key, seen in writes.items():
-            if (state := seen.state) != EMPTY and (schema := self.engine.catalog.schema_of(key)) and schema.unique:
+        for key, versioned in writes.items():
+            if (state := versioned.state) != EMPTY and (schema := self.engine.catalog.schema_of(key)) and schema.unique:
                 new = self._new_claims(schema, key, reads[key].state, schema.spec.forms(key, decode(state)))
                 for claim, filters in new.items():
                     if claims.setdefault(schema, {}).setdefault(claim, (key, filters))[0] != key:
@@ -355,7 +357,7 @@ class Work:
             if unsearched := [claim for claim in wanted if (schema, claim) not in self._claimed]:
                 await asyncio.gather(*(self._search_holders(schema, claim, wanted[claim][1]) for claim in unsearched))
             for record in self._known(schema):
-                state = writes.get(record.key, record.seen).state
+                state = writes.get(record.key, record.versioned).state
                 for claim in stored_claims(schema, record.key, state):
                     if claim in wanted and wanted[claim][0] != record.key:
                         self._refuse_duplicate(schema, claim, holder=record.key, taker=wanted[claim][0])
@@ -371,7 +373,7 @@ class Work:
         await asyncio.gather(
             *(self._search_holders(schema, *one) for claims in kept.values() for one in claims.items())
         )
-        known = {one.key: stored_claims(schema, one.key, one.seen.state) for one in self._known(schema)}
+        known = {one.key: stored_claims(schema, one.key, one.versioned.state) for one in self._known(schema)}
         holders = Counter(claim for claims in (known | kept).values() for claim in claims)
         if shared := [key for key, claims in kept.items() if any(holders[claim] > 1 for claim in claims)]:
             for key, now in zip(shared, await self._committer.backend.read(shared, is_current=True), strict=True):
@@ -453,7 +455,7 @@ class Work:
     async def reject(self, commit: Commit | None = None) -> None:
         """Save nothing, and return only if the rejection or the error that ends the attempt rests on a state that has existed.
 
-        `commit` has what the request has read apart from tables. It raises the errors of `Work.commit`.
+        `commit` has what the request has read apart from tables. It raises the errors of `Transaction.commit`.
         """
         self.discard()
         await self.commit(commit)
@@ -475,18 +477,18 @@ class Work:
         self._check_one_use(commit, changes)
         reads, writes = commit.reads, commit.writes
         for key, state in changes.items():
-            reads.setdefault(key, self._records[key].seen)
+            reads.setdefault(key, self._records[key].versioned)
             if (
                 key not in writes or writes[key].state != state
             ):  # the request's own state lacks what validators make of it
-                writes[key] = Seen(state)
+                writes[key] = Versioned(state)
         await self._check_awaited()
         await self.check_unique(reads, writes)
-        for key, seen in self._checked_reads().items():
-            reads.setdefault(key, seen)
+        for key, versioned in self._checked_reads().items():
+            reads.setdefault(key, versioned)
         commit.searches, commit.calls = [*self._searches], [*commit.calls, *sent]
         if sent:
-            await self.writer.sender.prepare()
+            await self.context.sender.prepare()
         if commit.calls and not commit.delivered:
             await self._committer.backend.admit(commit.calls)
         self.has_submitted = True
@@ -502,7 +504,7 @@ class Work:
                 record.note_saved(writes[key])
                 record.schema.spec.note_saved(key, writes[key].state)
         if sent:
-            await self.writer.note_sent(sent)
+            await self.context.note_sent(sent)
 
     async def _check_awaited(self) -> None:
         turns = 0
@@ -513,7 +515,7 @@ class Work:
 
     def _check_one_use(self, commit: Commit, changes: Mapping[str, bytes]) -> None:
         """A borrowed key has a state of its own in the transaction, which its table does not see."""
-        for key, seen in commit.reads.items():
+        for key, versioned in commit.reads.items():
             if self.own is not None and key == self.own[1].key:
                 continue
             record, schema = self._records.get(key), self.engine.catalog.schema_of(key)
@@ -521,7 +523,7 @@ class Work:
             if is_used and (key in commit.writes or key in changes):
                 cause = f"{key} was used through its table, and also through a keyed function or state_of"
                 raise unsaved(UserError, cause, "Use only the table in one transaction.")
-            if record is not None and not is_same_state(seen.state, record.seen.state):
+            if record is not None and not is_same_state(versioned.state, record.versioned.state):
                 raise Collision(key)
 
     async def _submit(self, commit: Commit) -> None:
@@ -539,9 +541,9 @@ class Work:
                 if self._collision is not None:
                     raise self._collision
                 await contention.submit(committer, commit, attempt_s, may_restart=not self._has_saved)
-            except Crowded as crowded:  # a widened query needs its turn until the commit has passed
-                crowded.guards |= {search.guard for search in searches if contention.holds_table(search.guard)}
-                await contention.after_crowding(crowded, searches, self.engine.loop.time() - began)
+            except TableContended as contended:  # a widened query needs its turn until the commit has passed
+                contended.guards |= {search.guard for search in searches if contention.holds_table(search.guard)}
+                await contention.after_table_contention(contended, searches, self.engine.loop.time() - began)
             except Collision as collision:
                 contention.after_loss(collision, commit.reads, searches, attempt_s)
                 raise
@@ -549,12 +551,12 @@ class Work:
                 contention.close()
                 return
 
-    def close(self, *, is_committed: bool = False, outer: Reading | None = None) -> None:
+    def close(self, *, is_committed: bool = False, outer: ReadSession | None = None) -> None:
         """End the attempt, unless it has ended. `outer` is the read request that gets the records."""
         if self.is_committed is not None:
             return
         self.is_open, self.is_committed = False, is_committed
-        self.writer.attempts -= 1
+        self.context.attempts -= 1
         for record in self._records.values() if is_committed else ():
             if record.value is not None and not (self.own and record.key == self.own[1].key):
                 (self.engine.unsaved.add if outer is None else outer.keep)(record.schema, record.value)

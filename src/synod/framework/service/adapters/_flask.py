@@ -77,8 +77,8 @@ def _defer_callback(register: Any) -> Any:
             gate.hold_key()
         if (current := CURRENT.get()) is None:
             return register(self, func)
-        transaction = current.transaction if isinstance(current, Savepoint) else current
-        register(self, lambda: transaction.restart_reason or func())
+        attempt = current.attempt if isinstance(current, Savepoint) else current
+        register(self, lambda: attempt.restart_reason or func())
         return func
 
     return call_on_close

@@ -23,7 +23,7 @@ from synod.framework.conversion import Mismatch, load
 from synod.framework.service.routes import Keyed, Spelling, spell_key, stored_shape
 from synod.framework.service.transactions import Borrower, HeldKeys
 from synod.framework.state.admin import APPLY_S, EditTaker, distinct_warnings, parse_state, review_members
-from synod.framework.state.commit import Collision, Commit, Seen, StoredEntry
+from synod.framework.state.commit import Collision, Commit, StoredEntry, Versioned
 from synod.framework.state.location import LocatedStore
 from synod.framework.state.models import EMPTY, decode
 from synod.framework.state.queries import TableSpec, ViewSpec
@@ -125,7 +125,7 @@ class Editor:
                 found = await committer.backend.read([*edits], is_current=True) if edits else []
                 reads = dict(zip(edits, found, strict=True))
                 written = [key for key in edits if not states[key] == reads[key].state == EMPTY]
-                commit = Commit(reads, {key: Seen(states[key]) for key in written})
+                commit = Commit(reads, {key: Versioned(states[key]) for key in written})
             else:
                 borrowed = [(await held.use(key, Keyed(), may_restart=False), states[key]) for key in edits]
                 commit = StoredEntry(committer, "", None, None).commit_of(None, None, (), borrowed)

@@ -144,7 +144,7 @@ class LocalInstance:
         self._borrow = borrow
         self.is_atomic = state is not None and state.is_atomic
         self.has_transactions = self.is_atomic or catalog is not None
-        """Whether each write is a `Transaction`. Only with `is_atomic` do keyed functions join it."""
+        """Whether each write is a `KeyedAttempt`. Only with `is_atomic` do keyed functions join it."""
         self._version = version
         self._traffic = traffic or Traffic()
         self.contended = ContendedKeys(service)
@@ -421,7 +421,7 @@ class LocalInstance:
     def _meet_tables(self, store: LocatedStore, stateful: StatefulApp) -> None:
         """Let this release's transactions take turns with those of a release that has tables, and ignores owners."""
         catalog = Catalog.empty(self.service)
-        stateful.use_tables(self._open_tables(catalog, store, stateful.outbox).checked_store(), catalog)
+        stateful.use_tables(self._open_tables(catalog, store, stateful.outbox).request_transactions(), catalog)
 
     def _outbox(self, store: Store, *, is_pipelined: bool = False) -> Outbox:
         deliver, table = partial(self._deliver, self), self._key_table

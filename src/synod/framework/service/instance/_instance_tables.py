@@ -14,7 +14,14 @@ from synod.framework.shards import ContendedKeys
 from synod.framework.state.cell import CellStore
 from synod.framework.state.location import LocatedStore, recorded_shapes
 from synod.framework.state.queries import SqliteViews, Views
-from synod.framework.tables import Catalog, CheckedStore, Engine, Writer, report_duplicates, report_lifetimes
+from synod.framework.tables import (
+    Catalog,
+    CommitContext,
+    Engine,
+    RequestTransactions,
+    report_duplicates,
+    report_lifetimes,
+)
 
 from ._edge import EdgeLink
 
@@ -38,9 +45,9 @@ class InstanceTables:
         outbox: Outbox,
         contended: ContendedKeys,
     ) -> None:
-        self.engine = Engine(catalog, read, views, self._joined_writer)
+        self.engine = Engine(catalog, read, views, self._joined_context)
         self._located, self._outbox, self._contended = located, outbox, contended
-        self._writer: Writer | None = None
+        self._context: CommitContext | None = None
         self._is_prepared, self._joining = False, 0
         self._site: tuple[EdgeLink, Callable[[Cell], tuple[LocatedStore, Outbox]]] | None = None
         self._old_shapes: set[str] = set()
@@ -49,15 +56,15 @@ class InstanceTables:
     def commit_through(self, link: EdgeLink, store_on: Callable[[Cell], tuple[LocatedStore, Outbox]]) -> None:
         """Use the regular session of an edge site. `store_on` returns the store and the outbox for such a session."""
         self._site = link, store_on
-        link.is_in_use = lambda: self._joining > 0 or (self._writer is not None and self._writer.attempts > 0)
+        link.is_in_use = lambda: self._joining > 0 or (self._context is not None and self._context.attempts > 0)
 
-    async def _joined_writer(self) -> Writer:
+    async def _joined_context(self) -> CommitContext:
         if self._site is not None:
             link, store_on = self._site
             if (cell := await link.session_for_commits()) is not self._located.locator.cell:
-                if self._writer is not None:
-                    self._writer.close()
-                (self._located, self._outbox), self._writer = store_on(cell), None
+                if self._context is not None:
+                    self._context.close()
+                (self._located, self._outbox), self._context = store_on(cell), None
         self._joining += 1
         try:
             await self._located.join()
@@ -68,19 +75,19 @@ class InstanceTables:
             self._joining -= 1
         return self._writer_now()
 
-    def _writer_now(self) -> Writer:
-        if self._writer is None:
+    def _writer_now(self) -> CommitContext:
+        if self._context is None:
             catalog, outbox = self.engine.catalog, self._outbox
-            self._writer = Writer(
+            self._context = CommitContext(
                 catalog, self._located, outbox, lambda: outbox.is_running, self._views, self._contended
             )
-        return self._writer
+        return self._context
 
     def _views(self) -> Views:
         views = self.engine.views()
         return views.after(self._located.locator.cell) if self._site and isinstance(views, SqliteViews) else views
 
-    async def open_for_writes(self) -> CheckedStore:
+    async def open_for_writes(self) -> RequestTransactions:
         """Prepare an instance, and return what loads its writes. Raise `UserError` if the store cannot serve its tables."""
         store = self._located.store
         expiring = [schema.template for schema in self.engine.catalog.schemas if schema.ttl_s]
@@ -90,14 +97,14 @@ class InstanceTables:
                 "cell has them once all its members have connected and are upgraded: check `synod status`. Apache "
                 "ZooKeeper needs extendedTypesEnabled=true."
             )
-        writer = await self._joined_writer()
+        context = await self._joined_context()
         self._old_shapes = await recorded_shapes(self._located.locator.cell, self.engine.catalog.service)
-        writer.follow_calls(self._outbox.scan_soon)
-        return self.checked_store()
+        context.follow_calls(self._outbox.scan_soon)
+        return self.request_transactions()
 
-    def checked_store(self) -> CheckedStore:
+    def request_transactions(self) -> RequestTransactions:
         """Return what loads the writes of an instance."""
-        return CheckedStore(self.engine, self._writer_now())
+        return RequestTransactions(self.engine, self._writer_now())
 
     def note_started(self) -> None:
         """Start the checks that must not delay an instance."""
@@ -115,5 +122,5 @@ class InstanceTables:
         if self._checks is not None:
             self._checks.cancel()
         self.engine.unsaved.close()
-        if self._writer is not None:
-            self._writer.close()
+        if self._context is not None:
+            self._context.close()

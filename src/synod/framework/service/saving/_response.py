@@ -29,11 +29,11 @@ from synod.framework.service.retries import (
     record_of,
     without_response,
 )
-from synod.framework.service.transactions import Restart, Transaction
+from synod.framework.service.transactions import KeyedAttempt, Restart
 from synod.framework.shards import Run, run_if_any
 from synod.framework.state.keyed import KeyState
 from synod.framework.state.models import StateMismatch
-from synod.framework.tables import Taken, Work
+from synod.framework.tables import Taken, Transaction
 
 from ._decision import Decision, decide
 from ._errors import problem_of
@@ -65,7 +65,7 @@ class SavingResponse:
         fingerprint: of a request with an `Idempotency-Key`.
         calls: of such a request.
         pipelined: for a write in a pipeline.
-        transaction: for a write with `atomic=True`.
+        attempt: for a write with `atomic=True`.
     """
 
     __slots__ = (
@@ -76,6 +76,7 @@ class SavingResponse:
         "_send",
         "_silent_views",
         "app",
+        "attempt",
         "hides_changes",
         "is_aborted",
         "is_begun",
@@ -86,7 +87,6 @@ class SavingResponse:
         "run",
         "state",
         "status",
-        "transaction",
         "view_failure",
     )
 
@@ -99,13 +99,13 @@ class SavingResponse:
         fingerprint: Fingerprint | None = None,
         calls: CallIds | None = None,
         pipelined: PipelinedWrite | None = None,
-        transaction: Transaction | None = None,
+        attempt: KeyedAttempt | None = None,
     ) -> None:
         self.app = app
         self.state = state
         self.run = run
         self.pipelined = pipelined
-        self.transaction = transaction
+        self.attempt = attempt
         self.status = 0
         """Of the response. Once a response that hides an exception has begun, the status that the exception stands for."""
         self.view_failure: ViewFailure | None = None
@@ -140,7 +140,7 @@ class SavingResponse:
 
     @property
     def has_changes(self) -> bool:
-        return (self.transaction is not None and self.transaction.has_changes) or self.state.is_changed
+        return (self.attempt is not None and self.attempt.has_changes) or self.state.is_changed
 
     @property
     def has_written(self) -> bool:
@@ -160,7 +160,7 @@ class SavingResponse:
     def note_raised(self, error: BaseException, status: int | None, route: object, *, has_begun: bool) -> None:
         """Save nothing more, unless the view has raised a response such as a redirect. See `ViewFailure.of`."""
         is_response = status is not None and status < 400 and not has_begun
-        is_of_function = self.transaction is not None and self.transaction.has_function_raised(error)
+        is_of_function = self.attempt is not None and self.attempt.has_function_raised(error)
         if self.view_failure is None and (is_of_function or not is_response):
             self.view_failure = ViewFailure.of(error, status, route, has_begun=has_begun)
 
@@ -221,11 +221,11 @@ class SavingResponse:
         return self.run is not None
 
     async def _save_and_begin(self, held: list[Message], *, is_whole: bool) -> None:
-        transaction, status = self.transaction, self.status
+        attempt, status = self.attempt, self.status
         for route in [*self._silent_views.values()]:
             self.view_failure = self.view_failure or ViewFailure.overtaken(route)
-        if status < 400 and transaction is not None and self.view_failure is None:
-            await transaction.seal()
+        if status < 400 and attempt is not None and self.view_failure is None:
+            await attempt.seal()
         if status < 400 and (failure := self.view_failure) is not None:
             self.status, self.state.can_send, self.hides_changes = failure.status, False, self.has_changes
             if failure.has_begun and self.hides_changes:  # the view's own success would claim that they were saved
@@ -233,8 +233,8 @@ class SavingResponse:
                 return
         if status == 500:
             self.note_unhandled(sys.exception())
-        elif self.status >= 400 and transaction is not None and transaction.is_repeatable:
-            self.is_transaction_result = transaction.has_read or self.state.is_used
+        elif self.status >= 400 and attempt is not None and attempt.is_repeatable:
+            self.is_transaction_result = attempt.has_read or self.state.is_used
         if self.pipelined is not None and is_whole:
             self.pipelined.defer()
         match decision := decide(status, self, has_idempotency_key=self._fingerprint is not None):
@@ -257,20 +257,20 @@ class SavingResponse:
 
     async def _commit(self, whole: list[Message] | None, *, is_stored: bool) -> None:
         """Save the changes of a successful response. `whole` is None for a stream."""
-        transaction = self.transaction
+        attempt = self.attempt
         if self._calls and not self._calls.may_succeed():
             self.state.failure = OutcomeUnknown(UNDONE)  # the save raises it
         if not is_stored:
             self._fingerprint = None  # the end of a stream stores nothing either
         record = self._record_of(whole) if self._fingerprint else None
         try:
-            await self.state.save(record, is_forced=transaction is not None and transaction.must_commit)
+            await self.state.save(record, is_forced=attempt is not None and attempt.must_commit)
         except Taken as taken:
             await self._reject(taken)
             raise
         self.is_saved = whole is not None and self.run is not None
-        if transaction is not None:
-            transaction.close(is_committed=True)
+        if attempt is not None:
+            attempt.close(is_committed=True)
 
     async def _reject(self, taken: Taken) -> None:
         """Treat a unique value that is taken at the commit like a 409 of the handler, which synod's own response replaces."""
@@ -289,8 +289,10 @@ class SavingResponse:
 
     def note_unhandled(self, error: BaseException | None) -> None:
         """Keep an error of synod that the framework's 500 would hide. `error` is None if the framework has swallowed it."""
-        refusal, work = (None, None) if self.transaction is None else (self.transaction.refusal, self.transaction.work)
-        refusal = refusal if work is None else refusal or work.refusal
+        refusal, transaction = (
+            (None, None) if self.attempt is None else (self.attempt.refusal, self.attempt.transaction)
+        )
+        refusal = refusal if transaction is None else refusal or transaction.refusal
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
         if error is None:
@@ -310,19 +312,19 @@ class SavingResponse:
         Raises:
             Restart: the handler will run again.
         """
-        if (transaction := self.transaction) is None:
+        if (attempt := self.attempt) is None:
             return
         try:
-            if Work.may_rest_on_reads(self.state.failure):
+            if Transaction.may_rest_on_reads(self.state.failure):
                 with contextlib.suppress(SynodError):  # it is `state.failure` now
                     await self._roll_back(is_sealed=True)
         finally:
-            transaction.close()
+            attempt.close()
 
     async def _roll_back(self, *, is_sealed: bool = False) -> None:
-        if self.transaction is not None:
+        if self.attempt is not None:
             try:
-                await (self.transaction.roll_back() if is_sealed else self.transaction.reject())
+                await (self.attempt.roll_back() if is_sealed else self.attempt.reject())
             except SynodError as error:
                 if not isinstance(self.state.failure, OutcomeUnknown):
                     self.state.failure = error
@@ -369,10 +371,10 @@ class SavingResponse:
     async def _save_part(self) -> None:
         if self.pipelined is not None:
             await self.pipelined.confirm()
-        transaction = self.transaction
-        if transaction is not None and transaction.is_joined and transaction.is_sealed:
-            await transaction.committed()
-        await self.state.save(self._record_of(None), is_forced=transaction is not None and transaction.must_commit)
+        attempt = self.attempt
+        if attempt is not None and attempt.is_joined and attempt.is_sealed:
+            await attempt.committed()
+        await self.state.save(self._record_of(None), is_forced=attempt is not None and attempt.must_commit)
 
     def _record_of(self, whole: list[Message] | None) -> bytes | None:
         """Return what a save stores for a retry: the whole response, or at the first save that the request has begun."""

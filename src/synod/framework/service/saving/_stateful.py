@@ -28,12 +28,12 @@ from synod.framework.service.retries import (
 )
 from synod.framework.service.routes import KeyTable
 from synod.framework.service.tasks import Outbox
-from synod.framework.service.transactions import Transaction
+from synod.framework.service.transactions import KeyedAttempt
 from synod.framework.shards import Gate, KeyTurn, QueueEntry, Run, current_run
 from synod.framework.state.commit import Entry, Identity, Loan, Store, StoredEntry
 from synod.framework.state.keyed import KeyState, Pipelines, Stage
 from synod.framework.state.location import StateReader
-from synod.framework.tables import ENDINGS, Catalog, CheckedEntry, CheckedStore
+from synod.framework.tables import ENDINGS, Catalog, RequestTransaction, RequestTransactions
 
 from ._errors import problem_of
 from ._pipelined_write import PipelinedWrite
@@ -76,7 +76,7 @@ class StatefulApp:
         self._table = table
         self.store = store
         self.reader: Store | StateReader = store
-        self._loader: Store | CheckedStore = store
+        self._loader: Store | RequestTransactions = store
         self._catalog: Catalog | None = None
         self._service = service
         self.separate_commits = SeparateCommits(service)
@@ -89,11 +89,11 @@ class StatefulApp:
         self._hint = PipeliningHint(self._loop.time)
         self._call_write = self._call_pipelined if is_pipelined else self._call
 
-    def use_tables(self, store: CheckedStore, catalog: Catalog) -> None:
+    def use_tables(self, store: RequestTransactions, catalog: Catalog) -> None:
         """Save every write through the commit of tables."""
         self._loader, self._catalog, self._call_write = store, catalog, self._call_with_tables
 
-    async def write(self, write: Write, handler: Handler, send: Send, transaction: Transaction | None = None) -> None:
+    async def write(self, write: Write, handler: Handler, send: Send, attempt: KeyedAttempt | None = None) -> None:
         """Serve a request or a call that holds its key.
 
         Raises:
@@ -102,7 +102,7 @@ class StatefulApp:
         run, since = current_run(), None
         retry = None if run.idempotency_key is None else RetryRecord(self._loader, write, run, self._session_timeout_s)
         request = None if retry is None else retry.request
-        entry: StoredEntry | Stage | CheckedEntry | None
+        entry: StoredEntry | Stage | RequestTransaction | None
         try:
             if self._pipelines is not None:
                 entry = await self._pipelines.load(run, request)
@@ -110,21 +110,21 @@ class StatefulApp:
             else:
                 since = self._hint.start(len(run.turn.waiting)) if run.turn and run.turn.request else None
                 entry = await self._loader.load(run.key, run, request)
-            if retry is not None and await self._is_answered(write, retry, entry, send, transaction):
+            if retry is not None and await self._is_answered(write, retry, entry, send, attempt):
                 return
         except SynodError as error:  # an earlier attempt is not this attempt's concern: see `Forwarder.after_attempts`
             raise problem_of(self._service, error, is_applied=False) from None
         stage = entry if isinstance(entry, Stage) else None
-        if transaction is not None:
-            transaction.begin(run, entry, self.outbox)
-        timed = None if since is None else TimedEntry(transaction or entry, self._hint.now, since)
-        saver: Entry = timed or transaction or entry
-        state = KeyState(run.key, retry.with_reads(saver) if retry else saver, transaction or stage or self.outbox)
+        if attempt is not None:
+            attempt.begin(run, entry, self.outbox)
+        timed = None if since is None else TimedEntry(attempt or entry, self._hint.now, since)
+        saver: Entry = timed or attempt or entry
+        state = KeyState(run.key, retry.with_reads(saver) if retry else saver, attempt or stage or self.outbox)
         if write.kind == "call":
-            send = reporting_keys(send, run, state, is_atomic=transaction is not None and transaction.is_atomic)
+            send = reporting_keys(send, run, state, is_atomic=attempt is not None and attempt.is_atomic)
         pipelined = None if stage is None else PipelinedWrite(self._loop, stage, state)
         fingerprint, calls = (retry.fingerprint, retry.calls) if retry else (None, None)
-        response = SavingResponse(write.app, state, send, run, fingerprint, calls, pipelined, transaction)
+        response = SavingResponse(write.app, state, send, run, fingerprint, calls, pipelined, attempt)
         run.attach_saver(partial(response.save_now, self._loop))
         try:
             await self._call_write(handler, response)
@@ -132,14 +132,14 @@ class StatefulApp:
             self._end_write(write, run, response, timed)
 
     async def _is_answered(
-        self, write: Write, retry: RetryRecord, entry: Entry, send: Send, transaction: Transaction | None
+        self, write: Write, retry: RetryRecord, entry: Entry, send: Send, attempt: KeyedAttempt | None
     ) -> bool:
         """Respond to a retry that must not run. Unless this returns False, the write has left its pipeline."""
         is_new = False
         try:
             record = await retry.find(entry, self._table)
-            if record is None and transaction is not None and (write.is_internal or write.is_resent):
-                await self._guard_sent_writes(write, transaction)
+            if record is None and attempt is not None and (write.is_internal or write.is_resent):
+                await self._guard_sent_writes(write, attempt)
             is_new = record is None
         finally:
             if isinstance(entry, Stage) and not is_new:
@@ -148,21 +148,21 @@ class StatefulApp:
             await retry.replay(record, send)
         return not is_new
 
-    async def _guard_sent_writes(self, write: Write, transaction: Transaction) -> None:
+    async def _guard_sent_writes(self, write: Write, attempt: KeyedAttempt) -> None:
         """Prepare a transaction that synod may resend, or has resent."""
         run = current_run()
         sent = SentWrites(self._loader, write, run, self._session_timeout_s)
         await sent.check()
 
         async def guard() -> None:
-            if not transaction.is_sealed:  # otherwise its response is decided
+            if not attempt.is_sealed:  # otherwise its response is decided
                 await on_loop(self._loop, sent.mark())
 
         run.attach_write_guard(guard)
 
     def _end_write(self, write: Write, run: Run, response: SavingResponse, timed: TimedEntry | None) -> None:
         """Note that the application has returned, and warn about what it has left unsaved."""
-        state, is_joined = response.state, response.transaction is not None and response.transaction.is_joined
+        state, is_joined = response.state, response.attempt is not None and response.attempt.is_joined
         run.attach_saver(None)
         if run.write_guard is not None:
             run.attach_write_guard(None)
@@ -186,8 +186,8 @@ class StatefulApp:
             self._warn_of_hidden_failure(write, failure)
 
     def _check_commits(self, write: Write, run: Run, response: SavingResponse) -> None:
-        if (transaction := response.transaction) is None or not transaction.is_atomic:
-            has_records = transaction is not None and transaction.work is not None and transaction.work.has_written
+        if (attempt := response.attempt) is None or not attempt.is_atomic:
+            has_records = attempt is not None and attempt.transaction is not None and attempt.transaction.has_written
             keys = changed_keys(run, response.state) | ({"records of tables"} if has_records else set())
             self.separate_commits.check(write.method, write.path, {self._service: keys})
 
@@ -216,7 +216,7 @@ class StatefulApp:
                 write.path,
             )
 
-    async def deliver(self, write: Write, handler: Handler, send: Send, transaction: Transaction | None = None) -> None:
+    async def deliver(self, write: Write, handler: Handler, send: Send, attempt: KeyedAttempt | None = None) -> None:
         """Run a stored call, which holds its key, unless the call is gone.
 
         Raises:
@@ -224,7 +224,7 @@ class StatefulApp:
         """
         run, call = current_run(), write.delivery
         assert call is not None
-        entry: StoredEntry | Stage | CheckedEntry | None
+        entry: StoredEntry | Stage | RequestTransaction | None
         run.note_state_used()
         run.note_is_call()
         run.attach_saver(_refuse_partial_save)
@@ -240,11 +240,11 @@ class StatefulApp:
             await send({"type": BODY, "body": b""})
             return
         stage = entry if isinstance(entry, Stage) else None
-        if transaction is not None:
-            transaction.begin(run, entry, self.outbox, is_delivery=True)
-        state = KeyState(run.key, transaction or entry, transaction or stage or self.outbox, is_delivery=True)
+        if attempt is not None:
+            attempt.begin(run, entry, self.outbox, is_delivery=True)
+        state = KeyState(run.key, attempt or entry, attempt or stage or self.outbox, is_delivery=True)
         pipelined = None if stage is None else PipelinedWrite(self._loop, stage, state)
-        response = SavingResponse(None, state, send, run, None, CURRENT_CALLS.get(), pipelined, transaction)
+        response = SavingResponse(None, state, send, run, None, CURRENT_CALLS.get(), pipelined, attempt)
         try:
             await self._call_write(handler, response)
         finally:
@@ -310,8 +310,8 @@ class StatefulApp:
     async def _call_with_tables(self, handler: Handler, response: SavingResponse) -> None:
         """Call the application in the transaction of a write. A task has none."""
         assert self._catalog is not None
-        work = None if response.transaction is None else response.transaction.work
-        before = self._catalog.current.set(None if work is None else work.root)
+        transaction = None if response.attempt is None else response.attempt.transaction
+        before = self._catalog.current.set(None if transaction is None else transaction.root)
         try:
             await self._call(handler, response)
         finally:
@@ -319,13 +319,13 @@ class StatefulApp:
 
     async def _call(self, handler: Handler, response: SavingResponse) -> None:
         """Call the application, and turn a failed save into the service's own response, whatever the framework did."""
-        state, run, transaction = response.state, response.run, response.transaction
+        state, run, attempt = response.state, response.run, response.attempt
         streams = None if run is None else run.streams
-        if transaction is not None and transaction.restarts:
-            await transaction.take_higher_keys()
+        if attempt is not None and attempt.restarts:
+            await attempt.take_higher_keys()
         try:
             with state:
-                entered = None if transaction is None else transaction.enter(state)
+                entered = None if attempt is None else attempt.enter(state)
                 before = CURRENT_RESPONSE.set(None if response.app is None else response)  # a function has no view
                 try:
                     await handler(response.send)
@@ -338,9 +338,9 @@ class StatefulApp:
         except (
             ENDINGS
         ) as error:  # after the `Restart` of a table, the rollback decides whether the handler can run again
-            if not isinstance(error, Exception) and (transaction is None or transaction.restart_reason):
+            if not isinstance(error, Exception) and (attempt is None or attempt.restart_reason):
                 raise
-            if transaction is not None:
+            if attempt is not None:
                 response.note_unhandled(error)
             if response.pipelined is not None:
                 await response.pipelined.finish()

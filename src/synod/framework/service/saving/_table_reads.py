@@ -5,18 +5,18 @@ from __future__ import annotations
 import logging
 
 from synod.framework.service.asgi import App, Effects, Message, Problem, Receive, Scope, Send
-from synod.framework.tables import Engine, Reading
+from synod.framework.tables import Engine, ReadSession
 
 _log = logging.getLogger("synod.state")
 
 
 async def read_tables(engine: Engine, app: App, scope: Scope, receive: Receive, send: Send) -> None:
     """Call an application, and check its records when its response begins."""
-    reading, is_refused = Reading(engine, is_request=True), False
+    session, is_refused = ReadSession(engine, is_request=True), False
 
     async def send_if_unchanged(message: Message) -> None:
         nonlocal is_refused
-        if message["type"] == "http.response.start" and (error := reading.finish()) and message["status"] < 400:
+        if message["type"] == "http.response.start" and (error := session.finish()) and message["status"] < 400:
             is_refused = True
             _log.error("%s: %s %s: %s", engine.catalog.service, scope["method"], scope["path"], error)
             await Effects.of(scope).corrected(Problem(500, str(error))).respond(send)
@@ -25,7 +25,7 @@ async def read_tables(engine: Engine, app: App, scope: Scope, receive: Receive, 
         elif message.get("more_body"):  # the stream may have no end
             raise ConnectionError("the response was replaced by an error")
 
-    before = engine.catalog.current.set(reading)
+    before = engine.catalog.current.set(session)
     try:
         await app(scope, receive, send_if_unchanged)
     finally:

@@ -20,8 +20,8 @@ from synod.framework.service.instance import LocalInstance
 from synod.framework.service.kinds import Handler, Write
 from synod.framework.service.peers import MISDIRECTED
 from synod.framework.service.saving import StatefulApp
-from synod.framework.service.tasks import Attempt
-from synod.framework.service.transactions import Hold, StatefulHandler, Transaction, lend, lend_to_peer
+from synod.framework.service.tasks import DeliveryAttempt
+from synod.framework.service.transactions import Hold, KeyedAttempt, StatefulHandler, lend, lend_to_peer
 from synod.framework.shards import KeyTurn
 
 from ._edge_write import edge_write
@@ -52,13 +52,13 @@ def keyed_write(
 
 
 async def stored_call_write(instance: LocalInstance, write: Write, function: Handler, send: Send) -> None:
-    """Run a stored call like `keyed_write`, inside an `Attempt`, which limits and counts it."""
+    """Run a stored call like `keyed_write`, inside an `DeliveryAttempt`, which limits and counts it."""
     stateful = _stateful_of(instance)
     if instance.is_standby and not all(other.standby for other in instance.ownership.directory.instances.values()):
         raise Problem(MISDIRECTED, "this instance has not run the application's lifespan, and is giving up its keys")
     is_transaction = instance.has_transactions and not write.is_task
     with_key = partial(transaction_write if is_transaction else plain_write, instance, get_running_loop(), write)
-    await Attempt(stateful.outbox.attempts, write, function, stateful.deliver).serve(with_key, send)
+    await DeliveryAttempt(stateful.outbox.attempts, write, function, stateful.deliver).serve(with_key, send)
 
 
 def local_loan(instance: LocalInstance, write: Write, hold: Hold, send: Send) -> Awaitable[None]:
@@ -96,43 +96,43 @@ async def transaction_write(
 ) -> None:
     """Run a write as a transaction, as often as it restarts."""
     steps, scope = Steps(instance, loop, write, send), write.scope
-    transaction = Transaction(instance.borrower, write.key, write.keyed, write.chain, is_atomic=instance.is_atomic)
+    attempt = KeyedAttempt(instance.borrower, write.key, write.keyed, write.chain, is_atomic=instance.is_atomic)
     original = {**scope}  # routers change the scope
     try:
         await steps.read_body()
         while True:
             while (turn := await steps.take_key()) is None:
-                transaction.release_keys()  # the new owner would wait for the keys that a restart has borrowed here
+                attempt.release_keys()  # the new owner would wait for the keys that a restart has borrowed here
                 if steps.owner.is_atomic:
                     steps.add_automatic_key(len(instance.ownership.directory.instances))
                 if await steps.forward():
                     return
-            error = await steps.run(partial(handler, transaction=transaction), turn)
-            if transaction.restart_reason is None or isinstance(error, CancelledError):
+            error = await steps.run(partial(handler, attempt=attempt), turn)
+            if attempt.restart_reason is None or isinstance(error, CancelledError):
                 await steps.conclude(error)
                 return
             error = None  # its traceback keeps the handler's resources alive
             scope.clear()
             scope.update(original)
             write.upload.rewind()
-            transaction = await _next_attempt(transaction, turn)
+            attempt = await _next_attempt(attempt, turn)
             steps.wait_again()
             if write.route_counts is not None:
                 write.route_counts[RESTARTS] += 1
     except Problem as problem:
         raise steps.after_attempts(problem) from problem.__cause__
     finally:
-        transaction.close()
+        attempt.close()
         steps.settle_automatic_key()
 
 
-async def _next_attempt(transaction: Transaction, turn: KeyTurn) -> Transaction:
+async def _next_attempt(attempt: KeyedAttempt, turn: KeyTurn) -> KeyedAttempt:
     """Restart a transaction, unless it was canceled or has had an effect while its handler was being unwound."""
-    if transaction.has_effects or turn.why:
+    if attempt.has_effects or turn.why:
         why = turn.why or "its handler wrote elsewhere after the rollback"
         what = f"the transaction was rolled back, and was not restarted: {why}."
-        raise Problem(503, what, applied=transaction.has_effects, retry_after_s=1)
-    return await transaction.next_attempt()
+        raise Problem(503, what, applied=attempt.has_effects, retry_after_s=1)
+    return await attempt.next_attempt()
 
 
 def _stateful_of(instance: LocalInstance) -> StatefulApp:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ._attempts import Attempt
+from ._attempts import DeliveryAttempt
 from ._failure_log import FailureLog
 from ._limits import CONCURRENCY, CallLimits
 from ._outbox import Outbox
@@ -11,8 +11,8 @@ from ._run_calls import run_calls
 
 __all__ = [
     "CONCURRENCY",
-    "Attempt",
     "CallLimits",
+    "DeliveryAttempt",
     "FailureLog",
     "Outbox",
     "Receiver",

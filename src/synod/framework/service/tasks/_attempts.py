@@ -17,7 +17,7 @@ excluding the others when it outlives its time limit.
 
 The counts change under the record's name, so that the deliverer can still postpone the call. A second deliverer has to wait
 for that, or the postponed call would keep the count of an attempt that is merely running. Two owners may still overwrite
-each other's count, which changes the number of attempts but never applies a call twice. Start with `Attempt.serve`.
+each other's count, which changes the number of attempts but never applies a call twice. Start with `DeliveryAttempt.serve`.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from synod.client import Cell, clock_here
 from synod.formats.state import UNFINISHED_ERROR, AttemptCounts, StoredCall
 from synod.framework.service.asgi import Message, Problem, Send
 from synod.framework.service.kinds import Handler, Write
-from synod.framework.service.transactions import OwnKey, StatefulHandler, Transaction
+from synod.framework.service.transactions import KeyedAttempt, OwnKey, StatefulHandler
 from synod.framework.shards import KeyTooLong, Run, RunCancelled, Stalls, call_after, current_run
 from synod.framework.state.commit import CallTable
 
@@ -88,11 +88,11 @@ class Attempts:
         self.calls = calls
         self.functions = functions
         self.isolation = Slots(1)
-        self.suspects: set[Attempt] = set()
+        self.suspects: set[DeliveryAttempt] = set()
         """The suspects that are running, including those that have released `isolation`."""
         self.survived: deque[str] = deque(maxlen=4 * CONCURRENCY)
         """The IDs of calls whose count of unfinished attempts could not be cleared, because of an outage."""
-        self.claims: dict[str, Attempt | None] = {}
+        self.claims: dict[str, DeliveryAttempt | None] = {}
         """The running attempts by the name of their call. One that has just failed is None."""
         self._limits = limits
         self._slots: dict[str, Slots] = {}
@@ -125,7 +125,7 @@ class Attempts:
             )
 
 
-class Attempt:
+class DeliveryAttempt:
     """One delivery, including the restarts of its transaction. It does nothing if the delivery is forwarded.
 
     Args:
@@ -140,7 +140,7 @@ class Attempt:
         shared: Attempts,
         write: Write,
         function: Handler,
-        with_state: Callable[[Write, Handler, Send, Transaction | None], Awaitable[None]],
+        with_state: Callable[[Write, Handler, Send, KeyedAttempt | None], Awaitable[None]],
     ) -> None:
         assert write.delivery is not None
         self._shared = shared
@@ -192,12 +192,12 @@ class Attempt:
             except _NoSlot as full:
                 await _wait_for(full.slots, until)
 
-    async def _with_key(self, send: Send, transaction: Transaction | None = None) -> None:
+    async def _with_key(self, send: Send, attempt: KeyedAttempt | None = None) -> None:
         run = current_run()
         try:
             if self._started_at is None:  # a restarted transaction first waits for its other keys
                 await self._admit()
-            await self._with_state(self._write, self._run_function, send, transaction)
+            await self._with_state(self._write, self._run_function, send, attempt)
         finally:
             self._release_slot(run)
 

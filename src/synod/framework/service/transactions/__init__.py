@@ -26,7 +26,7 @@ from ._lending import Hold, lend, lend_to_peer
 from ._restart import Restart
 from ._savepoint import CURRENT, OwnKey, Savepoint, current_savepoint, note_state_read
 from ._thread_pools import adapt_thread_pools
-from ._transaction import StatefulHandler, Transaction
+from ._transaction import KeyedAttempt, StatefulHandler
 
 __all__ = [
     "CURRENT",
@@ -34,11 +34,11 @@ __all__ = [
     "Borrower",
     "HeldKeys",
     "Hold",
+    "KeyedAttempt",
     "OwnKey",
     "Restart",
     "Savepoint",
     "StatefulHandler",
-    "Transaction",
     "adapt_thread_pools",
     "current_savepoint",
     "forced_restarts",

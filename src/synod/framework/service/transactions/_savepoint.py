@@ -15,9 +15,9 @@ from synod.framework.state.commit import Loan
 from synod.framework.state.keyed import KeyState
 
 if TYPE_CHECKING:
-    from ._transaction import Transaction
+    from ._transaction import KeyedAttempt
 
-CURRENT: Final[ContextVar[Transaction | Savepoint | None]] = ContextVar("synod_savepoint", default=None)
+CURRENT: Final[ContextVar[KeyedAttempt | Savepoint | None]] = ContextVar("synod_savepoint", default=None)
 
 _READING: Final = Keyed()
 
@@ -39,7 +39,7 @@ def current_savepoint(service: str) -> Savepoint | None:
 def note_state_read() -> None:
     """Tell the current transaction, if there is one, that its response may depend on the state of some service."""
     if isinstance(current := CURRENT.get(), Savepoint):
-        current = current.transaction
+        current = current.attempt
     if current is not None:
         current.note_read()
 
@@ -57,13 +57,13 @@ class Savepoint:
 
     def __init__(
         self,
-        transaction: Transaction,
+        attempt: KeyedAttempt,
         run: Run,
         states: dict[str, KeyState],
         changes: dict[str, bytes],
         calls: tuple[StoredCall, ...] = (),
     ) -> None:
-        self.transaction = transaction
+        self.attempt = attempt
         self.run = run
         self.states = states
         self.changes = changes
@@ -74,16 +74,16 @@ class Savepoint:
     async def read(self, key: str) -> bytes | None:
         """Return a key's state with the transaction's changes, and hold the key. Return None after the transaction."""
         async with self.lock:
-            if self.is_over or self.transaction.is_sealed:
+            if self.is_over or self.attempt.is_sealed:
                 return None
             if key in self.states:
                 return self.states[key].encoded()
             try:
-                loan = await self.transaction.borrow(key, _READING)
+                loan = await self.attempt.borrow(key, _READING)
             except NotApplied as error:
-                if type(error) is not NotApplied or self.transaction.is_sealed:  # a limit, or a rollback
+                if type(error) is not NotApplied or self.attempt.is_sealed:  # a limit, or a rollback
                     raise
-                self.transaction.refuse(NotApplied(f"{error} To read without waiting, pass hold=False to state_of."))
+                self.attempt.refuse(NotApplied(f"{error} To read without waiting, pass hold=False to state_of."))
             return self.changes.get(key, loan.state)
 
     async def call(self, name: str, key: str, keyed: Keyed, function: Callable[[], Awaitable[bytes]]) -> bytes | None:
@@ -92,25 +92,25 @@ class Savepoint:
         Raises:
             NotApplied: the key is not available, or the caller was rolled back and must not apply its other half.
         """
-        transaction = self.transaction
+        attempt = self.attempt
         async with self.lock:
             if self.is_over:
                 raise NotApplied(f"{name} was not called, because its caller has already returned. Await each call.")
-            if not transaction.is_sealed:
+            if not attempt.is_sealed:
                 if key in self.states:
                     why = f"{name} was not called, because it needs {key}, which its caller holds."
-                    transaction.refuse(OwnKey(f"{why} Change that state directly in the caller."))
-                return await self._run(name, await transaction.borrow(key, keyed), keyed.run_s, function)
-        await transaction.committed()
+                    attempt.refuse(OwnKey(f"{why} Change that state directly in the caller."))
+                return await self._run(name, await attempt.borrow(key, keyed), keyed.run_s, function)
+        await attempt.committed()
         return None
 
     async def _run(self, name: str, loan: Loan, run_s: float, function: Callable[[], Awaitable[bytes]]) -> bytes:
-        key, transaction = loan.key, self.transaction
-        entry = _MemoryEntry(transaction, self.changes.get(key, loan.state))
+        key, attempt = loan.key, self.attempt
+        entry = _MemoryEntry(attempt, self.changes.get(key, loan.state))
         state = KeyState(key, entry, entry)
-        run = self.run.joined(key, loan.token, transaction.idempotency_key_for(name, key))
-        inner = Savepoint(transaction, run, {**self.states, key: state}, {**self.changes}, self.calls)
-        mark = None if transaction.work is None else transaction.work.mark()
+        run = self.run.joined(key, loan.token, attempt.idempotency_key_for(name, key))
+        inner = Savepoint(attempt, run, {**self.states, key: state}, {**self.changes}, self.calls)
+        mark = None if attempt.transaction is None else attempt.transaction.mark()
         before = CURRENT.set(inner)
         try:
             with run.as_current(), state:
@@ -119,15 +119,15 @@ class Savepoint:
                 await self._keep(state)
             mark = None
         except Exception as error:
-            transaction.note_function_error(error)
+            attempt.note_function_error(error)
             raise
         finally:
-            if mark is not None and transaction.work is not None:
-                transaction.work.roll_back(mark)
+            if mark is not None and attempt.transaction is not None:
+                attempt.transaction.roll_back(mark)
             inner.is_over = True
             run.lose()
             CURRENT.reset(before)
-        transaction.check_open()
+        attempt.check_open()
         self.changes = inner.changes if entry.changed is None else {**inner.changes, key: entry.changed}
         self.calls = (*inner.calls, *entry.calls)
         return result
@@ -136,7 +136,7 @@ class Savepoint:
         try:
             await state.save()
         except NotApplied as invalid:
-            self.transaction.refuse(invalid)
+            self.attempt.refuse(invalid)
 
     async def _within(self, run_s: float, name: str, function: Callable[[], Awaitable[bytes]]) -> bytes:
         try:
@@ -145,18 +145,18 @@ class Savepoint:
         except TimeoutError:
             if not limit.expired():
                 raise
-            self.transaction.refuse(NotApplied(f"{name} took more than {run_s:g} s, so its changes were discarded."))
+            self.attempt.refuse(NotApplied(f"{name} took more than {run_s:g} s, so its changes were discarded."))
 
 
 class _MemoryEntry:
     """The `Entry` and `CallSender` of a function, which keep what it saves for the transaction's commit."""
 
-    def __init__(self, transaction: Transaction, state: bytes) -> None:
+    def __init__(self, attempt: KeyedAttempt, state: bytes) -> None:
         self.state = state
         self.response: bytes | None = None
         self.changed: bytes | None = None
         self.calls: Sequence[StoredCall] = ()
-        self._transaction = transaction
+        self._transaction = attempt
 
     async def save(self, state: bytes | None, response: bytes | None, calls: Sequence[StoredCall] = ()) -> None:
         self.changed, self.response, self.calls = state, response, calls

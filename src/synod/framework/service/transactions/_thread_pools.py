@@ -13,7 +13,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
 from typing import Any, Final
 
-from synod.framework.tables import Level
+from synod.framework.tables import Nesting
 
 from ._savepoint import CURRENT
 
@@ -32,7 +32,7 @@ def adapt_thread_pools() -> None:
         pool: ThreadPoolExecutor, work: Callable[..., Any], /, *args: object, **kwargs: object
     ) -> Future[Any]:
         values = [(variable, value) for variable, value in copy_context().items() if variable.name in _VARIABLES]
-        has_table_transaction = any(isinstance(value, Level) for _, value in values)  # of any service
+        has_table_transaction = any(isinstance(value, Nesting) for _, value in values)  # of any service
         if CURRENT.get() is None and not has_table_transaction:
             return submit(pool, work, *args, **kwargs)
 

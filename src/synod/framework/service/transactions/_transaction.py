@@ -8,7 +8,7 @@
     rolled back   the write fails, is rejected, or restarts   fails, so that a leftover task applies no half
 
 A transaction stands between the request's `KeyState` and the store, as its `Entry` and `CallSender`. Start with
-`Transaction.borrow`, then `Transaction.save`.
+`KeyedAttempt.borrow`, then `KeyedAttempt.save`.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from synod.framework.shards import Run, is_creation_key
 from synod.framework.state import Conflict, unsaved
 from synod.framework.state.commit import CALL_BYTES_MAX, CALLS_MAX, Borrowed, CallSender, Loan, StoredEntry
 from synod.framework.state.keyed import KeyState, Stage
-from synod.framework.tables import CheckedEntry, Contention, Work, forced_restarts
+from synod.framework.tables import Contention, RequestTransaction, Transaction, forced_restarts
 
 from ._borrowing import Borrower
 from ._copies import Copy
@@ -53,10 +53,10 @@ _creating: Final = threading.Lock()  # a request's threads may call functions to
 class StatefulHandler(Protocol):
     """A `Handler` that loads and saves state, and can do that as a part of a transaction."""
 
-    def __call__(self, send: Send, transaction: Transaction | None = None) -> Awaitable[None]: ...
+    def __call__(self, send: Send, attempt: KeyedAttempt | None = None) -> Awaitable[None]: ...
 
 
-class Transaction:
+class KeyedAttempt:
     """One attempt. Its tasks cannot reach the next attempt, which is another object. Always call `close`.
 
     Args:
@@ -78,10 +78,10 @@ class Transaction:
     run: Run
     state: bytes
     response: bytes | None
-    work: Work | None = None
+    transaction: Transaction | None = None
     """In a service with tables, the records. Its commit also saves the keys."""
     _contention: Contention | None = None
-    _entry: StoredEntry | Stage | CheckedEntry
+    _entry: StoredEntry | Stage | RequestTransaction
     _key_state: KeyState | None = None
     _root: Savepoint | None = None
     _keys: HeldKeys | None = None
@@ -104,21 +104,26 @@ class Transaction:
         self._chain = chain
 
     def begin(
-        self, run: Run, entry: StoredEntry | Stage | CheckedEntry, outbox: CallSender, *, is_delivery: bool = False
+        self,
+        run: Run,
+        entry: StoredEntry | Stage | RequestTransaction,
+        outbox: CallSender,
+        *,
+        is_delivery: bool = False,
     ) -> None:
         """Take the place of the entry that the write has loaded."""
         self.run, self.state, self.response = run, entry.state, entry.response
         self._entry, self._outbox, self._is_delivery = entry, outbox, is_delivery
-        if type(entry) is CheckedEntry:
-            self.work = entry.work
-            self._contention = entry.work.contention = self._contention or entry.work.contention
+        if type(entry) is RequestTransaction:
+            self.transaction = entry.transaction
+            self._contention = entry.transaction.contention = self._contention or entry.transaction.contention
 
-    def enter(self, state: KeyState) -> Token[Transaction | Savepoint | None]:
+    def enter(self, state: KeyState) -> Token[KeyedAttempt | Savepoint | None]:
         """Let the functions that this context awaits join, until the token is reset. `state` is the write's own."""
         self._key_state = state
-        if type(self._entry) is CheckedEntry:
+        if type(self._entry) is RequestTransaction:
             self._entry.share(state)
-            self._entry.work.other_changes = self._changes_of_keys
+            self._entry.transaction.other_changes = self._changes_of_keys
         return CURRENT.set(self)
 
     def _changes_of_keys(self) -> object:
@@ -235,7 +240,7 @@ class Transaction:
     @property
     def is_repeatable(self) -> bool:
         """Whether the handler was written as a transaction."""
-        return self.is_atomic or (self.work is not None and self.work.is_joined)
+        return self.is_atomic or (self.transaction is not None and self.transaction.is_joined)
 
     def _restart(self, reason: Reason) -> NoReturn:
         self.restart_reason = reason
@@ -247,11 +252,11 @@ class Transaction:
         if uses_state and "test" not in self.restarts and self._is_committed is None and self._may_restart:
             self._restart("test")
 
-    async def next_attempt(self) -> Transaction:
+    async def next_attempt(self) -> KeyedAttempt:
         """Return the attempt after a restart, with the keys that precede its own."""
         assert self.restart_reason is not None
         measure("transaction.restarts", service=self.run.service, reason=self.restart_reason)
-        later = Transaction(self._borrower, self._key, self._keyed, self._chain, is_atomic=self.is_atomic)
+        later = KeyedAttempt(self._borrower, self._key, self._keyed, self._chain, is_atomic=self.is_atomic)
         later.restarts = (*self.restarts, self.restart_reason)
         later._keys = self._new_keys({**self._keys.known} if self._keys else {})
         if self._contention is not None:
@@ -276,21 +281,23 @@ class Transaction:
     @property
     def has_changes(self) -> bool:
         """Whether a function has changed or sent something that is not saved."""
-        has_records = self.work is not None and self.work.has_changes
+        has_records = self.transaction is not None and self.transaction.has_changes
         return has_records or (self._root is not None and bool(self._root.changes or self._root.calls))
 
     @property
     def must_commit(self) -> bool:
         """Whether there are loans or records to check, even if the write has nothing of its own to save."""
-        return (self._keys is not None and bool(self._keys.used)) or (self.work is not None and self.work.is_used)
+        return (self._keys is not None and bool(self._keys.used)) or (
+            self.transaction is not None and self.transaction.is_used
+        )
 
     async def seal(self) -> None:
         """Prepare the commit of a successful response: wait for the functions that have begun, and admit no others."""
         if self._root is not None:
             async with self._root.lock:
                 pass
-        if self.work is not None:
-            await self.work.seal()
+        if self.transaction is not None:
+            await self.transaction.seal()
         self.check_open()
         if forced_restarts:
             self._restart_for_test()
@@ -365,7 +372,7 @@ class Transaction:
         try:
             await saving
         except Exception as error:
-            if isinstance(error, NotApplied) or (self.work is not None and not self.work.has_submitted):
+            if isinstance(error, NotApplied) or (self.transaction is not None and not self.transaction.has_submitted):
                 self._may_have_saved, self._is_settled = had_saved, True
             if isinstance(error, Conflict) and self._is_curable and self._may_restart:
                 self._restart("conflict")
@@ -375,7 +382,7 @@ class Transaction:
     @property
     def _is_curable(self) -> bool:
         """With tables, `Contention` counts the losses, and another attempt may store its response before a rejection does."""
-        if self.work is not None:
+        if self.transaction is not None:
             return not self._is_committed
         return self._is_committed is None and self.restarts.count("conflict") < CONFLICTS_MAX
 
@@ -394,8 +401,8 @@ class Transaction:
             self._function_errors = ()  # and so do their tracebacks
             if self._keys is not None:
                 self._keys.release(is_settled=self._is_settled)
-            if self.work is not None:
-                self.work.close(is_committed=is_committed)
+            if self.transaction is not None:
+                self.transaction.close(is_committed=is_committed)
             if self._contention is not None and self.restart_reason is None:
                 self._contention.close()
             if self._ended is not None:

@@ -31,8 +31,8 @@ from synod.framework.state.commit import (
     Fence,
     Plan,
     Search,
-    Seen,
     Since,
+    Versioned,
     are_unchanged,
     confirm_proofs,
     expected_versions,
@@ -148,7 +148,7 @@ class CellGuards:
         _limit_guards(searches)
         await prepare_proofs(searches, self.versions)
 
-    async def are_current(self, reads: Mapping[str, Seen], searches: Sequence[Search]) -> bool:
+    async def are_current(self, reads: Mapping[str, Versioned], searches: Sequence[Search]) -> bool:
         """Read the keys again, and then the guards. A copy may show a part of a commit, so no repeat can replace that."""
         return await are_unchanged(self._backend, reads) and not await self.disturbed(searches)
 

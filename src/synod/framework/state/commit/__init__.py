@@ -13,9 +13,20 @@ stored calls, and why each is applied once     `_calls`
 from __future__ import annotations
 
 from ._calls import CALL_BYTES_MAX, CALLS_MAX, NEVER_MS, CallSender, CallTable, Delivery, read_functions
-from ._committer import Collision, Commit, Committer, Crowded
+from ._committer import Collision, Commit, Committer, TableContended
 from ._entry import StoredEntry
-from ._plan import GUARDS, VALUE_GUARDS, Backend, Fence, Lifetimes, Plan, Seen, are_unchanged, guard_of, is_same_state
+from ._plan import (
+    GUARDS,
+    VALUE_GUARDS,
+    Backend,
+    Fence,
+    Lifetimes,
+    Plan,
+    Versioned,
+    are_unchanged,
+    guard_of,
+    is_same_state,
+)
 from ._proofs import (
     Narrowing,
     Proof,
@@ -47,7 +58,6 @@ __all__ = [
     "Collision",
     "Commit",
     "Committer",
-    "Crowded",
     "Delivery",
     "Entry",
     "EntryLoader",
@@ -62,12 +72,13 @@ __all__ = [
     "QueriesChanged",
     "ReadGuards",
     "Search",
-    "Seen",
     "Since",
     "Slot",
     "Statement",
     "Store",
     "StoredEntry",
+    "TableContended",
+    "Versioned",
     "are_unchanged",
     "confirm_proofs",
     "expected_versions",

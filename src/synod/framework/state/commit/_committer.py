@@ -3,7 +3,7 @@
 There is one rule: *a transaction applies only if everything that it has read is the same at its place in the order.* States are
 compared by value, so it does not matter where one came from: a stale replica, a view, or a commit that is still waiting.
 
-    1. `_play` goes through the waiting transactions in order, from the stored states. One that has read another state loses,
+    1. `_merge_commits` goes through the waiting transactions in order, from the stored states. One that has read another state loses,
        and so does one whose query an earlier member of the group would change.
     2. The store prepares the proofs of the remaining queries (`_queries`). A query that it repeats loses if its result differs.
     3. The store applies the net result in one atomic write, if those states are still the same, and those results still hold.
@@ -42,7 +42,7 @@ from synod.client import Unavailable
 from synod.formats.state import StoredCall
 from synod.framework.state import Conflict, unsaved
 
-from ._plan import Backend, Fence, Plan, Seen, guard_of, is_same_state
+from ._plan import Backend, Fence, Plan, Versioned, guard_of, is_same_state
 from ._proofs import QueriesChanged, Search
 from ._store import Holder, Slot
 
@@ -77,7 +77,7 @@ class Collision(Conflict):
         self.key, self.is_query = key, is_query
 
 
-class Crowded(Collision):
+class TableContended(Collision):
     """What a transaction has read is still true, but other writes to its tables keep preceding its commit."""
 
     def __init__(self, tables: dict[int, str]) -> None:
@@ -119,8 +119,8 @@ class Commit:
 
     def __init__(
         self,
-        reads: dict[str, Seen],
-        writes: dict[str, Seen],
+        reads: dict[str, Versioned],
+        writes: dict[str, Versioned],
         searches: Sequence[Search] = (),
         responses: Sequence[tuple[Slot, bytes]] = (),
         calls: Sequence[StoredCall] = (),
@@ -156,33 +156,33 @@ class Committer:
 
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
-        self.pending: dict[str, Seen] = {}
+        self.pending: dict[str, Versioned] = {}
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[Commit] = deque()
         self._sender: asyncio.Task[None] | None = None
         self._is_due = asyncio.Event()  # whether the waiting commits must be sent without a hold
 
-    async def read(self, key: str) -> Seen:
+    async def read(self, key: str) -> Versioned:
         """Return the state that a commit would most likely find."""
-        if (seen := self.pending.get(key)) is None:
-            [seen] = await self.backend.read([key])
-        return self.pending.get(key, seen)
+        if (versioned := self.pending.get(key)) is None:
+            [versioned] = await self.backend.read([key])
+        return self.pending.get(key, versioned)
 
-    async def are_current(self, reads: dict[str, Seen], searches: Sequence[Search]) -> bool:
+    async def are_current(self, reads: dict[str, Versioned], searches: Sequence[Search]) -> bool:
         """Return True only if these states and results all held at one moment. This writes nothing."""
-        if any(seen.terms is None for seen in reads.values()):
+        if any(versioned.version is None for versioned in reads.values()):
             return False
         try:
             return await self.backend.queries.are_current(reads, searches)
         except QueriesChanged:
             return False
 
-    async def find_change(self, reads: dict[str, Seen], searches: Sequence[Search]) -> Collision | None:
+    async def find_change(self, reads: dict[str, Versioned], searches: Sequence[Search]) -> Collision | None:
         """Return a reason why a commit would lose now. This needs no quiet moment, so None does not prove the opposite."""
         await self.drain()  # some states may be those of waiting commits
         current = await self.backend.read([*reads], is_current=True) if reads else []
-        for (key, seen), now in zip(reads.items(), current, strict=True):
-            if not is_same_state(seen.state, now.state):
+        for (key, versioned), now in zip(reads.items(), current, strict=True):
+            if not is_same_state(versioned.state, now.state):
                 return Collision(key)
         try:
             await self.backend.queries.confirm(searches)
@@ -196,12 +196,14 @@ class Committer:
     def submit(self, commit: Commit) -> asyncio.Future[None]:
         """Queue a commit, and return its outcome: one of the errors of `Backend.write`, with `Collision` for a conflict."""
         size = 0
-        for key, seen in commit.reads.items():
-            if (newer := self.pending.get(key, seen)) is not seen and not is_same_state(newer.state, seen.state):
+        for key, versioned in commit.reads.items():
+            if (newer := self.pending.get(key, versioned)) is not versioned and not is_same_state(
+                newer.state, versioned.state
+            ):
                 raise Collision(key)
             size += 2 * (_PATH_BYTES + len(state_znode_name(key)))
-        for seen in commit.writes.values():
-            size += _VALUE_BYTES + len(seen.state)
+        for versioned in commit.writes.values():
+            size += _VALUE_BYTES + len(versioned.state)
         for _, value in (*commit.responses, *commit.calls):
             size += _RECORD_BYTES + len(value)
         if size > COMMIT_BYTES_MAX and commit.has_effects:  # a larger check is a group of its own, which only reads
@@ -255,20 +257,20 @@ class Committer:
                 for commit in rest:  # a commit that only checks has no outcome to be unsure of
                     outcomes[commit] = failure if commit.has_effects or isinstance(failure, NotApplied) else unchecked
         for commit, outcome in outcomes.items():
-            for key, seen in commit.writes.items():
-                if self.pending.get(key) is seen:
+            for key, versioned in commit.writes.items():
+                if self.pending.get(key) is versioned:
                     del self.pending[key]
             if not commit.ended.done():
                 commit.ended.set_result(None) if outcome is None else commit.ended.set_exception(outcome)
 
     async def _apply(self, group: list[Commit], outcomes: _Outcomes) -> None:
         """Give every commit of a group its outcome, or raise an error for those that have none yet."""
-        stored: dict[str, Seen] = {}
+        stored: dict[str, Versioned] = {}
         disturbed: set[Search] = set()
         refusals = 0
         while refusals < _REFUSALS_MAX:
-            plan, winners, losers = _play(group, stored, outcomes)
-            if await self._read_terms(plan, stored):
+            plan, winners, losers = _merge_commits(group, stored, outcomes)
+            if await self._read_versions(plan, stored):
                 continue
             try:
                 if plan.searches:
@@ -284,15 +286,15 @@ class Committer:
             except Conflict:
                 refusals += 1
                 decided = len(outcomes)
-                await self._remove_unfenced(winners, outcomes)  # first, because new tables change the terms of keys
+                await self._remove_unfenced(winners, outcomes)  # first, because new tables change the versions of keys
                 moved = await self._read_again(plan, stored)
                 voided = await self.backend.queries.disturbed(plan.searches)
                 await self._remove_repeats(winners, outcomes)
                 if refusals > 1:
                     # A proof can be voided by chance, but rarely twice. No query may cause the last refusal, which fails all.
                     is_last = bool(voided) and refusals == _REFUSALS_MAX - 1
-                    crowded = set(plan.searches) if is_last else disturbed.intersection(voided)
-                    _remove_crowded(winners, moved, crowded, stored, outcomes)
+                    contended = set(plan.searches) if is_last else disturbed.intersection(voided)
+                    _remove_contended(winners, moved, contended, stored, outcomes)
                 disturbed.update(voided)
                 if len(outcomes) == decided and not moved and not voided:
                     await self.backend.repair()
@@ -309,21 +311,23 @@ class Committer:
         if lost or not are_current:
             raise Conflict("a condition has moved")
 
-    async def _read_terms(self, plan: Plan, stored: dict[str, Seen]) -> bool:
-        """Read the keys whose terms the store cannot check. Return whether there were any."""
+    async def _read_versions(self, plan: Plan, stored: dict[str, Versioned]) -> bool:
+        """Read the keys whose versions the store cannot check. Return whether there were any."""
         now = self._loop.time()
         keys = [
-            key for key, seen in plan.base.items() if key not in stored and (not seen.terms or seen.fresh_until < now)
+            key
+            for key, versioned in plan.base.items()
+            if key not in stored and (not versioned.version or versioned.fresh_until < now)
         ]
         if keys:  # a loan may be newer than this replica's state, and a holder's handler may be unable to run again
             stored.update(zip(keys, await self.backend.read(keys, is_current=bool(plan.fences)), strict=True))
         return bool(keys)
 
-    async def _read_again(self, plan: Plan, stored: dict[str, Seen]) -> set[str]:
+    async def _read_again(self, plan: Plan, stored: dict[str, Versioned]) -> set[str]:
         """Read the keys of a refused plan, and return those that have moved."""
         keys = [*plan.base]
         stored.update(zip(keys, await self.backend.read(keys, is_current=True) if keys else (), strict=True))
-        return {key for key, seen in plan.base.items() if stored[key].terms != seen.terms}
+        return {key for key, versioned in plan.base.items() if stored[key].version != versioned.version}
 
     async def _remove_repeats(self, winners: list[Commit], outcomes: _Outcomes) -> None:
         """Fail the commits whose request or call another attempt has completed."""
@@ -344,11 +348,11 @@ class Committer:
                     outcomes[commit] = FenceLost()
 
 
-def _remove_crowded(
+def _remove_contended(
     winners: list[Commit],
     keys: Collection[str],
     searches: Collection[Search],
-    stored: dict[str, Seen],
+    stored: dict[str, Versioned],
     outcomes: _Outcomes,
 ) -> None:
     """Fail the commits that have read these keys or run these queries, because they would keep the others from passing."""
@@ -358,10 +362,12 @@ def _remove_crowded(
         tables = {guard_of(key): key for key in moved}
         tables |= {search.guard: search.what for search in commit.searches if search in searches}
         if tables:
-            outcomes.setdefault(commit, Collision(changed[0]) if changed else Crowded(tables))
+            outcomes.setdefault(commit, Collision(changed[0]) if changed else TableContended(tables))
 
 
-def _play(group: list[Commit], stored: dict[str, Seen], decided: _Outcomes) -> tuple[Plan, list[Commit], _Outcomes]:
+def _merge_commits(
+    group: list[Commit], stored: dict[str, Versioned], decided: _Outcomes
+) -> tuple[Plan, list[Commit], _Outcomes]:
     """Return the net result of a group, its winners and its losers. `stored` has newer states than those that were read."""
     on_sent: list[Callable[[], None]] = []
     plan, winners, losers = Plan({}, {}, [], [], [], [], set(), on_sent), [], _Outcomes()
@@ -376,9 +382,9 @@ def _play(group: list[Commit], stored: dict[str, Seen], decided: _Outcomes) -> t
         if collision := Collision() if commit.ended.done() else _collision_of(commit, plan, stored):  # done: canceled
             losers[commit] = collision
             continue
-        for key, seen in commit.reads.items():
+        for key, versioned in commit.reads.items():
             if key not in plan.base:
-                plan.base[key] = stored.get(key, seen)
+                plan.base[key] = stored.get(key, versioned)
         plan.writes.update(commit.writes)
         plan.searches.extend(commit.searches)
         plan.responses.extend(commit.responses)
@@ -393,13 +399,13 @@ def _play(group: list[Commit], stored: dict[str, Seen], decided: _Outcomes) -> t
     return plan, winners, losers
 
 
-def _collision_of(commit: Commit, plan: Plan, stored: dict[str, Seen]) -> Collision | None:
+def _collision_of(commit: Commit, plan: Plan, stored: dict[str, Versioned]) -> Collision | None:
     base, writes = plan.base, plan.writes
-    for key, seen in commit.reads.items():
-        current = writes.get(key) or base.get(key) or stored.get(key, seen)
-        if current is not seen and not is_same_state(current.state, seen.state):
+    for key, versioned in commit.reads.items():
+        current = writes.get(key) or base.get(key) or stored.get(key, versioned)
+        if current is not versioned and not is_same_state(current.state, versioned.state):
             return Collision(key)
     for search in commit.searches:
-        if any(search.is_hit(key, base[key].state, seen.state) for key, seen in writes.items()):
+        if any(search.is_hit(key, base[key].state, versioned.state) for key, versioned in writes.items()):
             return Collision(search.what, is_query=True)
     return None

@@ -21,11 +21,11 @@ from synod.framework.shards import is_creation_key
 from synod.framework.state import conflict_of, unsaved
 from synod.framework.state.models import EMPTY
 
-from ._committer import Collision, Commit, Committer, Crowded, FenceLost
-from ._plan import Seen
+from ._committer import Collision, Commit, Committer, FenceLost, TableContended
+from ._plan import Versioned
 from ._store import Borrowed, Holder, Loan, Slot
 
-_CROWDED_MAX: Final = 8
+_RETRIES_MAX: Final = 8
 
 
 class StoredEntry:
@@ -33,25 +33,25 @@ class StoredEntry:
 
     Args:
         holder: of the key, or None if the write needs no owner.
-        seen: the key's state, or None if the key can have none.
+        versioned: the key's state, or None if the key can have none.
         slot: of the request's stored response.
         delivered: the name of the stored call that the write runs. Its first save deletes the call.
     """
 
-    __slots__ = ("committer", "delivered", "holder", "key", "response", "seen", "slot", "state")
+    __slots__ = ("committer", "delivered", "holder", "key", "response", "slot", "state", "versioned")
 
     def __init__(
         self,
         committer: Committer,
         key: str,
         holder: Holder | None,
-        seen: Seen | None,
+        versioned: Versioned | None,
         slot: Slot | None = None,
         delivered: Sequence[str] = (),
     ) -> None:
         self.committer, self.key, self.holder = committer, key, holder
-        self.seen, self.slot, self.delivered = seen, slot, delivered
-        self.state = EMPTY if seen is None else seen.state
+        self.versioned, self.slot, self.delivered = versioned, slot, delivered
+        self.state = EMPTY if versioned is None else versioned.state
         self.response = None if slot is None else slot.value
 
     def commit_of(
@@ -60,11 +60,11 @@ class StoredEntry:
         """Return what a save asks for. Without another key or a change, the write takes effect at its load."""
         commit = Commit({}, {}, (), (), calls, self.delivered, self.holder)
         # Only the attempts of one request use a creation's key, and its stored response keeps those apart.
-        is_read = borrowed and not (is_creation_key(self.key) and self.seen and self.seen.state == EMPTY)
-        if self.seen is not None and (state is not None or is_read):
-            commit.reads[self.key] = self.seen
+        is_read = borrowed and not (is_creation_key(self.key) and self.versioned and self.versioned.state == EMPTY)
+        if self.versioned is not None and (state is not None or is_read):
+            commit.reads[self.key] = self.versioned
         if state is not None:
-            commit.writes[self.key] = Seen(state)
+            commit.writes[self.key] = Versioned(state)
         if response is not None:
             assert self.slot is not None, "only a request with an idempotency key stores a response"
             commit.responses = ((self.slot, response),)
@@ -72,12 +72,12 @@ class StoredEntry:
             commit.reads[loan.key], fences = self.committer.backend.borrow(loan)
             commit.fences += fences
             if new is not None and not new == loan.state == EMPTY:  # deleting an absent key only reads it
-                commit.writes[loan.key] = Seen(new)
+                commit.writes[loan.key] = Versioned(new)
         return commit
 
     def note_saved(self, commit: Commit) -> None:
         """Let the next save continue from a commit that has succeeded."""
-        self.seen, self.delivered = commit.writes.get(self.key, self.seen), ()
+        self.versioned, self.delivered = commit.writes.get(self.key, self.versioned), ()
 
     async def save(
         self, state: bytes | None, response: bytes | None, calls: Sequence[StoredCall] = (), *, borrowed: Borrowed = ()
@@ -91,15 +91,15 @@ class StoredEntry:
             await self.committer.backend.admit(calls)
         commit = self.commit_of(state, response, calls, borrowed)
         try:
-            await self._insist(commit)
+            await self._submit_with_retries(commit)
         except Collision as collision:
             raise (conflict_of(self.key) if borrowed else self.explained(collision)) from None
         self.note_saved(commit)
 
-    async def _insist(self, commit: Commit) -> None:
+    async def _submit_with_retries(self, commit: Commit) -> None:
         """Submit again while all that was read still holds. Writes to tables can move the stamps of a held key."""
-        for _ in range(_CROWDED_MAX):
-            with contextlib.suppress(Crowded):
+        for _ in range(_RETRIES_MAX):
+            with contextlib.suppress(TableContended):
                 return await self.committer.submit(commit)
         return await self.committer.submit(commit)
 

@@ -42,19 +42,19 @@ def is_same_state(one: bytes, other: bytes) -> bool:
     return one == other or (EMPTY not in (one, other) and to_text(decode(one)) == to_text(decode(other)))
 
 
-class Seen:
+class Versioned:
     """A state of a key.
 
     Attributes:
-        terms: what the store checks to know that the state is current. None if it was not read there, or is not saved yet.
+        version: what the store checks to know that the state is current. None if it was not read there, or is not saved yet.
         fresh_until: the event loop's time after which a commit must read the key again, because its check ignores expiry.
         ttl_s: a lifetime that an operator gives to this write, in place of the key's usual one.
     """
 
-    __slots__ = ("fresh_until", "state", "terms", "ttl_s")
+    __slots__ = ("fresh_until", "state", "ttl_s", "version")
 
-    def __init__(self, state: bytes, terms: Any = None, fresh_until: float = math.inf) -> None:  # noqa: ANN401 -- each store has its own
-        self.state, self.terms, self.fresh_until = state, terms, fresh_until
+    def __init__(self, state: bytes, version: Any = None, fresh_until: float = math.inf) -> None:  # noqa: ANN401 -- each store has its own
+        self.state, self.version, self.fresh_until = state, version, fresh_until
         self.ttl_s: float | None = None
 
 
@@ -72,8 +72,8 @@ class Plan(NamedTuple):
         on_sent: the cell's backend calls these whenever the write is on its connection, so that later requests follow it.
     """
 
-    base: dict[str, Seen]
-    writes: dict[str, Seen]
+    base: dict[str, Versioned]
+    writes: dict[str, Versioned]
     searches: list[Search]
     responses: list[tuple[Slot, bytes]]
     calls: list[StoredCall]
@@ -89,15 +89,15 @@ class Backend(Protocol):
     def queries(self) -> QueryChecks:
         """Vouches for the queries of transactions."""
 
-    async def read(self, keys: Sequence[str], *, is_current: bool = False) -> list[Seen]:
-        """Read keys. With `is_current`, terms that equal those of earlier reads prove that all held at one moment."""
+    async def read(self, keys: Sequence[str], *, is_current: bool = False) -> list[Versioned]:
+        """Read keys. With `is_current`, versions that equal those of earlier reads prove that all held at one moment."""
         ...
 
-    async def presume_absent(self, key: str) -> Seen:
+    async def presume_absent(self, key: str) -> Versioned:
         """Return the absence of a key without reading it. A commit checks it like any other state."""
         ...
 
-    async def load(self, key: str, identity: Identity | None) -> tuple[Seen, Slot | None]:
+    async def load(self, key: str, identity: Identity | None) -> tuple[Versioned, Slot | None]:
         """Read the current state of a key, and then the record of a write to it."""
         ...
 
@@ -113,7 +113,7 @@ class Backend(Protocol):
         """See `Store.revoke`."""
         ...
 
-    def borrow(self, loan: Loan) -> tuple[Seen, tuple[Fence, ...]]:
+    def borrow(self, loan: Loan) -> tuple[Versioned, tuple[Fence, ...]]:
         """Return the conditions of a commit that uses a loan."""
         ...
 
@@ -130,7 +130,7 @@ class Backend(Protocol):
         ...
 
     async def write(self, plan: Plan) -> None:
-        """Apply a plan, and advance the guards of its writes. Update the terms of its writes and its slots.
+        """Apply a plan, and advance the guards of its writes. Update the versions of its writes and its slots.
 
         Raises:
             Conflict: a condition does not hold. `QueriesChanged` names the queries.
@@ -144,7 +144,7 @@ class Backend(Protocol):
         ...
 
 
-async def are_unchanged(backend: Backend, reads: Mapping[str, Seen]) -> bool:
-    """Read keys again, and return whether all have the same terms. Then their states all held at one moment."""
-    before = [seen.terms for seen in reads.values()]
-    return not reads or before == [seen.terms for seen in await backend.read([*reads], is_current=True)]
+async def are_unchanged(backend: Backend, reads: Mapping[str, Versioned]) -> bool:
+    """Read keys again, and return whether all have the same versions. Then their states all held at one moment."""
+    before = [versioned.version for versioned in reads.values()]
+    return not reads or before == [versioned.version for versioned in await backend.read([*reads], is_current=True)]

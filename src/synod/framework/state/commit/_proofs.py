@@ -145,7 +145,7 @@ class QueryChecks(Protocol):
         ...
 
     async def are_current(self, reads: Mapping[str, Any], searches: Sequence[Search]) -> bool:
-        """Return True only if these `Seen` states and these results all held at one moment. May raise `QueriesChanged`."""
+        """Return True only if these `Versioned` states and these results all held at one moment. May raise `QueriesChanged`."""
         ...
 
     async def confirm(self, searches: Sequence[Search]) -> None:

@@ -91,8 +91,8 @@ class Pipeline:
     """
 
     def __init__(self, owner: Pipelines, run: Run, entry: StoredEntry) -> None:
-        assert entry.seen is not None
-        self.key, self.seen, self.committer, self.owner = run.key, entry.seen, entry.committer, owner
+        assert entry.versioned is not None
+        self.key, self.seen, self.committer, self.owner = run.key, entry.versioned, entry.committer, owner
         self._runs = {run: None}
         self._latest = run
         self._unsaved: deque[tuple[_Outcome, Identity | None]] = deque()

@@ -30,8 +30,8 @@ from synod.framework.state.commit import (
     QueriesChanged,
     ReadGuards,
     Search,
-    Seen,
     Statement,
+    Versioned,
     are_unchanged,
     confirm_proofs,
     forget_expiring,
@@ -133,7 +133,7 @@ class PostgresQueries:
         forget_expiring(guarded)
         await prepare_proofs(guarded, self.versions)
 
-    async def are_current(self, reads: Mapping[str, Seen], searches: Sequence[Search]) -> bool:
+    async def are_current(self, reads: Mapping[str, Versioned], searches: Sequence[Search]) -> bool:
         """Find a moment at which the keys and the repeated queries hold. Then read the guards of the other queries."""
         if searches:
             await self.install()
@@ -184,17 +184,17 @@ class PostgresQueries:
         """Return the arguments with which `synod_v3_changed` checks queries while their guards are locked."""
         return arguments_of(enumerate(repeated.values()), LOCKED_S)
 
-    def in_snapshot(self, reads: Mapping[str, Seen], repeated: Mapping[Search, Statement]) -> tuple[str, str]:
+    def in_snapshot(self, reads: Mapping[str, Versioned], repeated: Mapping[Search, Statement]) -> tuple[str, str]:
         """Return the arguments with which `synod_v3_changed` checks that keys and queries hold at one moment."""
         statements = [*enumerate(repeated.values())]
-        for key, seen in reads.items():
-            write_id, count = (b"", 0) if seen.terms == ABSENT else (seen.terms, 1)
+        for key, versioned in reads.items():
+            write_id, count = (b"", 0) if versioned.version == ABSENT else (versioned.version, 1)
             statements.append(
                 (ROW_CHANGED, Statement(_COUNT_KEY, (self._store.rows.name, id_of(key), write_id), count))
             )
         return arguments_of(statements, UNLOCKED_S)
 
-    async def _repeat(self, reads: Mapping[str, Seen], repeated: Mapping[Search, Statement]) -> None:
+    async def _repeat(self, reads: Mapping[str, Versioned], repeated: Mapping[Search, Statement]) -> None:
         try:
             [[refusal]] = await self._store.fetch("a table", _REPEAT, *self.in_snapshot(reads, repeated))
         except NotApplied as error:
