@@ -31,8 +31,9 @@ PROGRAMS = {
     SOURCE / "tools" / "demo" / "audit.py",
     SOURCE / "tools" / "demo" / "instance.py",
     SOURCE / "django" / "apps.py",
+    SOURCE / "framework" / "service" / "owned_keys.py",
 }
-"""Modules that are found by name: with `python -m`, by `synod run`, or by Django."""
+"""Modules that are found by name: with `python -m`, by `synod run`, by Django, or by a pickle."""
 INTERNAL = {"synod.base._internal", "synod.client._internal", "synod.framework.service._internal"}
 """What public packages share with other packages, without publishing it."""
 

@@ -51,6 +51,34 @@ def test_a_pickle_loads_in_the_other_release(writer, reader, tmp_path):
     assert site.run(reader, "-c", LOAD) == written
 
 
+DUMP_OF_SERVICES = """
+import importlib, pathlib, pickle, synod.service as service
+
+mismatch = importlib.import_module("synod.framework.state").StateMismatch
+values = [service.Page([1], "next", 0), service.RouteKey(*range(len(service.RouteKey._fields))), mismatch("no")]
+values += [service.BadQuery("no"), service.Taken("no"), service.StateChange("/k", {}, "")]
+for number, value in enumerate(values):
+    pathlib.Path(f"{number}.pickle").write_bytes(pickle.dumps([value]))
+    print(type(value).__name__, repr(value))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("writer", "reader"), [("0.6.0", NEW), (NEW, "0.6.0")])
+def test_a_pickle_of_a_service_loads_in_the_other_release(writer, reader, tmp_path):
+    site = Site(tmp_path)
+    written = site.run(writer, "-c", DUMP_OF_SERVICES)
+    assert "RouteKey" in written
+    assert site.run(reader, "-c", LOAD) == written
+
+
+@pytest.mark.parametrize("name", ["_functions.CallFailed", "transactions._savepoint.OwnKey"])
+def test_an_error_that_has_moved_is_found_under_its_released_name(name, tmp_path):
+    module, _, kind = f"synod.framework.service.owned_keys.{name}".rpartition(".")
+    script = f"import pickle; print(pickle.loads({f'c{module}{chr(10)}{kind}{chr(10)}.'.encode()!r}).__module__)"
+    assert Site(tmp_path).run(NEW, "-c", script).strip() == module
+
+
 @pytest.mark.parametrize("kind", [Request, RequestOutcome, Node, LockInfo])
 def test_a_class_with_a_released_module_name_can_be_inspected(kind):
     """Pydantic and FastAPI resolve a dataclass's annotations in the module that the class names."""

@@ -14,8 +14,8 @@ import synod
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, needing, options
 from framework.tables.library_world import Library, Loan, Member, guard_all_queries, in_both, in_cell, library, rival
+from synod.framework.state import StateMismatch
 from synod.framework.state.commit import _committer
-from synod.framework.state.models import StateMismatch
 from synod.framework.tables._search import TableSearch
 
 SPINS_MAX = 5000

@@ -25,6 +25,7 @@ from typing import Any, Final, Generic, NamedTuple, ParamSpec, Protocol, TypeVar
 from synod.base import LockLost, NotApplied, OutcomeUnknown, SynodError, UserError
 from synod.formats.state import CallFields, Signature, StoredCall
 from synod.framework._must_await import must_await
+from synod.framework._pickled_names import released_in
 from synod.framework.shards import (
     KEY_BYTES_MAX,
     KeyBusy,
@@ -61,6 +62,7 @@ _log = logging.getLogger("synod.service._functions")
 _serving: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
 
 
+@released_in("synod.framework.service.owned_keys._functions")
 class CallFailed(SynodError):
     """A keyed function raised an exception. Its work may be incomplete.
 

@@ -12,8 +12,10 @@ from urllib.parse import unquote
 
 from synod.base import UserError
 from synod.framework._must_await import must_await
+from synod.framework._pickled_names import released_in
 from synod.framework.conversion import try_load_text
-from synod.framework.state.models import StateMismatch, as_model
+from synod.framework.state import StateMismatch
+from synod.framework.state.models import as_model
 from synod.framework.state.queries import Query, ViewSpec, cursor_of
 
 from .hosting import on_loop
@@ -32,6 +34,7 @@ _CHECKED_EVERY: Final = 251
 and then a sample. The step is a prime, so that the sample reaches every position of a page that is read repeatedly."""
 
 
+@released_in("synod.framework.service.owned_keys._view")
 @dataclass
 class Page(Generic[T]):
     """One page of a list, from `View.find`.

@@ -10,7 +10,7 @@
     its queries, and unique values                           `_search`, `_unique`
     functions that are transactions, also in one another     `_functions`
     the commit of a write that holds a key                   `_entry`
-    records that nothing will save                           `_reading`, `_unsaved`
+    records that nothing will save                           `_read_session`, `_unsaved`
     those of a task or another sent call                     `_sent_records`
     records that are older than their `unique=` or `ttl_s=`  `_duplicates`, `_lifetime_changes`
     changing all records                                     `_migration`
@@ -18,7 +18,7 @@
     lifetimes under the clock of a test                      `_test_clock`
     progress on popular keys. Safety does not depend on it   `_turns`, `_contention`
 
-`state._committer` has the commit, and the argument that transactions are serializable. Records are ordinary state. This package
+`commit._committer` has the commit, and the argument that transactions are serializable. Records are ordinary state. This package
 knows nothing of HTTP: `Service` decides which requests are transactions. Start with `Table.get`, then `Transaction.commit`.
 """
 

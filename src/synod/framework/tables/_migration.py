@@ -19,10 +19,11 @@ from synod.base import UserError
 from synod.client import rng_here
 from synod.framework._loops import on_loop
 from synod.framework.conversion import Mismatch, dump, is_model, load
+from synod.framework.state import StateMismatch
 from synod.framework.state.bulk import Progress
 from synod.framework.state.commit import Collision, is_same_state
 from synod.framework.state.location import LocatedStore
-from synod.framework.state.models import StateMismatch, decode, encode
+from synod.framework.state.models import decode, encode
 
 from ._catalog import Catalog
 from ._edits import edited_record

@@ -14,10 +14,10 @@ from typing import Any, Final, NamedTuple
 
 from synod.base import UserError
 from synod.framework.conversion import attribute_names, dump
-from synod.framework.state import unsaved
+from synod.framework.state import StateMismatch, unsaved
 from synod.framework.state.commit import Versioned, is_same_state
 from synod.framework.state.keyed import KeyState
-from synod.framework.state.models import EMPTY, ModelView, StateMismatch, decode
+from synod.framework.state.models import EMPTY, ModelView, decode
 
 from ._schema import Schema
 from ._snapshot import Snapshot

@@ -9,7 +9,7 @@ from starlette.testclient import TestClient
 
 import synod
 from synod.framework.state.cell import _cell_rows
-from synod.framework.state.location import _located_store as _location
+from synod.framework.state.location import Locator
 from synod.framework.state.postgres import PostgresEdits, _postgres_tables
 from synod.tools.cli._app import app
 
@@ -60,4 +60,4 @@ def interrupt(monkeypatch, step):
         for name in ("put", "clear"):
             monkeypatch.setattr(kind, name, failing(getattr(kind, name)))
     monkeypatch.setattr(PostgresEdits, "put", failing(PostgresEdits.put))
-    monkeypatch.setattr(_location.Locator, "record", failing(_location.Locator.record))
+    monkeypatch.setattr(Locator, "record", failing(Locator.record))

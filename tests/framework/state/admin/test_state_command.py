@@ -20,8 +20,7 @@ from synod.base import NoNode
 from synod.framework.state.admin import StateAdmin, _admin, parse_lines
 from synod.framework.state.bulk import Row, _progress
 from synod.framework.state.cell import _cell_rows
-from synod.framework.state.location import _located_store as _location
-from synod.framework.state.location import open_store, options_of
+from synod.framework.state.location import Locator, open_store, options_of
 from synod.framework.state.postgres import Database
 from synod.tools.cli.state import _export, _import
 
@@ -331,13 +330,13 @@ async def test_an_instance_that_was_cut_off_during_a_move_does_not_use_the_old_s
 @with_postgres
 async def test_a_command_that_has_lost_its_session_changes_no_more_rows(url, synod_cell, monkeypatch):
     """Its operator may have suspended it, finished the work with another command, and started the service."""
-    record = _location.Locator.record
+    record = Locator.record
 
     async def suspended(locator, location):
         await record(locator, location)
         await locator.cell.delete(locator.command_path)
 
-    monkeypatch.setattr(_location.Locator, "record", suspended)
+    monkeypatch.setattr(Locator, "record", suspended)
     async with synod.connect() as cell:
         with contextlib.closing(Database(url)) as database:
             for admin in (StateAdmin(cell, "a", database), StateAdmin(cell, "b")):

@@ -17,7 +17,7 @@ from synod.formats.state import POSTGRESQL, Layout, Location
 from synod.framework.distributed_system import _system_connection
 from synod.framework.service.instance import _instance
 from synod.framework.state.changes import _feed_marks
-from synod.framework.state.location._located_store import Locator
+from synod.framework.state.location import Locator
 from synod.service import AsyncDistributedSystem, Request
 from synod.sim import Simulation
 from tools.sim.site_world import PLAN, SITE, SNAPSHOTS, cut, mend, site, with_site

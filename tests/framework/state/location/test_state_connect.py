@@ -6,7 +6,7 @@ import pytest
 
 import synod
 from framework.state.state_databases import server, url
-from synod.framework.state.location._located_store import Locator
+from synod.framework.state.location import Locator
 from synod.wire import ACL, OPEN_ACL
 
 READ_AND_ADMIN = 17

@@ -18,7 +18,7 @@ import synod
 from framework.state.location.keys_world import ID, add_one, called, imported, posted
 from framework.state.state_commands import run as command
 from framework.state.state_databases import server, url  # noqa: F401 -- fixtures
-from synod.framework.state.location import _located_store as _location
+from synod.framework.state.location import LocatedStore
 from synod.framework.state.postgres import _postgres_tables
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("synod_cell")]
@@ -74,7 +74,7 @@ def test_a_removed_or_narrower_type_must_be_accepted(old, new, sku):
 def test_harmless_changes_start_and_a_restart_reads_no_keys(monkeypatch):
     for count, kind in enumerate([str, int, Annotated[int, Path(gt=3, lt=9)], Decimal], 1):
         assert posted(release(kind), "/items/5") == count
-    monkeypatch.delattr(_location.LocatedStore, "keys")
+    monkeypatch.delattr(LocatedStore, "keys")
     assert posted(release(Decimal), "/items/05") == 5
 
 
@@ -118,7 +118,7 @@ def routes(*keys, state=True):
 @pytest.mark.parametrize("store", ["cell", pytest.param("url", marks=pytest.mark.requires("postgres"))])
 def test_a_release_lists_only_the_keys_of_the_routes_that_it_changes(request, monkeypatch, store):
     state, items = store == "cell" or request.getfixturevalue(store), "/items/{sku:int}"
-    listed, keys = [], _location.LocatedStore.keys
+    listed, keys = [], LocatedStore.keys
 
     async def noted(store, prefix):
         listed.append(prefix)
@@ -131,8 +131,8 @@ def test_a_release_lists_only_the_keys_of_the_routes_that_it_changes(request, mo
         posted(routes(*templates, state=state), path)
         return listed
 
-    monkeypatch.setattr(_location.LocatedStore, "keys", noted)
-    monkeypatch.delattr(_location.LocatedStore, "pages")
+    monkeypatch.setattr(LocatedStore, "keys", noted)
+    monkeypatch.delattr(LocatedStore, "pages")
     monkeypatch.setattr(_postgres_tables, "_SEARCHED_MAX", 1)
     start(items, path="/items/1")
     assert start(items, "/coupons/{sku:int}", "/items/{sku:int}/parts/all", path="/coupons/2") == []

@@ -15,8 +15,7 @@ import synod
 from _docs import example, page
 from framework.state.location.keys_world import add_one, imported, posted
 from framework.state.state_databases import server, url
-from synod.framework.state.location import _located_store as _location
-from synod.framework.state.location import pattern_of
+from synod.framework.state.location import LocatedStore, pattern_of
 
 pytestmark = pytest.mark.slow
 
@@ -55,7 +54,7 @@ def test_a_removed_key_is_a_warning_and_other_changes_are_silent(synod_cell, cap
     posted(release(PRODUCTS), "/health")
     posted(release(ITEMS), "/items/a")  # renames a key that has no state
     with monkeypatch.context() as patch:
-        patch.delattr(_location.LocatedStore, "keys")  # adding a key needs no scan
+        patch.delattr(LocatedStore, "keys")  # adding a key needs no scan
         posted(release(ITEMS, CARTS), "/carts/a")
     assert "no longer has the key" not in caplog.text
     assert posted(release(ITEMS), "/items/a") == 2

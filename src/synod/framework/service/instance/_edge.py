@@ -1,4 +1,4 @@
-"""An instance at an edge site: the checks at its start, and its link to the cell, which `writes._edge_write` uses.
+"""An instance at an edge site: the checks at its start, and its link to the cell, which `steps._edge_write` uses.
 
 An instance at a site is a client of its service, on a read-only session of the site's observer. It has two more clients:
 

@@ -38,7 +38,7 @@ LOCAL_RESOURCE_ERRORS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOB
 CONNECT_S: Final = 1.0
 """Default of the maximum time for a new connection, TLS included: instances are near each other."""
 KEPT_S: Final = 15.0
-"""Time after which an unused connection is closed, less than the internal port waits (`owned_keys.instance._internal_port.KEPT_S`)."""
+"""Time after which an unused connection is closed, less than the internal port waits (`service.instance._internal_port.KEPT_S`)."""
 
 PROBE_AFTER_S: Final = 5
 """Silence after which TCP keepalive probes a connection, once per second. Systems give up after 8 to 10 probes."""

@@ -31,8 +31,8 @@ from synod.framework.service.retries import (
 )
 from synod.framework.service.transactions import KeyedAttempt, Restart
 from synod.framework.shards import Run, run_if_any
+from synod.framework.state import StateMismatch
 from synod.framework.state.keyed import KeyState
-from synod.framework.state.models import StateMismatch
 from synod.framework.tables import Taken, Transaction
 
 from ._decision import Decision, decide

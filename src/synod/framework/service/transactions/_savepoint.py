@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import NotApplied
 from synod.formats.state import StoredCall
+from synod.framework._pickled_names import released_in
 from synod.framework.service.routes import Keyed
 from synod.framework.shards import RUN_S, Run, run_if_any
 from synod.framework.state.commit import Loan
@@ -22,6 +23,7 @@ CURRENT: Final[ContextVar[KeyedAttempt | Savepoint | None]] = ContextVar("synod_
 _READING: Final = Keyed()
 
 
+@released_in("synod.framework.service.owned_keys.transactions._savepoint")
 class OwnKey(NotApplied):
     """A function needs a key that one of its callers is changing."""
 

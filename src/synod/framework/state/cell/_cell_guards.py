@@ -1,4 +1,4 @@
-"""The guards of a state in the cell: which of them a commit checks, and which it advances. See `state._committer`.
+"""The guards of a state in the cell: which of them a commit checks, and which it advances. See `commit._committer`.
 
     guards/XXX       the guard of some tables, with its stamps below it
     guards/nXX/YY    a narrow guard. A block of them is created when one of them is first used

@@ -5,7 +5,7 @@ compared by value, so it does not matter where one came from: a stale replica, a
 
     1. `_merge_commits` goes through the waiting transactions in order, from the stored states. One that has read another state loses,
        and so does one whose query an earlier member of the group would change.
-    2. The store prepares the proofs of the remaining queries (`_queries`). A query that it repeats loses if its result differs.
+    2. The store prepares the proofs of the remaining queries (`_proofs`). A query that it repeats loses if its result differs.
     3. The store applies the net result in one atomic write, if those states are still the same, and those results still hold.
     4. If it refuses, the states are read again, and step 1 repeats. Only the losers run their handlers again.
 

@@ -3,7 +3,8 @@
 subject                                       module
 --------------------------------------------  -----------
 the arguments that choose a store             `_options`
-the cell's record of the store                `_location`
+the cell's record of the store                `_locator`
+joining a state, and using its store          `_located_store`
 reading without being an instance             `_reader`
 which keys a service had at its latest start  `_shapes`
 the schemas of its tables and views           `_schemas`
@@ -13,7 +14,8 @@ from __future__ import annotations
 
 from synod.formats.state import pattern_of
 
-from ._located_store import LocatedStore, Locator
+from ._located_store import LocatedStore
+from ._locator import Locator
 from ._options import TTL_S_MAX, TTL_S_MIN, StateOptions, open_store, options_of, reader_of
 from ._reader import StateReader
 from ._schemas import Checker, accept_release, checker_of, read_schemas, write_schemas

@@ -15,7 +15,7 @@ from ._assignments import listen_to_assignments, watch_assignments
 from ._defaults import possible_renames
 from ._encoding import EMPTY, STATE_BYTES_MAX, check_size, decode, encode, encode_and_copy, to_text
 from ._native_view import NativeView
-from ._typed import ModelView, StateMismatch, as_model, check_model
+from ._typed import ModelView, as_model, check_model
 from ._unknown_fields import origins
 
 __all__ = [
@@ -23,7 +23,6 @@ __all__ = [
     "STATE_BYTES_MAX",
     "ModelView",
     "NativeView",
-    "StateMismatch",
     "as_model",
     "check_model",
     "check_size",

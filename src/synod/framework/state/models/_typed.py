@@ -22,7 +22,7 @@ from typing import Any, TypeVar, cast
 
 from synod.base import UserError
 from synod.framework.conversion import Mismatch, Record, checked_dump, dump, is_model, load
-from synod.framework.state import unsaved
+from synod.framework.state import StateMismatch, unsaved
 
 from ._defaults import Defaults, fields_of, warn_of_renames
 from ._encoding import STATE_BYTES_MAX, check_size, encode_and_copy
@@ -35,10 +35,6 @@ _CHANGED_TWICE = (
     "this request also changed the field through the dict or another model. Use only one of them, or call "
     "synod.state() again before each change"
 )
-
-
-class StateMismatch(UserError):
-    """A key's state and a model do not fit each other."""
 
 
 def check_model(model: object) -> None:

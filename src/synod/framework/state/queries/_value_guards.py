@@ -1,4 +1,4 @@
-"""Which narrow guards a write advances, and which of them protect a query. `state._committer` says why that is enough.
+"""Which narrow guards a write advances, and which of them protect a query. `commit._committer` says why that is enough.
 
 A *prefix* is the first fields of an index, or of a composite ID. A write advances the value guard of each prefix, for the old
 state and for the new one. So a record can match `book="emma"` before or after a write only if that write advances the guard of
