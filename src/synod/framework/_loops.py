@@ -39,7 +39,7 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
         return None
 
 
-def refuse_event_loop(what: str, cure: str) -> None:
+def refuse_event_loop(what: str, advice: str) -> None:
     """Raise `UserError` if blocking would stop an event loop."""
     if running_loop() is not None:
-        raise UserError(f"{what}, and would block the event loop of `async def` code. Nothing was done. {cure}")
+        raise UserError(f"{what}, and would block the event loop of `async def` code. Nothing was done. {advice}")

@@ -18,7 +18,7 @@ from synod.base import UserError
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_CURE: Final = (
+_ADVICE: Final = (
     "Put `await` before the call. In a thread or a plain `def` function, pass the call to asyncio.run(), or use "
     "`table.blocking` for a table."
 )
@@ -103,11 +103,11 @@ class UnawaitedCall:
             return True  # since Python 3.12, the `repr` of a task tests its coroutine
         self._is_refused = True
         self._coroutine.close()  # which prevents Python's warning about the same mistake
-        raise UserError(f"{self._name}() was tested for truth without being awaited, and did not run. {_CURE}")
+        raise UserError(f"{self._name}() was tested for truth without being awaited, and did not run. {_ADVICE}")
 
     def mistake(self) -> tuple[str, str] | None:
         """Return the cause and the cure, unless the call has been awaited, scheduled or closed."""
-        return None if self._is_awaited() else (f"{self._name}() was never awaited, and did not run", _CURE)
+        return None if self._is_awaited() else (f"{self._name}() was never awaited, and did not run", _ADVICE)
 
     def _is_awaited(self) -> bool:
         """Return whether the call has started, or has a task in the running loop. Tasks of other loops are unknown."""
@@ -129,10 +129,10 @@ class UnawaitedCall:
             return getattr(self._coroutine, name)
         except AttributeError:
             pass  # without closing the coroutine, because libraries probe awaitables with `hasattr`
-        raise AttributeError(f"{self._name}() was not awaited, so it has no attribute {name!r}. {_CURE}")
+        raise AttributeError(f"{self._name}() was not awaited, so it has no attribute {name!r}. {_ADVICE}")
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError(f"{self._name}() was not awaited, so it cannot be copied or pickled. {_CURE}")
+        raise TypeError(f"{self._name}() was not awaited, so it cannot be copied or pickled. {_ADVICE}")
 
     def __repr__(self) -> str:
         return repr(self._coroutine)

@@ -13,18 +13,23 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from ._bytes import Binary
-from ._dump import Mismatch, Record, Utf8, are_plain, dump, serialize_field
+from ._dump import DumpedModel, Mismatch, Utf8, are_plain, dump, serialize_field
 
 
 class ByteField:
     """One field of a class, in all records of a form. Its methods change those records."""
 
-    def __init__(self, owner: type, key: str, name: str, records: list[Record]) -> None:
+    def __init__(self, owner: type, key: str, name: str, records: list[DumpedModel]) -> None:
         self.owner, self.key, self.name = owner, key, name
         self._plain = [(record, record[key]) for record in records]
         is_binary = any(isinstance(part, Binary) for _, form in self._plain for part in _bytes_in(form))
         first = [self._serialized, self._unchanged] if is_binary else [self._unchanged, self._serialized]
-        self._spellings: list[Callable[[Record, Any], Any]] = [*first, self._as_objects, self._encoded, self._unchanged]
+        self._spellings: list[Callable[[DumpedModel, Any], Any]] = [
+            *first,
+            self._as_objects,
+            self._encoded,
+            self._unchanged,
+        ]
         self.try_next()
 
     def try_next(self) -> bool:
@@ -36,13 +41,13 @@ class ByteField:
             record[self.key] = spell(record, form)
         return True
 
-    def _unchanged(self, _record: Record, form: Any) -> Any:
+    def _unchanged(self, _record: DumpedModel, form: Any) -> Any:
         return form
 
-    def _serialized(self, record: Record, form: Any) -> Any:
+    def _serialized(self, record: DumpedModel, form: Any) -> Any:
         return record[self.key] if serialize_field(record, self.key, self.name) else form
 
-    def _encoded(self, record: Record, form: Any) -> Any:
+    def _encoded(self, record: DumpedModel, form: Any) -> Any:
         """Apply the field's own encoding, as of `Base64Bytes`, without that of `ser_json_bytes`."""
         with contextlib.suppress(AttributeError, KeyError, TypeError, ValueError):
             serializer = record.source.__pydantic_serializer__
@@ -51,7 +56,7 @@ class ByteField:
             )
         return self._as_objects(record, form)
 
-    def _as_objects(self, record: Record, form: Any) -> Any:
+    def _as_objects(self, record: DumpedModel, form: Any) -> Any:
         if isinstance(form, Utf8):
             return Binary.of(form.encode())
         if type(form) is dict:
@@ -59,9 +64,9 @@ class ByteField:
         return type(form)(self._as_objects(record, item) for item in form) if isinstance(form, list) else form
 
 
-def byte_fields(records: Iterable[Record]) -> list[ByteField]:
+def byte_fields(records: Iterable[DumpedModel]) -> list[ByteField]:
     """Return the fields of pydantic classes and dataclasses that hold bytes, each in its first spelling."""
-    found: dict[tuple[type, str, str], list[Record]] = {}
+    found: dict[tuple[type, str, str], list[DumpedModel]] = {}
     for record in records:
         for key, names in record.spellings.items():
             if any(True for _ in _bytes_in(record.get(key))):
@@ -69,7 +74,7 @@ def byte_fields(records: Iterable[Record]) -> list[ByteField]:
     return [ByteField(*field, owners) for field, owners in found.items()]
 
 
-def undo_serializers(records: Iterable[Record]) -> None:
+def undo_serializers(records: Iterable[DumpedModel]) -> None:
     """Give each field with bytes its plain form again, from which `ByteField` starts."""
     for record in records:
         for key, names in record.spellings.items():

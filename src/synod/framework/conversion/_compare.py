@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from ._bytes import BYTES_TYPES
-from ._dump import PLAIN, Record, are_plain, attribute_names, is_lazy_text, is_model
+from ._dump import PLAIN, DumpedModel, are_plain, attribute_names, is_lazy_text, is_model
 
 Problem = tuple[object, str, str]
 """A class or a function, its field or argument, and what is wrong with it."""
@@ -55,7 +55,7 @@ def differences(sent: Any, received: Any, owner: object, name: str) -> Iterator[
 
 def dropped_fields(form: Any, loaded: Any) -> Iterator[tuple[type, str]]:
     """Yield the fields of some JSON that the classes lack, given the JSON form of the value that was loaded from it."""
-    if isinstance(form, dict) and isinstance(loaded, Record):
+    if isinstance(form, dict) and isinstance(loaded, DumpedModel):
         keys = {name: key for key, names in loaded.spellings.items() for name in names}
         for name, item in form.items():
             if name in keys or name in loaded:

@@ -24,7 +24,7 @@ import json
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from ._dump import Record, dump, serialize_field
+from ._dump import DumpedModel, dump, serialize_field
 from ._fields import alternatives, stored_fields
 from ._load import load
 from ._round_trip import fields_with_serializers
@@ -57,13 +57,13 @@ def encoded_text(model: Any, name: str, value: object) -> str | None:
     if type(value) is not str or name not in [field for _, field in fields_with_serializers(model)]:
         return None
     with contextlib.suppress(Exception):  # the same for a serializer
-        record, convert = Record(model.model_construct(**{name: value})), _converter(model, name)
+        record, convert = DumpedModel(model.model_construct(**{name: value})), _converter(model, name)
         serialize_field(record, "first", name)
         serialize_field(record, "second", name)
         if convert is not None and type(text := record["first"]) is str and text != value and convert(text) == value:
             if text != record["second"]:
-                cure = "Store a hash of the value in a field of its own, and use that"
-                warn_once(model, name, f"is encoded differently at each save, so filters and unique= miss it. {cure}")
+                advice = "Store a hash of the value in a field of its own, and use that"
+                warn_once(model, name, f"is encoded differently at each save, so filters and unique= miss it. {advice}")
             return text
     return None
 

@@ -13,7 +13,7 @@ from typing import Any
 from synod.framework.conversion import _dump, _load
 
 from ._details import Details, details_of, with_details
-from ._dump import DETAILS_SUFFIX, PLAIN, Place, Record, is_model, spellings
+from ._dump import DETAILS_SUFFIX, PLAIN, DumpedModel, Place, is_model, spellings
 from ._native import native_codec
 from ._round_trip import checked_form, reject_non_finite
 
@@ -25,7 +25,7 @@ def dump(value: Any, place: Place = ()) -> Any:
         Mismatch: a part of the value has no JSON form.
     """
     form = _dump.dump(value, place)
-    if isinstance(form, Record):
+    if isinstance(form, DumpedModel):
         form.update(_details(value))
     return form
 

@@ -96,7 +96,7 @@ class CallCodec:
                 return f"the argument {name} {wanted}, got {type(form).__name__}"
         return None
 
-    def misfit(self, members: Mapping[str, Any], key_names: Collection[str]) -> str | None:
+    def mismatch(self, members: Mapping[str, Any], key_names: Collection[str]) -> str | None:
         """Return why the arguments of a stored call, which another release may have sent, do not fit; or None."""
         parameters = self._signature.parameters
         if unknown := members.keys() - parameters.keys() - {_TYPED}:

@@ -95,11 +95,11 @@ class Calls:
         rule, key, is_published = self._keys.table.find(write.method, path) or (None, "", True)
         if rule is None or not isinstance(keyed := rule.mark, Keyed):
             what = "the owner of the key runs another version of the application, which does not have this function"
-            cure = (
+            advice = (
                 "Deploy a new function before its callers. Restore a removed or renamed one (see name=), or drop its "
                 "stored calls."
             )
-            raise Problem(503, f"{what}. {cure}", retry_after_s=1)
+            raise Problem(503, f"{what}. {advice}", retry_after_s=1)
         if write.kind == "stored call" and keyed.busy != "wait":
             keyed = Keyed(keyed.key, "wait", keyed.wait_s, keyed.run_s, keyed.read_only)
         write.key, write.keyed = key, keyed

@@ -463,11 +463,11 @@ class _Receiver(NamedTuple):
     def signature(self) -> Signature:
         return self.codec.signature(stored_shape(self.key), self.key_names)
 
-    def misfit(self, call: CallFields) -> str | None:
+    def mismatch(self, call: CallFields) -> str | None:
         if is_creation_key(self.key):
             call = call._replace(arguments=call.arguments | {self.key_names[0]: call.to.partition("/")[2]})
         try:
-            if reason := self.codec.misfit(call.arguments, self.key_names):
+            if reason := self.codec.mismatch(call.arguments, self.key_names):
                 return reason
             values = self.codec.decode_arguments(call.arguments)
             path = self.path_of(

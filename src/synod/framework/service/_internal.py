@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from ._service import all_services, http_entry, models_of, spellings_of, stop_jobs, tables_of
 from .hosting import PORT_SERVED, READY_PATH, served_directly
-from .instance import CHANGE_CURE, RENAME_CURE, Model, recorded_spellings
+from .instance import CHANGE_ADVICE, RENAME_ADVICE, Model, recorded_spellings
 
 __all__ = [
-    "CHANGE_CURE",
+    "CHANGE_ADVICE",
     "PORT_SERVED",
     "READY_PATH",
-    "RENAME_CURE",
+    "RENAME_ADVICE",
     "Model",
     "all_services",
     "http_entry",

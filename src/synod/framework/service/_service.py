@@ -80,8 +80,8 @@ DRAIN_S: Final = 30.0
 
 _SLASH_HINT: Final = "A slash in a function's argument is written as %2F: `function.key_for(...)` builds such a key."
 
-_LIST_CURE: Final = "Keep the records in a table (app.table), whose queries include the transaction's changes."
-_STATE_OF_CURE: Final = "Read the write's own key with synod.state(). With atomic=True, omit hold=False."
+_LIST_ADVICE: Final = "Keep the records in a table (app.table), whose queries include the transaction's changes."
+_STATE_OF_ADVICE: Final = "Read the write's own key with synod.state(). With atomic=True, omit hold=False."
 
 _services: Final[WeakValueDictionary[int, Service]] = WeakValueDictionary()
 
@@ -221,8 +221,8 @@ class Service:
         if self._state_options is not None:
             self._state_options = self._state_options._replace(is_pipelined=pipelined, is_atomic=atomic)
         self._has_reported_wildcard = False
-        self._state_of_warning = UnsavedChangeWarning(name, result="the result of state_of", cure=_STATE_OF_CURE)
-        self._states_warning = UnsavedChangeWarning(name, result="the result of states", cure=_LIST_CURE)
+        self._state_of_warning = UnsavedChangeWarning(name, result="the result of state_of", advice=_STATE_OF_ADVICE)
+        self._states_warning = UnsavedChangeWarning(name, result="the result of states", advice=_LIST_ADVICE)
         traffic = Traffic()
         self._views: list[ViewSpec] = []
         self._new_instance = partial(
@@ -792,7 +792,7 @@ class Service:
         if not isinstance(key, str) or not key.startswith("/"):
             raise UserError(f"a view needs a key template such as '/items/{{sku}}', got {key!r:.60}")
         self._views.append(spec := ViewSpec(stored_shape(key), model, index, template=key))
-        warning = UnsavedChangeWarning(self.name, result=f"a list or count of the view {key}", cure=_LIST_CURE)
+        warning = UnsavedChangeWarning(self.name, result=f"a list or count of the view {key}", advice=_LIST_ADVICE)
 
         async def instance() -> LocalInstance:
             warning.check(spec.pattern.fullmatch)

@@ -18,11 +18,11 @@ class UnsavedChangeWarning:
     Args:
         service: the name of the service.
         result: what lacks the change, as the subject of a sentence.
-        cure: what to do instead.
+        advice: what to do instead.
     """
 
-    def __init__(self, service: str, *, result: str, cure: str) -> None:
-        self._service, self._result, self._cure = service, result, cure
+    def __init__(self, service: str, *, result: str, advice: str) -> None:
+        self._service, self._result, self._advice = service, result, advice
         self._has_warned = False
 
     def check(self, is_read: Callable[[str], object]) -> None:
@@ -31,7 +31,7 @@ class UnsavedChangeWarning:
             self._has_warned = True
             _log.warning(
                 "%s lacks this write's change to the key %r, because the change is not saved until the write ends. %s",
-                *(self._result, key, self._cure),
+                *(self._result, key, self._advice),
             )
 
     def _changed_key(self, is_read: Callable[[str], object]) -> str | None:

@@ -78,13 +78,13 @@ def merge(model: Model[T], path: str, version: Version, environment: str, enviro
         if not wrong:
             raise
         is_link = any(one.endswith("_PORT") and re.match(r"(tcp|udp|sctp)://", environ[one]) for one in wrong)
-        cure = (
+        advice = (
             "Kubernetes sets such a variable for each Service: set enableServiceLinks to false in the pod, or rename the field"
             if is_link
             else "Correct or unset the variable"
         )
         named = Invalid(
-            f"the environment variable {' and '.join(wrong)} overrides a setting of {path}, and {refusal}. {cure}"
+            f"the environment variable {' and '.join(wrong)} overrides a setting of {path}, and {refusal}. {advice}"
         )
         named.fields, named.variables = refusal.fields, tuple(wrong)
         raise named from refusal

@@ -104,7 +104,7 @@ class Record:
                     contents = Snapshot([self.value], with_others=True)
                     self._as_loaded = self.mark(contents), contents
         except StateMismatch as error:
-            raise self.schema.misfit(self.key, self._base, error) from None
+            raise self.schema.mismatch(self.key, self._base, error) from None
         return self.value
 
     def _load(self) -> None:

@@ -8,14 +8,14 @@ from ._edge import EdgeLink
 from ._instance import LocalInstance
 from ._instance_options import internal_ports_of, session_timeout_of
 from ._lifecycle import InstanceLifecycle, respond_to_health_check
-from ._models import CHANGE_CURE, RENAME_CURE, Model, declared_models
+from ._models import CHANGE_ADVICE, RENAME_ADVICE, Model, declared_models
 from ._stored_keys import recorded_spellings
 from ._traffic import Meter, Traffic
 from ._websocket_start import WebSocketStart
 
 __all__ = [
-    "CHANGE_CURE",
-    "RENAME_CURE",
+    "CHANGE_ADVICE",
+    "RENAME_ADVICE",
     "Background",
     "EdgeLink",
     "InstanceLifecycle",

@@ -24,8 +24,8 @@ from decimal import Decimal
 from typing import Any, Final
 
 from synod.framework.conversion import (
+    DumpedModel,
     Members,
-    Record,
     Text,
     constant_default,
     dump,
@@ -111,7 +111,7 @@ def _overlaps(place: _Place, others: list[_Place]) -> bool:
 
 
 def _in_record(table: Schema, stored: dict[str, Any], shown: Any) -> Iterator[_Place]:
-    if not isinstance(shown, Record):  # a root model
+    if not isinstance(shown, DumpedModel):  # a root model
         yield from _differences(stored, shown, ())
         return
     for column in table.spec.columns.values():
@@ -125,13 +125,13 @@ def _in_record(table: Schema, stored: dict[str, Any], shown: Any) -> Iterator[_P
                 yield (key,)
 
 
-def _in_field(stored: dict[str, Any], shown: Record, key: str, place: _Place) -> Iterator[_Place]:
+def _in_field(stored: dict[str, Any], shown: DumpedModel, key: str, place: _Place) -> Iterator[_Place]:
     names, place = shown.spellings[key], (*place, key)
     if found := [name for name in names if name in stored]:
         yield from _differences(stored[found[0]], shown[key], place)
         return
     [field] = (field for field in stored_fields(type(shown.source)) if field.name == names[-1])
-    if isinstance(shown[key], Record) and field.factory is type(shown[key].source):
+    if isinstance(shown[key], DumpedModel) and field.factory is type(shown[key].source):
         yield from _differences({}, shown[key], place)
     elif default := constant_default(field):
         yield from _differences(default["default"], shown[key], place)
@@ -143,7 +143,7 @@ def _differences(stored: Any, shown: Any, place: _Place) -> Iterator[_Place]:
     """Yield the innermost places at which a value's form is more than another spelling of some JSON."""
     if stored == shown:
         return
-    if isinstance(shown, Record) and isinstance(stored, dict):
+    if isinstance(shown, DumpedModel) and isinstance(stored, dict):
         for key in shown.spellings:
             yield from _in_field(stored, shown, key, place) if key in shown else ()
     elif isinstance(shown, dict) and isinstance(stored, dict):

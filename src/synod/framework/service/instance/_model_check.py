@@ -45,7 +45,7 @@ from synod.framework.shards import Instance, Ownership
 from synod.framework.state.location import Checker, LocatedStore, checker_of, read_schemas, write_schemas
 
 from ._dropped_fields import dropped_fields
-from ._models import CHANGE_CURE, RENAME_CURE, Model
+from ._models import CHANGE_ADVICE, RENAME_ADVICE, Model
 from ._releases import after_start, running_instances, unrefusable
 
 _log = logging.getLogger("synod.state")
@@ -175,7 +175,7 @@ class ModelCheck:
         for number, model in enumerate(checked):
             known = self._models[number].published.misfit
             if model.misfit and model.misfit.is_rename and (not known or _fails(known)):
-                _warn(f"{self._service}: {self._describe(model)} {RENAME_CURE}")
+                _warn(f"{self._service}: {self._describe(model)} {RENAME_ADVICE}")
             elif _fails(model.misfit) and not _fails(known):
                 _warn(
                     f"{self._service}: {self._describe(model)} "
@@ -184,7 +184,7 @@ class ModelCheck:
                 )
             if model.changed and not self._models[number].published.changed:
                 example = printable(f"such as {model.changed.key!r:.100}, {model.changed.reason}")
-                _warn(f"{self._service}: in stored records of {model}, {example}. {CHANGE_CURE}")
+                _warn(f"{self._service}: in stored records of {model}, {example}. {CHANGE_ADVICE}")
             self._models[number] = self._models[number]._replace(published=model)
 
     async def publish(self) -> None:

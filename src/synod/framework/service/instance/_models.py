@@ -20,12 +20,12 @@ from ._changed_values import changed_values
 _BYTES_MAX: Final = 400_000
 """Of all schemas. A znode holds 1 MB, and may have those of a refused release too."""
 
-RENAME_CURE: Final = (
+RENAME_ADVICE: Final = (
     "If you renamed a field, give it its old name with Field(validation_alias=AliasChoices(OLD, NEW)), or move the values "
     "with Table.migrate. Otherwise, remove the old field with Table.migrate, which ends this warning."
 )
 
-CHANGE_CURE: Final = (
+CHANGE_ADVICE: Final = (
     "Queries and unique values can miss such records. Store them as the model shows them with Table.migrate and no "
     "function, as in `members.blocking.migrate()`. If a value still changes at each load, correct its validator."
 )

@@ -107,15 +107,15 @@ async def check_client_keys(cell: Cell, name: str, table: KeyTable, *, may_refus
     for shape, types in own.types.items():
         if shape.replace("{path}", "{}") not in recorded_without_paths:
             continue
-        cure = "Run the same release as the service's instances."
+        advice = "Run the same release as the service's instances."
         differs = recorded.types.get(shape) not in (types, annotated[shape])
         if differs and may_refuse:
             raise UserError(
                 f"cannot connect to {name}, because this program has other parameter types for the key {shape}, and "
-                f"could read or write the wrong keys. {cure}"
+                f"could read or write the wrong keys. {advice}"
             )
         if differs or recorded.parsers.get(shape) != own.parsers.get(shape):
-            _log.warning("%s: this program may spell the key %s differently from the service. %s", name, shape, cure)
+            _log.warning("%s: this program may spell the key %s differently from the service. %s", name, shape, advice)
 
 
 def digest_of_keys(table: KeyTable) -> str:
@@ -229,7 +229,7 @@ class _Change:
 
     def _refusal(self, key: str, why: str, *, can_accept: bool) -> UserError:
         command = f"synod state {self._name}"
-        cure = (
+        advice = (
             f"if no client sends such a key, accept the change with `synod rm {Layout(self._name).types}`"
             if can_accept
             else "stop all instances (with --join, use --instances 0), and respell the stored keys: "
@@ -238,5 +238,5 @@ class _Change:
         )
         return UserError(
             f"{self._name} cannot start, because it would hide stored keys such as {key!r:.100}: {why}. Nothing was "
-            f"changed. Keep the previous types in all routes and functions that share the key. Or, {cure}."
+            f"changed. Keep the previous types in all routes and functions that share the key. Or, {advice}."
         )

@@ -12,7 +12,7 @@ from synod.framework.state.keyed import Stage
 from ._call_ids import CURRENT_CALLS
 from ._lifetime import Lifetime, request_id
 from ._read_results import ReadsFirst
-from ._stored_response import Fingerprint, Record, fingerprint_of
+from ._stored_response import Fingerprint, StoredResponse, fingerprint_of
 from ._stored_result import earlier_result, renew, with_later_changes
 
 
@@ -42,7 +42,7 @@ class RetryRecord:
             return entry
         return ReadsFirst(entry, self._store, self._run, self.request, self.calls.carried)
 
-    async def find(self, entry: Entry, table: KeyTable) -> Record | None:
+    async def find(self, entry: Entry, table: KeyTable) -> StoredResponse | None:
         """Return the record that answers a retry, or None if the write must run.
 
         Raises:
@@ -50,7 +50,7 @@ class RetryRecord:
             SynodError: the store did not respond.
         """
         store, run, request = self._store, self._run, self.request
-        record = None if entry.response is None else Record.of(entry.response, self.fingerprint.idempotency_key)
+        record = None if entry.response is None else StoredResponse.of(entry.response, self.fingerprint.idempotency_key)
         if self.calls is None or (call := self.calls.own) is None:
             if record is not None:
                 record.check(self.fingerprint)
@@ -60,7 +60,7 @@ class RetryRecord:
         record = await earlier_result(store, run, request, call, self.fingerprint, record)
         return None if record is None else await with_later_changes(store, run, request, call, table, record)
 
-    async def replay(self, record: Record, send: Send) -> None:
+    async def replay(self, record: StoredResponse, send: Send) -> None:
         """Respond with what `find` has returned. It raises the same errors."""
         self._run.note_state_used()
         if self._run.is_call and Lifetime.of(self._write).is_renewed:

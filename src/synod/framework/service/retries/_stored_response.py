@@ -81,7 +81,7 @@ def record_of(fingerprint: Fingerprint, start: Message, body: bytes, body_bytes_
     return without_response(fingerprint, is_complete=start["status"] < 400)
 
 
-class Record(NamedTuple):
+class StoredResponse(NamedTuple):
     """A decoded record. `request` is None if 0.3.0 has stored it, and `status` is 0 if it has no response."""
 
     whole: str
@@ -92,7 +92,7 @@ class Record(NamedTuple):
     body: bytes
 
     @classmethod
-    def of(cls, stored: bytes, idempotency_key: str) -> Record:
+    def of(cls, stored: bytes, idempotency_key: str) -> StoredResponse:
         """Decode the record of an idempotency key."""
         head, _, body = unsealed(stored, idempotency_key).partition(b"\n")
         whole, *response = json.loads(head)

@@ -32,7 +32,7 @@ from synod.framework.state.location import pattern_of
 
 from ._call_ids import LATER, CallId, CallOrder
 from ._refusal import UNDONE
-from ._stored_response import Fingerprint, Record
+from ._stored_response import Fingerprint, StoredResponse
 
 _log = logging.getLogger("synod.state")
 
@@ -41,8 +41,8 @@ REORDER_MAX: Final = 8
 
 
 async def earlier_result(
-    store: EntryLoader, run: Run, request: RequestId, call: CallId, fingerprint: Fingerprint, own: Record | None
-) -> Record | None:
+    store: EntryLoader, run: Run, request: RequestId, call: CallId, fingerprint: Fingerprint, own: StoredResponse | None
+) -> StoredResponse | None:
     """Return the record that answers a call, or None if the function must run. `own` is stored at the call's position.
 
     Raises:
@@ -84,8 +84,8 @@ async def earlier_result(
 
 
 async def with_later_changes(
-    store: EntryLoader, run: Run, request: RequestId, call: CallId, table: KeyTable, record: Record
-) -> Record:
+    store: EntryLoader, run: Run, request: RequestId, call: CallId, table: KeyTable, record: StoredResponse
+) -> StoredResponse:
     """Add to a stored result the calls that the retry must repeat in order to succeed.
 
     Raises:
@@ -110,7 +110,7 @@ async def with_later_changes(
     return record._replace(headers=[*record.headers, [LATER.decode(), " ".join(later)]]) if later else record
 
 
-async def renew(store: EntryLoader, run: Run, request: RequestId, record: Record) -> None:
+async def renew(store: EntryLoader, run: Run, request: RequestId, record: StoredResponse) -> None:
     """Start the lifetime of a call's result again. Its later changes follow, because a refund must outlast its debit.
 
     Raises:
@@ -123,16 +123,18 @@ async def renew(store: EntryLoader, run: Run, request: RequestId, record: Record
             await entry.save(None, entry.response)
 
 
-async def _records(store: EntryLoader, run: Run, request: RequestId, keys: list[str]) -> dict[str, Record]:
+async def _records(store: EntryLoader, run: Run, request: RequestId, keys: list[str]) -> dict[str, StoredResponse]:
     """Return the stored records of other calls for the same key, by their idempotency keys."""
     entries = await asyncio.gather(*(store.load(run.key, run, request._replace(idempotency_key=key)) for key in keys))
-    return {key: Record.of(entry.response, key) for key, entry in zip(keys, entries, strict=True) if entry.response}
+    return {
+        key: StoredResponse.of(entry.response, key) for key, entry in zip(keys, entries, strict=True) if entry.response
+    }
 
 
-def _order(record: Record) -> CallOrder:
+def _order(record: StoredResponse) -> CallOrder:
     return CallOrder.of({name.encode(): value.encode() for name, value in record.headers})
 
 
-def _hashes(record: Record) -> tuple[str, str]:
+def _hashes(record: StoredResponse) -> tuple[str, str]:
     arguments, _, sender = (record.request or "").partition(".")
     return arguments, sender

@@ -63,7 +63,7 @@ class Receiver(Protocol):
         """Return what the function accepts."""
         ...
 
-    def misfit(self, call: CallFields) -> str | None:
+    def mismatch(self, call: CallFields) -> str | None:
         """Return why a stored call would not run as it was sent, or None."""
         ...
 
@@ -201,7 +201,7 @@ class ReleaseCheck:
             old_key = self._old_keys.get(name) or old_keys.get(call.id, "")
             if name not in self._functions:
                 found[name] = Misfit(name, call.id, "it has no function of that name")
-            elif reason := self._functions[name].misfit(fields):
+            elif reason := self._functions[name].mismatch(fields):
                 shown = shown_call(fields._replace(error=reason), FunctionRecord(self._signatures))
                 found[name] = Misfit(name, call.id, shortened(shown.error, 200))
             elif _differs(key := self._signatures[name].key, old_key):

@@ -179,8 +179,8 @@ def _decoded(data: bytes, source: str) -> str:
 
 def _row_of(line: str, default_expiry: float | None, rounded: list[str]) -> Row | StoredCall:
     if len(line) > _LINE_CHARACTERS_MAX:
-        cure = "convert an array with: jq -c '.[]'" if line.startswith("[") else _SHAPE
-        raise ValueError(f"it has {len(line):,} characters, and the limit is {_LINE_CHARACTERS_MAX:,}; {cure}")
+        advice = "convert an array with: jq -c '.[]'" if line.startswith("[") else _SHAPE
+        raise ValueError(f"it has {len(line):,} characters, and the limit is {_LINE_CHARACTERS_MAX:,}; {advice}")
     try:
         fields = json.loads(line, object_pairs_hook=_without_duplicates, parse_float=partial(_float_of, rounded))
     except json.JSONDecodeError as error:

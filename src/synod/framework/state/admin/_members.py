@@ -28,7 +28,7 @@ _SHOWN_MAX: Final = 50
 _Path = tuple[str | int, ...]
 
 
-class _Odd(NamedTuple):
+class FieldDifference(NamedTuple):
     """A member that its class lacks, with the names that the class has. Or a field that the state lacks, with its schema."""
 
     path: _Path
@@ -45,17 +45,26 @@ def review_members(models: Sequence[ModelSchema], key: str, old: bytes, new: byt
     with contextlib.suppress(ValueError):  # a damaged state can be replaced
         before = decode(old)
     found = [[*_walk(model.schema, after, (), model.schema)] for model in models]
-    unknown = [{_named(odd.path): odd for odd in odds if odd.field is None} for odds in found]
-    had = {_named(odd.path) for odd in _walk(models[0].schema, before, (), models[0].schema)} if unknown[0] else ()
+    unknown = [
+        {_named(difference.path): difference for difference in differences if difference.field is None}
+        for differences in found
+    ]
+    had = (
+        {_named(difference.path) for difference in _walk(models[0].schema, before, (), models[0].schema)}
+        if unknown[0]
+        else ()
+    )
     if added := [
-        odd for name, odd in sorted(unknown[0].items()) if name not in had and all(name in one for one in unknown)
+        difference
+        for name, difference in sorted(unknown[0].items())
+        if name not in had and all(name in one for one in unknown)
     ]:
         text = f"{key}: {models[0].model} has no field {', '.join(map(_with_nearest, added[:_SHOWN_MAX]))}"
         if models[0].is_table and not is_import:
             raise UserError(f"{text}. Correct the spelling, or use --import for a field of another release.")
         warnings.append(text)
     reset: dict[str, None] = {}
-    for path, _, field in () if is_import else (odd for odds in found for odd in odds):
+    for path, _, field in () if is_import else (difference for differences in found for difference in differences):
         with contextlib.suppress(LookupError, TypeError):  # the old state lacks it too
             value: Any = reduce(getitem, path, before)  # type: ignore[arg-type]  # lists take the numbers
             if field is not None and value != field.get("default", ...) and path[0] not in models[0].ids:
@@ -79,18 +88,20 @@ def _named(path: _Path) -> str:
     return "".join("[]" if isinstance(part, int) else f".{part:.60}" for part in path)[1:]
 
 
-def _with_nearest(odd: _Odd) -> str:
-    nearest = difflib.get_close_matches(str(odd.path[-1])[:60].lower(), odd.names, n=1)
-    return _named(odd.path) + (f" (did you mean {nearest[0]}?)" if nearest else "")
+def _with_nearest(difference: FieldDifference) -> str:
+    nearest = difflib.get_close_matches(str(difference.path[-1])[:60].lower(), difference.names, n=1)
+    return _named(difference.path) + (f" (did you mean {nearest[0]}?)" if nearest else "")
 
 
-def _walk(schema: Any, value: Any, path: _Path, root: dict[str, Any]) -> Iterator[_Odd]:
+def _walk(schema: Any, value: Any, path: _Path, root: dict[str, Any]) -> Iterator[FieldDifference]:
     if not isinstance(value, dict | list):
         return
     if len(options := [*_options(schema, value, root)]) != 1:
         complete = [option for option in options if all(name in value for name in option.get("required", ()))]
         results = ([*_walk(option, value, path, root)] for option in complete or options)
-        yield from min(results, key=lambda odds: sum(odd.field is None for odd in odds), default=[])
+        yield from min(
+            results, key=lambda differences: sum(difference.field is None for difference in differences), default=[]
+        )
         return
     [schema] = options
     if isinstance(value, list):
@@ -105,10 +116,10 @@ def _walk(schema: Any, value: Any, path: _Path, root: dict[str, Any]) -> Iterato
         if name in known or others not in (None, False) or "properties" not in schema:
             yield from _walk(known.get(name, others), item, (*path, name), root)
         elif name.removesuffix(DETAILS_SUFFIX) not in known:
-            yield _Odd((*path, name), [*fields])
+            yield FieldDifference((*path, name), [*fields])
     for name, field in fields.items():
         if value.keys().isdisjoint(names := (name, *field.get("x-names", ()))):
-            yield from (_Odd((*path, other), field=field) for other in names)
+            yield from (FieldDifference((*path, other), field=field) for other in names)
 
 
 def _options(schema: Any, value: dict[str, Any] | list[Any], root: dict[str, Any]) -> Iterator[dict[str, Any]]:

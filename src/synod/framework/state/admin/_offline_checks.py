@@ -15,7 +15,7 @@ from synod.framework.state.queries import Claim, published_columns, unique_claim
 
 from ._members import distinct_warnings, review_members
 
-_IMPORT_CURE: Final = (
+_IMPORT_ADVICE: Final = (
     " Correct that line. Only if the file is a complete export for the model of a new release, run --delete first, which "
     "deletes all keys of the service."
 )
@@ -56,8 +56,8 @@ async def check_offline(
             check = checker_of(model, trusts_code=is_import) if own else None
             async for key, _old, new, _ in progress.each("checking records", own):
                 if check and new != EMPTY and (reason := check(key, new) or _other_id(model, key, new)):
-                    cure = _IMPORT_CURE if is_import and model.is_table else ""
-                    raise UserError(f"the state of {key} does not fit {model.model}: {reason}. {UNCHANGED}{cure}")
+                    advice = _IMPORT_ADVICE if is_import and model.is_table else ""
+                    raise UserError(f"the state of {key} does not fit {model.model}: {reason}. {UNCHANGED}{advice}")
         except UserError as error:
             if model.is_table or not is_import:
                 raise

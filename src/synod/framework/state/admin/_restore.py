@@ -93,14 +93,14 @@ class StateRestore:
             self.locator.check_finished(now)
         if now is not None and saved is not None and now.store != saved.store:
             command = f"synod state {self._admin.name}"
-            cure = (
+            advice = (
                 f"Run `{command} --move-to cell --database URL` first, or --forget-database if the database is lost."
                 if saved.store == CELL
                 else f"The backup has none of its keys. Use a later backup, or first run `{command} --move-to "
                 "postgresql --database URL`."
             )
             raise UserError(
-                f"the state at {self.root} has moved from {saved} to {now} since the backup. Nothing was changed. {cure}"
+                f"the state at {self.root} has moved from {saved} to {now} since the backup. Nothing was changed. {advice}"
             )
         if self._below != self.root:
             await self._check_part(now)

@@ -17,7 +17,7 @@ import logging
 from collections.abc import Iterator
 from typing import Any
 
-from synod.framework.conversion import ClassField, Record, class_fields
+from synod.framework.conversion import ClassField, DumpedModel, class_fields
 
 from ._assignments import Assignments
 from ._unknown_fields import origins
@@ -49,7 +49,7 @@ class Defaults:
                     self.assignments.watch(inner.source, [names[-1] for names in inner.spellings.values()])
 
 
-def possible_renames(form: object, stored: object) -> Iterator[tuple[Record, dict[str, Any], list[str]]]:
+def possible_renames(form: object, stored: object) -> Iterator[tuple[DumpedModel, dict[str, Any], list[str]]]:
     """Yield each object that has both stored members which it does not read, and fields that show their defaults."""
     for record, raw in origins(form, stored):
         if missing := _missing(record, raw):
@@ -94,7 +94,7 @@ def fields_of(kind: type) -> dict[str, ClassField]:
     return {field.name: field for field in class_fields(kind)}
 
 
-def _missing(record: Record, raw: dict[str, Any]) -> list[str]:
+def _missing(record: DumpedModel, raw: dict[str, Any]) -> list[str]:
     if record.keys() <= raw.keys():
         return []
     return [key for key, names in record.spellings.items() if key in record and raw.keys().isdisjoint(names)]
@@ -107,21 +107,21 @@ def _could_be(stored: object, default: object) -> bool:
     return default is None or all(isinstance(stored, kind) == isinstance(default, kind) for kind in kinds)
 
 
-def _field(record: Record, key: str) -> ClassField:
+def _field(record: DumpedModel, key: str) -> ClassField:
     kind, name = record.source.__class__, record.spellings[key][-1]
     return fields_of(kind).get(name) or ClassField(name, (name,), Any, lambda: getattr(kind, name, None))
 
 
-def _is_computed(record: Record, key: str) -> bool:
+def _is_computed(record: DumpedModel, key: str) -> bool:
     """Whether code such as a validator or `__post_init__` has replaced a field's constant default."""
     field = _field(record, key)
     return not field.has_factory and (getattr(record.source, field.name) == field.default()) is not True
 
 
-def _generated(record: Record, key: str) -> Iterator[str]:
+def _generated(record: DumpedModel, key: str) -> Iterator[str]:
     field, item = _field(record, key), record[key]
     if field.has_factory or _is_computed(record, key):
-        if isinstance(item, Record):
+        if isinstance(item, DumpedModel):
             for inner in _missing(item, {}):
                 yield from _generated(item, inner)
         elif item not in ([], {}):

@@ -21,7 +21,7 @@ from decimal import Decimal
 from typing import Any, TypeVar, cast
 
 from synod.base import UserError
-from synod.framework.conversion import Mismatch, Record, checked_dump, dump, is_model, load
+from synod.framework.conversion import DumpedModel, Mismatch, checked_dump, dump, is_model, load
 from synod.framework.state import StateMismatch, unsaved
 
 from ._defaults import Defaults, fields_of, warn_of_renames
@@ -150,7 +150,9 @@ class ModelView:
         self.flush()
         fresh = _load(self._key, self._data, type(self.value))
         fields = (
-            self._form.spellings.values() if isinstance(self._form, Record) else [(*self._data, *self._seen, "root")]
+            self._form.spellings.values()
+            if isinstance(self._form, DumpedModel)
+            else [(*self._data, *self._seen, "root")]
         )
         for names in fields:
             if self._differs(names):
@@ -174,7 +176,7 @@ class ModelView:
             self._write(self._form)
         elif self._defaults.assignments.names:
             self.save_defaults()
-        for names in self._form.spellings.values() if assigned and isinstance(self._form, Record) else ():
+        for names in self._form.spellings.values() if assigned and isinstance(self._form, DumpedModel) else ():
             if names[-1] in assigned and self._differs(names):  # the model was assigned the value that it still had
                 warn_once(f"an assignment to {type(self.value).__name__}.{names[-1]} was not saved: {_CHANGED_TWICE}.")
         assigned.clear()
@@ -260,7 +262,7 @@ class ModelView:
 
     def _accumulates(self, form: dict[str, Any], key: str) -> bool:
         """Whether a field is a number or a container, where two equal results may be two decrements or two appends."""
-        names = form.spellings.get(key, (key,)) if isinstance(form, Record) else (key,)
+        names = form.spellings.get(key, (key,)) if isinstance(form, DumpedModel) else (key,)
         item = form.get(key)
         return isinstance(item, list | dict) or type(getattr(self.value, names[-1], item)) in (int, float, Decimal)
 
@@ -286,7 +288,7 @@ class ModelView:
 
     def _drop_stale_details(self, wanted: dict[str, Any], form: dict[str, Any]) -> None:
         """Remove the details of a value that was replaced. Those of a container may belong to its undeclared fields."""
-        for name, field in form.detail_names().items() if isinstance(form, Record) else ():
+        for name, field in form.detail_names().items() if isinstance(form, DumpedModel) else ():
             if name in wanted and name not in form:
                 item = wanted.get(field, ...)
                 if item != self._seen.get(field, ...) and not isinstance(item, list | dict):

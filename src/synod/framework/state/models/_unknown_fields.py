@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from synod.framework.conversion import Mismatch, Record, are_plain, dump
+from synod.framework.conversion import DumpedModel, Mismatch, are_plain, dump
 
 from ._warnings import warn_once
 
@@ -35,10 +35,10 @@ def with_unknown_fields(now: Any, *, before: Any, stored: Any, keeps_spellings: 
     used = {id(record.source) for record, _ in origins(now, now)}
 
     def is_replaced(old: object) -> bool:
-        return isinstance(old, Record) and id(old.source) not in used
+        return isinstance(old, DumpedModel) and id(old.source) not in used
 
     def is_new(item: object) -> bool:
-        return isinstance(item, Record) and id(item.source) not in loaded
+        return isinstance(item, DumpedModel) and id(item.source) not in loaded
 
     def merge(new: Any, old: Any) -> Any:
         if isinstance(new, list):
@@ -53,7 +53,7 @@ def with_unknown_fields(now: Any, *, before: Any, stored: Any, keeps_spellings: 
             return [merge(item, equal) for item, equal in pairs]
         if not isinstance(new, dict):
             return str.__str__(new) if isinstance(new, str) else new
-        if not isinstance(new, Record):
+        if not isinstance(new, DumpedModel):
             return {str(key): merge(item, old.get(key) if isinstance(old, dict) else None) for key, item in new.items()}
         origin = loaded.get(id(new.source))
         if origin is None and is_replaced(old) and type(old.source) is type(new.source):
@@ -70,7 +70,7 @@ def with_unknown_fields(now: Any, *, before: Any, stored: Any, keeps_spellings: 
     return merge(now, before)
 
 
-def _is_plain_form(record: Record, key: str) -> bool:
+def _is_plain_form(record: DumpedModel, key: str) -> bool:
     """A serializer's text for a new value may equal the plain form of the old value, as in a field of `Base64Bytes`."""
     try:
         return key not in record.spellings or dump(getattr(record.source, record.spellings[key][-1])) == record[key]
@@ -78,7 +78,7 @@ def _is_plain_form(record: Record, key: str) -> bool:
         return False
 
 
-def _warn_of_loss(record: Record, raw: dict[str, Any]) -> None:
+def _warn_of_loss(record: DumpedModel, raw: dict[str, Any]) -> None:
     declared = {name for names in record.spellings.values() for name in names}
     if raw.keys() - declared - record.keys():
         warn_once(
@@ -89,14 +89,14 @@ def _warn_of_loss(record: Record, raw: dict[str, Any]) -> None:
 
 def stored_names(form: dict[str, Any], key: str, stored: dict[str, Any]) -> list[str]:
     """Return where a field is stored. A field with an alias stays under the names that other code already reads."""
-    names = form.spellings.get(key, ()) if isinstance(form, Record) else ()
+    names = form.spellings.get(key, ()) if isinstance(form, DumpedModel) else ()
     return [name for name in names if name in stored] or [key]
 
 
-def origins(form: Any, stored: Any) -> Iterator[tuple[Record, dict[str, Any]]]:
+def origins(form: Any, stored: Any) -> Iterator[tuple[DumpedModel, dict[str, Any]]]:
     """Yield each object of a loaded model with the dict that it was loaded from."""
     if isinstance(form, dict) and isinstance(stored, dict):
-        if isinstance(form, Record):
+        if isinstance(form, DumpedModel):
             yield form, stored
         for key, item in form.items():
             if isinstance(item, dict | list):
@@ -108,7 +108,7 @@ def origins(form: Any, stored: Any) -> Iterator[tuple[Record, dict[str, Any]]]:
 
 def _match(items: list[Any], stored: list[Any]) -> Iterator[tuple[Any, Any]]:
     """Pair loaded items with stored ones. A set or a validator may have reordered them, or left some out."""
-    if not all(isinstance(item, Record) for item in items) or not all(isinstance(raw, dict) for raw in stored):
+    if not all(isinstance(item, DumpedModel) for item in items) or not all(isinstance(raw, dict) for raw in stored):
         yield from zip(items, stored, strict=False)
         return
     # Only the fields whose values were loaded verbatim can identify an item.

@@ -38,7 +38,7 @@ _IS_NEARLY_FULL: Final = """
 """
 """A pool takes more than the assured connections only while the server has room for new instances and for other programs."""
 
-_FULL_CURE: Final = "Raise the server's max_connections, lower connection_limit in the database URL, or use PgBouncer"
+_FULL_ADVICE: Final = "Raise the server's max_connections, lower connection_limit in the database URL, or use PgBouncer"
 
 STATEMENT_S: Final = 3.0
 """Maximum wait for a connection, and the time after which the server rolls a statement back."""
@@ -294,7 +294,9 @@ class Database:
                 connection.terminate()
             if isinstance(error, self._driver.TooManyConnectionsError) and not self._has_warned_of_limit:
                 self._has_warned_of_limit = True
-                _log.warning("%s. %s.", self._describe("has no free connection, so statements wait", error), _FULL_CURE)
+                _log.warning(
+                    "%s. %s.", self._describe("has no free connection, so statements wait", error), _FULL_ADVICE
+                )
             raise
         connection.add_log_listener(self._on_notice)
         return connection
@@ -356,15 +358,15 @@ class Database:
             return self._rejection(error, sqlstate)
         roots = "Set sslrootcert to the file with the server's root certificate, or to `system` for a public authority."
         if isinstance(error, ValueError) and not isinstance(error, OSError):
-            cure = roots if "root certificate" in str(error) else "Check the URL and the PG* variables."
-            return UserError(f"{self._describe('has a connection parameter that is not valid', error)}. {cure}")
+            advice = roots if "root certificate" in str(error) else "Check the URL and the PG* variables."
+            return UserError(f"{self._describe('has a connection parameter that is not valid', error)}. {advice}")
         sentences = [self._describe("is not available", error)]
         if isinstance(error, FileNotFoundError | PermissionError):
             sentences += [f"Cannot read {file}" for file in self._url.unreadable_files()]
         elif isinstance(error, ssl.SSLCertVerificationError):
             sentences.append(" ".join([*self._url.warnings, roots]))
         elif is_full(error):
-            sentences.append(_FULL_CURE)
+            sentences.append(_FULL_ADVICE)
         elif isinstance(error, TimeoutError) and self._is_pooled:
             sentences.append("Check that the pooler has free server connections")
         return Unavailable(". ".join(sentences))
@@ -374,11 +376,11 @@ class Database:
 
     def _rejection(self, error: Exception, sqlstate: str) -> SynodError:
         if sqlstate == "42704":  # an unknown setting
-            cure = "Correct it, or remove it from the URL."
-            return UserError(f"{self._describe('does not support a parameter', error)}. {cure}")
+            advice = "Correct it, or remove it from the URL."
+            return UserError(f"{self._describe('does not support a parameter', error)}. {advice}")
         if sqlstate.startswith(_MISCONFIGURED):
-            cure = "Check the URL, the password, and the user's privileges."
-            return UserError(f"{self._describe('refused access', error)}. {cure}")
+            advice = "Check the URL, the password, and the user's privileges."
+            return UserError(f"{self._describe('refused access', error)}. {advice}")
         return RejectedStatement(self._describe("rejected a statement", error), sqlstate)
 
     def _describe(self, what: str, error: Exception) -> str:

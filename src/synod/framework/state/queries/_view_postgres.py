@@ -204,8 +204,10 @@ class PostgresViews:
             query.is_slow = error.sqlstate == _TIMEOUT
             if error.sqlstate == _DIVISION_BY_ZERO:
                 raise self._store.moved() from None
-            cure = "Add an index that fits it, or wait until it is built" if error.sqlstate == _TIMEOUT else "Try again"
-            raise Unavailable(f"a query of a view of {self._name} has failed. {cure}. ({error})") from None
+            advice = (
+                "Add an index that fits it, or wait until it is built" if error.sqlstate == _TIMEOUT else "Try again"
+            )
+            raise Unavailable(f"a query of a view of {self._name} has failed. {advice}. ({error})") from None
         query.is_slow = now() - began > _SLOW_S
         if query.proof is not None and query.proof.statement is None:
             result = [(key, state) for key, state in rows] if query.limit else rows[0][0]

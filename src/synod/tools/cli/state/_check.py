@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import UserError, printable, shortened
 from synod.formats.state import pattern_of
-from synod.framework.service._internal import CHANGE_CURE, RENAME_CURE, Model, models_of
+from synod.framework.service._internal import CHANGE_ADVICE, RENAME_ADVICE, Model, models_of
 from synod.framework.state.bulk import KEYS
 from synod.framework.state.location import accept_release, checker_of, read_schemas
 from synod.tools.cli._output import print_error
@@ -60,13 +60,13 @@ async def check(models: Sequence[Model] | None, admin: StateAdmin) -> tuple[dict
         lines.append(f"{result['kind']} {result['template']}: {verdict} fit {result['model']}")
         lines += [f"  {example['key']}: {example['reason']}" for example in result["examples"][:_EXAMPLES_SHOWN]]
         if example := result["renamed"]:
-            lines.append(f"  warning: in records such as {example['key']}, {example['reason']}. {RENAME_CURE}")
+            lines.append(f"  warning: in records such as {example['key']}, {example['reason']}. {RENAME_ADVICE}")
         if examples := result["changed_examples"]:
             count = f"{result['changed']:,} of them" if uses_code else "warning: an instance has found that some"
             lines.append(f"  {count} load with other values than are stored:")
             lines += [f"  {example['key']}: {example['reason']}" for example in examples[:_EXAMPLES_SHOWN]]
     if any(result["changed_examples"] for result in results):
-        lines.append(CHANGE_CURE)
+        lines.append(CHANGE_ADVICE)
     if misfits:
         lines.append(
             "Give a new field a default, or keep the old name or type. Or repair the records, with Table.migrate or "
