@@ -90,5 +90,6 @@ def _bytes_in(form: object) -> Iterator[Utf8 | Binary]:
         yield form
     elif isinstance(form, list) or type(form) is dict:
         items = form.values() if isinstance(form, dict) else form
-        for item in () if are_plain(items) else items:
-            yield from _bytes_in(item)
+        if not are_plain(items):
+            for item in items:
+                yield from _bytes_in(item)

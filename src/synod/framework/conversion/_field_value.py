@@ -122,8 +122,9 @@ def _parts(schema: Any) -> Iterator[dict[str, Any]]:
     if type(schema) is dict:
         yield schema
         schema = [item for key, item in schema.items() if key not in _NOT_SCHEMAS]
-    for item in schema if type(schema) in (list, tuple) else ():
-        yield from _parts(item)
+    if type(schema) in (list, tuple):
+        for item in schema:
+            yield from _parts(item)
 
 
 def _converts(part: dict[str, Any]) -> bool:

@@ -96,9 +96,10 @@ def _details(value: object) -> dict[str, Details]:
 
 def _restore(value: Any, details: dict[str, Details]) -> Any:
     kind: Any = type(value)
-    for names in spellings(kind).values() if is_model(kind) else ():
-        if type(old := getattr(value, names[-1], None)) not in PLAIN:
-            own = next((details[name + DETAILS_SUFFIX] for name in names if name + DETAILS_SUFFIX in details), {})
-            if (new := with_details(old, kind, names[-1], own)) is not old:
-                object.__setattr__(value, names[-1], new)
+    if is_model(kind):
+        for names in spellings(kind).values():
+            if type(old := getattr(value, names[-1], None)) not in PLAIN:
+                own = next((details[name + DETAILS_SUFFIX] for name in names if name + DETAILS_SUFFIX in details), {})
+                if (new := with_details(old, kind, names[-1], own)) is not old:
+                    object.__setattr__(value, names[-1], new)
     return value

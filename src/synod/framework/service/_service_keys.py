@@ -199,12 +199,14 @@ class ServiceKeys:
 
     def _checked(self) -> KeyTable:
         table = self._planned()
-        for rule in table.rules if hasattr(self._app, SERVES_WSGI) else ():
-            if "<" in rule.key + rule.route.path:  # as literal text, it would give all resources one key and one state
-                raise UserError(
-                    f"the key {rule.key!r} for {rule.route} uses Flask's syntax, so the service cannot start. In "
-                    "keys, write a parameter as {sku}, not as <sku>."
-                )
+        if hasattr(self._app, SERVES_WSGI):
+            for rule in table.rules:
+                # As literal text, that syntax would give all resources one key and one state.
+                if "<" in rule.key + rule.route.path:
+                    raise UserError(
+                        f"the key {rule.key!r} for {rule.route} uses Flask's syntax, so the service cannot start. In "
+                        "keys, write a parameter as {sku}, not as <sku>."
+                    )
         if not any(options_of(rule.mark) for rule in table.rules):
             raise UserError(
                 f"the service {self._service} has no keys, so it cannot start. Pass `key`, such as "

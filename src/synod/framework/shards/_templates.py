@@ -139,14 +139,15 @@ class KeyRules:
         instance of the version without the key has ended; earlier, they are as unprotected as that version leaves them.
         If this were refused, no running service could get its first template, or go back to the version before it.
         """
-        for method, path in _examples(self._templates, other._templates) if self != other else ():
-            one, two = self.key_of(method, path), other.key_of(method, path)
-            if one is not None and two is not None and one != two:
-                return (
-                    f"{method} {path} writes to the key {one} in one version and to {two} in the other, so two "
-                    "instances could run writes to it at the same time (either keep the old key, or stop all "
-                    "instances of one version before you start the other)"
-                )
+        if self != other:
+            for method, path in _examples(self._templates, other._templates):
+                one, two = self.key_of(method, path), other.key_of(method, path)
+                if one is not None and two is not None and one != two:
+                    return (
+                        f"{method} {path} writes to the key {one} in one version and to {two} in the other, so two "
+                        "instances could run writes to it at the same time (either keep the old key, or stop all "
+                        "instances of one version before you start the other)"
+                    )
         return None
 
     def __eq__(self, other: object) -> bool:

@@ -49,10 +49,11 @@ async def commit_edit(engine: Engine, commit: Commit, *, is_check: bool) -> dict
         transaction.close()
         transaction.contention.close()
     claims = {}
-    for key, new in commit.writes.items() if is_check else ():
-        if (schema := engine.catalog.schema_of(key)) is not None:
-            before = stored_claims(schema, key, commit.reads[key].state)
-            for fields, values in stored_claims(schema, key, new.state).keys() - before:
-                digest = hashlib.blake2b(ascii((schema.template, values)).encode(), digest_size=16).hexdigest()
-                claims[f"{' and '.join(fields)}:{digest}"] = key
+    if is_check:
+        for key, new in commit.writes.items():
+            if (schema := engine.catalog.schema_of(key)) is not None:
+                before = stored_claims(schema, key, commit.reads[key].state)
+                for fields, values in stored_claims(schema, key, new.state).keys() - before:
+                    digest = hashlib.blake2b(ascii((schema.template, values)).encode(), digest_size=16).hexdigest()
+                    claims[f"{' and '.join(fields)}:{digest}"] = key
     return claims

@@ -153,17 +153,20 @@ class Migration:
         for record in records:
             await self._convert(record, self._change)
         changes, calls = transaction.changes(), len(transaction.calls)
-        for record in records if changes or calls else ():
-            try:
-                await self._convert(record, self._change)
-            except Exception as error:
-                if error is transaction.refusal:
-                    raise
-                raise UserError(
-                    f"the function fails for its own result in {record.key}: {error!r}. {_REPEATABLE}"
-                ) from error
-            if len(transaction.calls) > calls:
-                raise UserError(f"the function sends a call again for its own result in {record.key}. {_REPEATABLE}")
+        if changes or calls:
+            for record in records:
+                try:
+                    await self._convert(record, self._change)
+                except Exception as error:
+                    if error is transaction.refusal:
+                        raise
+                    raise UserError(
+                        f"the function fails for its own result in {record.key}: {error!r}. {_REPEATABLE}"
+                    ) from error
+                if len(transaction.calls) > calls:
+                    raise UserError(
+                        f"the function sends a call again for its own result in {record.key}. {_REPEATABLE}"
+                    )
         for key, state in transaction.changes().items():
             if key not in changes or not is_same_state(state, changes[key]):
                 raise UserError(f"the function changes {key} again when it gets its own result. {_REPEATABLE}")

@@ -273,8 +273,9 @@ class Transaction:
 
     def _known(self, schema: Schema) -> list[Record]:
         known = [record for record in self._records.values() if record.schema is schema]
-        for record in known if self._has_saved else ():
-            record.is_checked = True
+        if self._has_saved:
+            for record in known:
+                record.is_checked = True
         return known
 
     async def _search(self, schema: Schema, selection: Selection, limit: int | None) -> TableSearch:
@@ -557,9 +558,10 @@ class Transaction:
             return
         self.is_open, self.is_committed = False, is_committed
         self.context.attempts -= 1
-        for record in self._records.values() if is_committed else ():
-            if record.value is not None and not (self.own and record.key == self.own[1].key):
-                (self.engine.unsaved.add if outer is None else outer.keep)(record.schema, record.value)
+        if is_committed:
+            for record in self._records.values():
+                if record.value is not None and not (self.own and record.key == self.own[1].key):
+                    (self.engine.unsaved.add if outer is None else outer.keep)(record.schema, record.value)
         self._records, self._searches, self.calls, self.expected, self.failure = {}, [], [], [], None
         self.own = self.other_changes = self._collision = None
         if self._ended is not None:

@@ -18,11 +18,12 @@ def dropped_fields(old: _Part, new: _Part) -> list[str]:
             return
         seen.add(pair)  # a model may contain itself
         kept = _fields(after)
-        for names, field in _fields(before) if kept else ():
-            if successors := [other for other_names, other in kept if {*names} & {*other_names}]:
-                yield from compare([field], successors, f"{prefix}{names[0]}.")
-            else:
-                yield prefix + names[0]
+        if kept:
+            for names, field in _fields(before):
+                if successors := [other for other_names, other in kept if {*names} & {*other_names}]:
+                    yield from compare([field], successors, f"{prefix}{names[0]}.")
+                else:
+                    yield prefix + names[0]
         yield from compare(_items(before), _items(after), prefix)
 
     return list(dict.fromkeys(compare([old], [new], "")))

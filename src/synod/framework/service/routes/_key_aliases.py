@@ -187,18 +187,20 @@ def _suspects(
     if not paths.names(theirs[0].key):
         return
     core, other_core = paths.without_version(paths.shape(key)), paths.without_version(other)
-    for outer in () if may_nest else theirs:
-        resource = _resource_of(outer) or other  # a named key may lack the prefix of its route
-        if core.startswith(f"{paths.without_version(resource)}/"):
-            parameters = [found[0] for found in paths.PARAMETER.finditer(key)]
-            yield ours[0], outer, _with_parameters(other, "".join(parameters[: resource.count("{}")]))
+    if not may_nest:
+        for outer in theirs:
+            resource = _resource_of(outer) or other  # a named key may lack the prefix of its route
+            if core.startswith(f"{paths.without_version(resource)}/"):
+                parameters = [found[0] for found in paths.PARAMETER.finditer(key)]
+                yield ours[0], outer, _with_parameters(other, "".join(parameters[: resource.count("{}")]))
     if core.endswith(other_core) and not other_core.startswith("/{"):
         yield ours[0], theirs[0], _with_parameters(other, key)
     entities: dict[str | None, RouteRule] = {entity: rule for rule in theirs if (entity := _entity(rule))}
     is_longer = (len(paths.shape(key)), paths.shape(key)) > (len(other), other)  # so naming one key settles the pair
-    for rule in ours if is_longer or "{" not in core else ():
-        if (entity := _entity(rule)) in entities:
-            yield rule, entities[entity], _with_parameters(other, rule.key if "{" in core else rule.route.path)
+    if is_longer or "{" not in core:
+        for rule in ours:
+            if (entity := _entity(rule)) in entities:
+                yield rule, entities[entity], _with_parameters(other, rule.key if "{" in core else rule.route.path)
     if core.count("{}") != other_core.count("{}"):
         return
     twins = {id(rule.route.handler): rule for rule in theirs if rule.route.handler is not None}

@@ -124,14 +124,15 @@ async def _change_live(
     )
     holders: dict[str, str] = {}
     advance = admin.progress.step("checking changes", len(changes))
-    for batch in batches if len(batches) > 1 else ():
-        for claim, key in (await submit([*map(_edit_of, batch)], is_check=True)).claims.items():
-            if (holder := holders.setdefault(claim, key)) != key:
-                fields = claim.rpartition(":")[0]
-                raise UserError(
-                    f"the {fields} must be unique. {holder} and {key} would have the same value. {UNCHANGED}"
-                )
-        advance(len(batch))
+    if len(batches) > 1:
+        for batch in batches:
+            for claim, key in (await submit([*map(_edit_of, batch)], is_check=True)).claims.items():
+                if (holder := holders.setdefault(claim, key)) != key:
+                    fields = claim.rpartition(":")[0]
+                    raise UserError(
+                        f"the {fields} must be unique. {holder} and {key} would have the same value. {UNCHANGED}"
+                    )
+            advance(len(batch))
     done, warnings, advance = 0, list[str](), admin.progress.step("changing keys", len(changes))
     try:
         for batch in batches:

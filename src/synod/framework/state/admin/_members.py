@@ -64,11 +64,12 @@ def review_members(models: Sequence[ModelSchema], key: str, old: bytes, new: byt
             raise UserError(f"{text}. Correct the spelling, or use --import for a field of another release.")
         warnings.append(text)
     reset: dict[str, None] = {}
-    for path, _, field in () if is_import else (difference for differences in found for difference in differences):
-        with contextlib.suppress(LookupError, TypeError):  # the old state lacks it too
-            value: Any = reduce(getitem, path, before)  # type: ignore[arg-type]  # lists take the numbers
-            if field is not None and value != field.get("default", ...) and path[0] not in models[0].ids:
-                reset[f"{_named(path)} (was {json.dumps(value):.200})"] = None
+    if not is_import:
+        for path, _, field in (difference for differences in found for difference in differences):
+            with contextlib.suppress(LookupError, TypeError):  # the old state lacks it too
+                value: Any = reduce(getitem, path, before)  # type: ignore[arg-type]  # lists take the numbers
+                if field is not None and value != field.get("default", ...) and path[0] not in models[0].ids:
+                    reset[f"{_named(path)} (was {json.dumps(value):.200})"] = None
     if reset:
         warnings.append(f"{key}: fields that were left out now have their defaults: {', '.join([*reset][:_SHOWN_MAX])}")
     return warnings

@@ -159,16 +159,17 @@ class StateRestore:
         await self.rows.clear(self._below)
         if self.locator.marker_path in self._saved:
             await self.locator.mark_calls(has_calls=True)
-        for kind in KINDS if self._below == self.root else ():
-            directory, sizes = self.rows.directories[kind][0], self._sizes(kind, self._saved)
-            limits = self._quotas.limits_in(self._saved, directory)
-            if self.result is not None and limits.entries_max and limits.size_max:
-                with contextlib.suppress(NoAuth):  # the service warns of a missing quota
-                    await self._quotas.create(
-                        directory,
-                        entries_max=max(limits.entries_max, len(sizes)),
-                        size_max=max(limits.size_max, sum(sizes)),
-                    )
+        if self._below == self.root:
+            for kind in KINDS:
+                directory, sizes = self.rows.directories[kind][0], self._sizes(kind, self._saved)
+                limits = self._quotas.limits_in(self._saved, directory)
+                if self.result is not None and limits.entries_max and limits.size_max:
+                    with contextlib.suppress(NoAuth):  # the service warns of a missing quota
+                        await self._quotas.create(
+                            directory,
+                            entries_max=max(limits.entries_max, len(sizes)),
+                            size_max=max(limits.size_max, sum(sizes)),
+                        )
 
     def with_lifetime(self, path: str, data: bytes, ttl_ms: int) -> bytes:
         """Return the value of a row whose znode gets another time to live.

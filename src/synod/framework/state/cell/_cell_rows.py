@@ -201,9 +201,10 @@ class CellRows:
 
     async def _drop_guards(self) -> None:
         root = f"{self._layout.root}/guards"
-        for guard in await self._buckets(root) if await self._cell.exists(root) else ():
-            stamps = map(Delete, await self._buckets(guard))
-            await self._cell.multi([Check(self._locator.command_path), *stamps, Delete(guard)])
+        if await self._cell.exists(root):
+            for guard in await self._buckets(root):
+                stamps = map(Delete, await self._buckets(guard))
+                await self._cell.multi([Check(self._locator.command_path), *stamps, Delete(guard)])
 
     async def remove_root(self) -> None:
         """Delete the empty directories that remain of a deleted state, unless an instance has started."""

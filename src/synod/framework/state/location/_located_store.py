@@ -272,8 +272,9 @@ class LocatedStore:
 
     async def _leave(self) -> None:
         path, self._path = self._path, None
-        for own in () if path is None else sorted({path, self._receipt_of(path)}, reverse=True):
-            await self._locator.leave(own)
+        if path is not None:
+            for own in sorted({path, self._receipt_of(path)}, reverse=True):
+                await self._locator.leave(own)
 
     async def check(self, *, settles: bool = False) -> bool:
         """Return whether the state exists. With `settles`, record the location of a new state.

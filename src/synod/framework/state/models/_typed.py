@@ -176,9 +176,12 @@ class ModelView:
             self._write(self._form)
         elif self._defaults.assignments.names:
             self.save_defaults()
-        for names in self._form.spellings.values() if assigned and isinstance(self._form, DumpedModel) else ():
-            if names[-1] in assigned and self._differs(names):  # the model was assigned the value that it still had
-                warn_once(f"an assignment to {type(self.value).__name__}.{names[-1]} was not saved: {_CHANGED_TWICE}.")
+        if assigned and isinstance(self._form, DumpedModel):
+            for names in self._form.spellings.values():
+                if names[-1] in assigned and self._differs(names):  # the model was assigned the value that it still had
+                    warn_once(
+                        f"an assignment to {type(self.value).__name__}.{names[-1]} was not saved: {_CHANGED_TWICE}."
+                    )
         assigned.clear()
 
     def _differs(self, names: tuple[str, ...]) -> bool:
@@ -288,11 +291,12 @@ class ModelView:
 
     def _drop_stale_details(self, wanted: dict[str, Any], form: dict[str, Any]) -> None:
         """Remove the details of a value that was replaced. Those of a container may belong to its undeclared fields."""
-        for name, field in form.detail_names().items() if isinstance(form, DumpedModel) else ():
-            if name in wanted and name not in form:
-                item = wanted.get(field, ...)
-                if item != self._seen.get(field, ...) and not isinstance(item, list | dict):
-                    del wanted[name]
+        if isinstance(form, DumpedModel):
+            for name, field in form.detail_names().items():
+                if name in wanted and name not in form:
+                    item = wanted.get(field, ...)
+                    if item != self._seen.get(field, ...) and not isinstance(item, list | dict):
+                        del wanted[name]
 
     def _copy(self, data: dict[str, Any]) -> dict[str, Any]:
         return encode_and_copy(self._key, data)[1]

@@ -125,8 +125,9 @@ class Database:
         self.successes = 0
         self.rejections = 0
         self.last_rejection = ""
-        for warning in self._url.warnings if isinstance(url, str) else ():
-            _log.warning("check the security parameters of PostgreSQL at %s: %s", self.address, warning)
+        if isinstance(url, str):
+            for warning in self._url.warnings:
+                _log.warning("check the security parameters of PostgreSQL at %s: %s", self.address, warning)
 
     @property
     def is_pooled(self) -> bool:
