@@ -17,7 +17,7 @@ from framework.service import shop_world
 from framework.state.saving.simulated_world import CALM_CELL, SESSION_MS, _use_one_bucket
 from framework.state.simulated_service import Instances, repeatable_writes
 from synod.framework.service.peers import BODY_BYTES_MAX, PeerClient
-from synod.framework.service.retries import Record
+from synod.framework.service.retries import StoredResponse
 from synod.framework.service.retries._lifetime import RETRY_S
 from synod.framework.service.transactions import _transaction
 from synod.framework.shards import GENERATED_KEY_PREFIX
@@ -108,7 +108,7 @@ def paid_after(sender: str, late_s: float) -> tuple[set[int], int]:
     with (
         mock.patch.object(shop_world, "SHARDS", 16),  # with fewer, an instance may own nothing
         repeatable_writes(0, shops) as patch,
-        mock.patch.object(Record, "replay", autospec=True, side_effect=Record.replay) as replay,
+        mock.patch.object(StoredResponse, "replay", autospec=True, side_effect=StoredResponse.replay) as replay,
     ):
         _use_one_bucket(patch)
         outcome = run(
