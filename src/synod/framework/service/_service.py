@@ -1,4 +1,4 @@
-"""`synod.Service`: an ASGI application whose writes to one key run one at a time, across all instances of the service.
+"""`synod.Service`: an ASGI application with replicated tables, whose write requests are transactions.
 
 This module is the public API. `_dispatcher` handles the requests, `_service_keys` decides the keys, and `instance` starts and
 stops the instance.
@@ -87,11 +87,15 @@ _services: Final[WeakValueDictionary[int, Service]] = WeakValueDictionary()
 
 
 class Service:
-    """Wrap a web application so that writes to the same key run one at a time, across all of its instances.
+    """Give a web application replicated tables, and make each of its write requests a transaction.
 
-    A key identifies one resource, such as `/items/sku-17`, and is derived from the request's path. Every key is owned
-    by one instance. A write that arrives at another instance is forwarded to the owner. Reads run concurrently wherever
-    they arrive. The instances find each other through the cell, synod's cluster of replicas.
+    Declare a table with `Service.table`. The records that a request has changed are saved together, before its response
+    is sent. Any instance can run any request. The instances find each other through the cell, synod's cluster of
+    replicas, which also stores the records.
+
+    A service can also have keys. A key identifies one resource, such as `/items/sku-17`, and is derived from the request's
+    path. Every key is owned by one instance, which runs its writes one at a time. A write that arrives at another
+    instance is forwarded to the owner. Reads run concurrently wherever they arrive.
 
     The service is itself an ASGI application, and starts and stops with the server's lifespan. Scripts and workers
     use `Service.connect`. Attributes of the wrapped application, such as `state` and `dependency_overrides`, are
@@ -108,15 +112,25 @@ class Service:
         ```python
         import synod
         from fastapi import FastAPI
+        from pydantic import BaseModel
+
+
+        class Account(BaseModel):
+            name: str
+            balance: int = 100
+
 
         api = FastAPI()
+        app = synod.Service("bank", api)  # synod run bank:app --instances 3
+        accounts = app.table("/accounts/{name}", Account)
 
 
-        @api.post("/items/{sku}/restock")
-        async def restock(sku: str) -> None: ...  # no other write to this item runs now
-
-
-        app = synod.Service("shop", api, key="/items/{sku}")  # synod run shop:app --instances 3
+        @api.post("/transfers")  # saves both accounts, or neither
+        async def transfer(sender: str, to: str, amount: int) -> None:
+            source = await accounts.get(sender) or await accounts.add(Account(name=sender))
+            target = await accounts.get(to) or await accounts.add(Account(name=to))
+            source.balance -= amount
+            target.balance += amount
         ```
 
     Args:
