@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import logging
-from asyncio import AbstractEventLoop
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import partial
 from types import TracebackType
@@ -23,24 +21,21 @@ from synod.client import Cell, arguments
 from synod.client._internal import is_at_edge
 from synod.framework._job_context import LIFESPAN_JOBS, StopJobs
 from synod.framework._must_await import must_await
-from synod.framework.shards import RUN_S, WAIT_S, Busy, current_gate, run_if_any
-from synod.framework.state.changes import Feed, FeedSubscription, Subscription
-from synod.framework.state.commit import Store
+from synod.framework.shards import RUN_S, WAIT_S, Busy, run_if_any
 from synod.framework.state.keyed import without_state
-from synod.framework.state.location import StateOptions, StateReader, options_of
-from synod.framework.state.models import as_model
+from synod.framework.state.location import StateOptions, options_of
 from synod.framework.state.queries import ViewSpec
 from synod.framework.tables import Fields, Schema, Table
 
 from ._calls import Calls
 from ._dispatcher import Dispatcher
 from ._functions import FunctionDecorator, KeyedFunction, deliver, new_call
+from ._key_reads import KeyReads
 from ._service_keys import RouteKey, ServiceKeys
 from ._service_tables import ServiceTables
-from ._state_changes import StateChanges, checked_etags
+from ._state_changes import StateChanges
 from ._state_watch import RequestWatches, StateWatch
 from ._table_functions import Task, TransactionFunction
-from ._unsaved_changes import UnsavedChangeWarning
 from ._view import View
 from .adapters import adapt
 from .asgi import OWN_KEYS, SAFE_METHODS, App, Receive, Scope, Send, checked_limit, layer_with, layers, no_application
@@ -67,7 +62,7 @@ from .peers import chain_of
 from .routes import Keyed, Mark, Spelling, stored_shape
 from .steps import UnprotectedWrites, local_loan, run_without_key
 from .tasks import CallLimits, run_calls
-from .transactions import adapt_thread_pools, current_savepoint, note_state_read
+from .transactions import adapt_thread_pools
 from .transport import app_version, service_path
 
 P = ParamSpec("P")
@@ -77,11 +72,6 @@ _log = logging.getLogger("synod.service")
 
 DRAIN_S: Final = 30.0
 """Maximum time that shutdown waits for requests in flight, unless a route has a longer `run_s`."""
-
-_SLASH_HINT: Final = "A slash in a function's argument is written as %2F: `function.key_for(...)` builds such a key."
-
-_LIST_ADVICE: Final = "Keep the records in a table (app.table), whose queries include the transaction's changes."
-_STATE_OF_ADVICE: Final = "Read the write's own key with synod.state(). With atomic=True, omit hold=False."
 
 _services: Final[WeakValueDictionary[int, Service]] = WeakValueDictionary()
 
@@ -234,9 +224,6 @@ class Service:
         self._keyless_kinds = () if not atomic else ("unkeyed",) if strict else ("unkeyed", "unprotected")
         if self._state_options is not None:
             self._state_options = self._state_options._replace(is_pipelined=pipelined, is_atomic=atomic)
-        self._has_reported_wildcard = False
-        self._state_of_warning = UnsavedChangeWarning(name, result="the result of state_of", advice=_STATE_OF_ADVICE)
-        self._states_warning = UnsavedChangeWarning(name, result="the result of states", advice=_LIST_ADVICE)
         traffic = Traffic()
         self._views: list[ViewSpec] = []
         self._new_instance = partial(
@@ -255,6 +242,7 @@ class Service:
         self._lifecycle = InstanceLifecycle(name, self._make_instance, drain_s=DRAIN_S)
         self._websocket_start = WebSocketStart(self._lifecycle, has_state=self._state_options is not None)
         self._access = ServiceAccess(name, self._app, self._lifecycle, self._make_provisional)
+        self._reads = KeyReads(name, self._keys, self._access, lambda: self._state_options)
         max_body_bytes = checked_limit(max_body_bytes)
         self._calls = Calls(name, self._keys, self._lifecycle, self._access, max_body_bytes)
         self._dispatcher = Dispatcher(
@@ -574,19 +562,7 @@ class Service:
                 does not fit the model.
             NotApplied: The store did not respond.
         """
-        loop, store = await self._store()
-        canonical = self._canonical(key)
-        await self._confirm_own_key(canonical.__eq__)
-        savepoint = current_savepoint(self.name) if hold else None
-        joined = None if savepoint is None else await on_loop(savepoint.attempt.loop, savepoint.read(canonical))
-        if joined is None:
-            self._state_of_warning.check(canonical.__eq__)
-        encoded = await on_loop(loop, store.read(canonical)) if joined is None else joined
-        state: dict[str, Any] = json.loads(encoded)
-        value = state if model is None else as_model(canonical, state, model)
-        if savepoint is not None and joined is not None:
-            savepoint.attempt.note_copy(canonical, value)
-        return value
+        return await self._reads.state_of(key, model, hold=hold)
 
     @overload
     def states(self, prefix: str = "") -> AsyncIterator[tuple[str, dict[str, Any]]]: ...
@@ -622,26 +598,8 @@ class Service:
                 does not fit the model.
             NotApplied: The store did not respond.
         """
-        loop, store = await self._store()
-        if not isinstance(prefix, str):
-            raise UserError(f"prefix must be a string such as '/items/', got {prefix!r}. Pass a class as model=.")
-        await self._confirm_own_key(lambda own: own.startswith(prefix))
-        self._states_warning.check(lambda key: key.startswith(prefix))
-        pages, is_empty = store.pages(prefix), True
-
-        async def next_page() -> list[tuple[str, bytes]] | None:
-            return await anext(pages, None)
-
-        while (page := await on_loop(loop, next_page())) is not None:
-            for key, state in page:
-                is_empty = False
-                yield key, json.loads(state) if model is None else as_model(key, json.loads(state), model)
-        # Checked last, so that a migration can read the keys of a route that no longer exists.
-        if prefix and is_empty and not self._keys.reads.is_possible_prefix(prefix):
-            raise UserError(
-                f"no key of the service {self.name} can have the prefix {prefix!r}. Pass the start of a key, with its "
-                f"parameters filled in. `synod routes` lists the keys. {_SLASH_HINT}"
-            )
+        async for item in self._reads.states(prefix, model):
+            yield item
 
     @overload
     def watch(self, key: str) -> StateWatch[dict[str, Any]]: ...
@@ -686,28 +644,7 @@ class Service:
             QuotaExceeded: This instance already watches 10,000 other keys.
             NotApplied: The store did not respond.
         """
-
-        async def subscribe() -> Subscription:
-            watchers = (await self._with_state()).watchers
-            assert watchers is not None
-            if isinstance(key, str) and "*" in key:
-                self._report_wildcard(key)
-            await self._confirm_own_key(self._canonical(key).__eq__)
-            return Subscription(watchers, self._canonical(key))
-
-        return StateWatch(subscribe, model)
-
-    def _report_wildcard(self, key: str) -> None:
-        """Refuse a pattern, or only warn if it is also a valid key."""
-        advice = (
-            f"app.watch follows one key, so the * in {key!r:.100} is not a wildcard. To follow all keys with a prefix, "
-            f"use app.changes({key.partition('*')[0]!r:.100})."
-        )
-        if self._keys.reads.canonical(key) is None:
-            raise UserError(advice)
-        if key.endswith("*") and not self._has_reported_wildcard:  # once, because the key may come from a request
-            self._has_reported_wildcard = True
-            _log.warning("%s", advice)
+        return self._reads.watch(key, model)
 
     def changes(self, prefix: str = "", *, known: Mapping[str, str] | None = None) -> StateChanges:
         """Keep a copy of many keys up to date, such as a search index, a leaderboard or a compacted Kafka topic.
@@ -742,35 +679,7 @@ class Service:
             UserError: The service has no state or has not started, none of its keys can have the prefix, `known` is
                 not a dict of strings, or the state was moved or deleted, or is being restored.
         """
-        if not isinstance(prefix, str):
-            raise UserError(f"prefix must be a string such as '/items/', got {prefix!r:.100}")
-        etags = checked_etags(known)
-
-        async def subscribe() -> FeedSubscription:
-            instance = await self._with_state()
-            options, connect = self._state_options, instance.another_client
-            assert instance.watchers is not None
-            assert options is not None
-            if "*" in prefix or (prefix and not self._keys.reads.is_possible_prefix(prefix)):
-                raise UserError(
-                    f"{prefix!r:.100} is not a prefix of the keys of the service {self.name}. Pass the start of a key, "
-                    f"without wildcards or parameters, such as '/items/'. `synod routes` lists the keys. {_SLASH_HINT}"
-                )
-            if etags and not any(key.startswith(prefix) for key in etags):
-                _log.warning(
-                    "no key in known starts with %.100r, so deletions that your copy has missed are not reported. Pass "
-                    "whole keys, as app.changes yields them.",
-                    prefix,
-                )
-            await self._confirm_own_key(lambda own: own.startswith(prefix))
-            return FeedSubscription(
-                instance.watchers,
-                connect,
-                lambda cell, copy: Feed(cell, connect, options, self.name, prefix, copy),
-                etags,
-            )
-
-        return StateChanges(subscribe)
+        return self._reads.changes(prefix, known)
 
     def view(self, key: str, model: type[R], *, index: Sequence[str | Sequence[str]] = ()) -> View[R]:
         """Declare filtered, sorted and paged lists of the keys that have one template.
@@ -806,27 +715,7 @@ class Service:
         if not isinstance(key, str) or not key.startswith("/"):
             raise UserError(f"a view needs a key template such as '/items/{{sku}}', got {key!r:.60}")
         self._views.append(spec := ViewSpec(stored_shape(key), model, index, template=key))
-        warning = UnsavedChangeWarning(self.name, result=f"a list or count of the view {key}", advice=_LIST_ADVICE)
-
-        async def instance() -> LocalInstance:
-            warning.check(spec.pattern.fullmatch)
-            await self._confirm_own_key(lambda own: bool(spec.pattern.fullmatch(own)))
-            return await self._with_state()
-
-        return View(spec, model, instance)
-
-    async def _confirm_own_key(self, is_read: Callable[[str], bool]) -> None:
-        """Keep a pipelined write from reading an older state of its key than the state that it started from."""
-        if (gate := current_gate()) and (run := run_if_any()) and run.service == self.name and is_read(run.key):
-            await gate.confirm()
-
-    def _canonical(self, key: str) -> str:
-        canonical = self._keys.reads.canonical(key) if isinstance(key, str) else None
-        if canonical is None:
-            raise UserError(
-                f"{key!r} is not a key of the service {self.name}. `synod routes` lists its keys. {_SLASH_HINT}"
-            )
-        return canonical
+        return self._reads.view(spec, model)
 
     async def run_calls(self, within_s: float = 0) -> int:
         """In a test, run the stored calls of the next `within_s` seconds now, and wait until they have finished.
@@ -859,7 +748,7 @@ class Service:
                 chain has more than 1,000 calls.
         """
         seconds = arguments.seconds_or_none(within_s, "within_s") or 0.0
-        loop, _ = await self._store()
+        loop, _ = await self._reads.store()
         instance = self._instance
         if instance is None or instance.stateful is None or run_if_any() is not None:
             raise UserError(
@@ -867,19 +756,6 @@ class Service:
                 "`with TestClient(app)` or `async with app`, and outside of any write."
             )
         return await on_loop(instance.loop or loop, run_calls(instance.stateful.outbox, seconds))
-
-    async def _store(self) -> tuple[AbstractEventLoop, Store | StateReader]:
-        instance = await self._with_state()
-        assert instance.loop is not None
-        return instance.loop, instance.store
-
-    async def _with_state(self) -> LocalInstance:
-        if self._state_options is None:
-            raise UserError(f"the service {self.name} has no state. Pass state=True to synod.Service.")
-        note_state_read()
-        instance = await self._access.for_reading()
-        instance.check_process()
-        return instance
 
     # -- the wrapped application ----------------------------------------------------------------------
 
