@@ -12,8 +12,12 @@ from collections import deque
 from datetime import datetime
 from zoneinfo import ZoneInfo
 import pydantic, synod
-from synod.framework.service._call_codec import CallCodec
-from synod.framework.state import KeyState
+try:
+    from synod.framework.service._call_codec import CallCodec
+    from synod.framework.state.keyed import KeyState
+except ImportError:  # before 0.7.0
+    from synod.framework.service.owned_keys._call_codec import CallCodec
+    from synod.framework.state import KeyState
 
 class Plan(pydantic.BaseModel):
     times: list[datetime] = []

@@ -163,7 +163,7 @@ class Town:
         """Keep a process out of the clients during a block. The session of its copy continues."""
         session_id = (await self.cell.exists(process.znode)).ephemeral_owner
         with pytest.MonkeyPatch.context() as patch:
-            located = (await (await process.books._catalog.engine()).writer()).located
+            located = (await (await process.books._catalog.engine()).context()).located
             join, may_join = located._join, asyncio.Event()
 
             async def join_later():

@@ -12,7 +12,7 @@ from framework.tables.guards_world import NAME, UNDISTURBED, Book, Cost, Note, p
 from synod.framework.state.cell import CellStore
 from synod.framework.state.cell._cell_guards import NARROW_MAX
 from synod.framework.state.changes import _copy_feed, _feed_marks
-from synod.framework.tables import Work
+from synod.framework.tables import Transaction
 
 NOON = datetime(2027, 1, 1, 12, tzinfo=UTC)
 CARD = UUID(int=0xABCDEF)
@@ -226,7 +226,7 @@ async def test_a_commit_notices_that_a_record_of_its_query_has_expired(town, exp
 async def test_an_early_check_of_a_query_does_not_hide_a_later_expiry(town, expiring, monkeypatch):
     """A transaction that keeps reading is checked on its way."""
     reader, _, expire = expiring
-    monkeypatch.setattr(Work, "_check_at", 11)  # after the query, at the next repeated read
+    monkeypatch.setattr(Transaction, "_check_at", 11)  # after the query, at the next repeated read
     runs = []
 
     async def handler():

@@ -29,7 +29,7 @@ def _no_deadlines(monkeypatch):
 
 
 async def popularity_of(library):
-    return (await (await library.members._catalog.engine()).writer()).popularity
+    return (await (await library.members._catalog.engine()).context()).popularity
 
 
 async def add_popular(library, *names):

@@ -23,7 +23,7 @@ def patience(monkeypatch):
     """A busy machine must not cost a test its connection."""
     for name in ("CONNECT_S", "SILENT_S"):
         monkeypatch.setattr(_link_sender, name, 60.0)
-    for module in ("peers._link_owner", "owned_keys.instance._internal_port"):
+    for module in ("peers._link_owner", "instance._internal_port"):
         monkeypatch.setattr(f"synod.framework.service.{module}.FAREWELL_S", 60.0)
 
 

@@ -291,13 +291,13 @@ async def test_this_version_and_0_3_0_read_the_records_of_each_other():
         stored.Fingerprint(stored.fingerprint_of("hash", scope["headers"]), "hash", "k"),
     )
     await old["replay"](stored.record_of(now, start, b"body", 100), before, sent.put)
-    record = stored.Record.of(old["record_of"](before, start, b"body"), "k")
+    record = stored.StoredResponse.of(old["record_of"](before, start, b"body"), "k")
     record.check(now)
     await record.replay(sent.put)
     assert [sent.get_nowait()[name] for name in 2 * ["status", "body"]] == 2 * [201, b"body"]
     with pytest.raises(Problem, match="already been applied"):
         await old["replay"](stored.without_response(now, is_complete=True), before, sent.put)
     with pytest.raises(Problem, match="may not have finished"):
-        await stored.Record.of(old["without_response"](before), "k").replay(sent.put)
+        await stored.StoredResponse.of(old["without_response"](before), "k").replay(sent.put)
     with pytest.raises(Problem, match="withheld"):
         record.check(now._replace(whole="other"))

@@ -296,7 +296,7 @@ def run_atomic_bank(
 ) -> tuple[Outcome, Counter[str]]:
     """Run one seed; return its outcome, and what has happened in it. Without a plan, the seed draws the cell's faults."""
     banks: list[AtomicBank] = []
-    revoke, next_attempt = LocatedStore.revoke, _transaction.Transaction.next_attempt
+    revoke, next_attempt = LocatedStore.revoke, _transaction.KeyedAttempt.next_attempt
 
     def start(world: Simulation) -> None:
         banks.append(AtomicBank(world, **options))
@@ -309,7 +309,7 @@ def run_atomic_bank(
     with repeatable_writes(seed, banks) as patch:
         postpone_faults(patch, banks)
         patch.setattr(LocatedStore, "revoke", lambda store, loan: banks[0].network.revoke(revoke, store, loan))
-        patch.setattr(_transaction.Transaction, "next_attempt", count_restart)
+        patch.setattr(_transaction.KeyedAttempt, "next_attempt", count_restart)
         _use_one_bucket_per_shard(patch)
         outcome = run(start, seed=seed, plan=plan, seconds=faults_s, patience=2 * DRAIN_S)
     return outcome, +banks[0].seen
