@@ -371,6 +371,28 @@ async def test_a_conflict_with_a_commit_in_flight_logs_no_error(library, rival, 
     assert logged_errors() == []
 
 
+@pytest.fixture
+def repeatable_read(url):
+    sql(url, "ALTER DATABASE postgres SET default_transaction_isolation = 'repeatable read'")
+    yield
+    sql(url, "ALTER DATABASE postgres RESET default_transaction_isolation")
+
+
+@also_pooled
+async def test_the_isolation_level_of_the_database_causes_no_conflict(
+    repeatable_read, library, rival, url, logged_errors
+):
+    def sign_up(instance, name):
+        return instance.transact(partial(instance.members.add, Member(name=name, email=f"{name}@example.com")))
+
+    await sign_up(library, "ann")
+    with holding(url, "synod_state_guards") as wait_for_waiters:
+        both = asyncio.gather(sign_up(library, "bob"), sign_up(rival, "cid"))
+        await wait_for_waiters(2)
+    await both
+    assert logged_errors() == []
+
+
 @direct
 async def test_a_refused_commit_saves_neither_its_response_nor_its_task(library, rival, url):
     async def handler():

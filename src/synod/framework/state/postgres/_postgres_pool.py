@@ -114,7 +114,11 @@ class Database:
         self._connections = Connections(self._add, min(self._url.connections_max or CONNECTIONS_MAX, CONNECTIONS_MAX))
         addresses = self._url.addresses
         self._hosts = Hosts(addresses, self._connect_to_any, self._connections.drop_all) if addresses else None
-        self._settings = {**self._url.settings, "statement_timeout": str(round(self._statement_s * 1000))}
+        self._settings = {
+            **self._url.settings,
+            "statement_timeout": str(round(self._statement_s * 1000)),
+            "default_transaction_isolation": "read committed",  # only there does a function get a new snapshot
+        }
         self._begin = begin_script(self._settings)
         self._is_pooled: bool | None = self._url.is_pooled or None  # None until the first connection shows it
         self._password: str | None = None  # overrides the URL's

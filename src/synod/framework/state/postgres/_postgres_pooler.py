@@ -41,7 +41,7 @@ def begin_script(settings: Mapping[str, str]) -> str:
     local = {**settings, "idle_in_transaction_session_timeout": settings["statement_timeout"]}
     calls = ", ".join(f"set_config({literal(name)}, {literal(value)}, true)" for name, value in local.items())
     return (
-        f"BEGIN; SELECT {calls}; SELECT 1 WHERE "
+        f"BEGIN ISOLATION LEVEL READ COMMITTED; SELECT {calls}; SELECT 1 WHERE "
         "'on' NOT IN (current_setting('transaction_read_only'), current_setting('default_transaction_read_only'))"
     )
 
