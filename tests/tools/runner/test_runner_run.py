@@ -473,6 +473,7 @@ def supervising(monkeypatch):
     ours, theirs = socket.socketpair()
     theirs.setblocking(False)
     monkeypatch.setattr(instances_supervisor, "_pipe", theirs.fileno())
+    monkeypatch.setattr(instances_supervisor, "_has_result", False)  # an earlier test may have started an instance
     with ours, theirs:
         yield ours
 
