@@ -128,9 +128,9 @@ def test_no_parameter_of_libpq_is_taken_for_a_setting():
 @pytest.mark.parametrize("user", ["plus", "space"])
 async def test_a_plus_sign_in_a_password_has_both_readings(show, user):
     url = "postgresql://127.0.0.1:{port}/postgres?user=" + user
-    assert await show(url + "&password=a+b") == "3s"
     with pytest.raises(synod.SynodError, match="authentication failed"):
-        await show(url + "&password=a+c")
+        await show(url + "&password=a+c")  # first, because asyncpg ends a rejected TLS connection in the background
+    assert await show(url + "&password=a+b") == "3s"
 
 
 async def test_each_host_has_its_own_password_and_certificate(show, tmp_path):
