@@ -51,21 +51,26 @@ def page(cell: RealCell, what: str, **headers: str):
         return read_json(answer.read())
 
 
+def beside_page(cell: RealCell) -> str:
+    """Return the client address of the replica that serves the page. That replica may lag behind a write to another one."""
+    return cell.hosts.split(",")[0]
+
+
 def test_a_lock_shows_its_holder_and_waiters_and_can_be_broken(cell):
     """Page, command, log and holder agree."""
-    with synod.BlockingCell(cell.hosts) as one, synod.BlockingCell(cell.hosts) as two:
+    with synod.BlockingCell(beside_page(cell)) as one, synod.BlockingCell(beside_page(cell)) as two:
         lock = one.lock("/locks/a", identifier="<b>import</b>")
         assert lock.acquire()
         waiting = two.lock("/locks/a", identifier="next")
         assert not waiting.acquire(timeout=0.2)
         found = page(cell, "locks?path=" + quote("/locks/a", safe=""))["locks"][0]
         assert (found["queue"][0]["name"], found["token"]) == ("<b>import</b>", lock.fencing_token)
-        shown = typed("locks", "/locks/a", cell=cell.hosts).stdout
+        shown = typed("locks", "/locks/a", cell=beside_page(cell)).stdout
         assert f"token {lock.fencing_token}, requested by its holder " in shown, (
             "it may have held the lock for less long"
         )
         assert f"holds  <b>import</b> {socket.gethostname().partition('.')[0]}:{os.getpid()}" in shown
-        done = typed("locks", "/locks/a", "--break", "--why", "hangs\nforged", cell=cell.hosts)
+        done = typed("locks", "/locks/a", "--break", "--why", "hangs\nforged", cell=beside_page(cell))
         assert done.returncode == 0, done
         assert done.stdout.startswith("broke the lock at /locks/a. Its state is now:\nno client holds this lock\n")
         wait_for(lambda: not lock.is_valid, "the holder hears of it")
@@ -74,8 +79,8 @@ def test_a_lock_shows_its_holder_and_waiters_and_can_be_broken(cell):
         assert "lock: /locks/a was taken from <b>import</b> by an operator: hangs?forged" in "".join(
             cell.processes.output(i) for i in range(3)
         )
-    assert typed("locks", "/locks/a/", cell=cell.hosts).returncode == 2, "it is no path, and not a free lock"
-    refused = typed("locks", "/locks/a", "--break", cell=cell.hosts)
+    assert typed("locks", "/locks/a/", cell=beside_page(cell)).returncode == 2, "it is no path, and not a free lock"
+    refused = typed("locks", "/locks/a", "--break", cell=beside_page(cell))
     assert refused.returncode == 1
     assert "no client holds a lock at /locks/a" in refused.stderr
 
@@ -88,7 +93,7 @@ def waits(cell: RealCell) -> list[list[str]]:
 
 async def test_two_tasks_that_wait_for_each_other_are_named(cell):
     """Each holds the lock that the other one wants; the page says so, and which they are."""
-    async with synod.connect(cell.hosts) as client:
+    async with synod.connect(beside_page(cell)) as client:
         first, second = asyncio.Event(), asyncio.Event()
 
         async def work(mine: str, others: str, own: asyncio.Event, other: asyncio.Event) -> None:
@@ -106,7 +111,7 @@ async def test_two_tasks_that_wait_for_each_other_are_named(cell):
         assert [title[1:] for title in found] == [["/locks/x", "/locks/y"]]
         said = "deadlock: the holders of /locks/x and /locks/y wait for each other"
         await asyncio.to_thread(
-            wait_for, lambda: said in typed("locks", cell=cell.hosts).stdout, "the same in a terminal"
+            wait_for, lambda: said in typed("locks", cell=beside_page(cell)).stdout, "the same in a terminal"
         )
         for task in tasks:
             task.cancel()
@@ -116,7 +121,7 @@ async def test_two_tasks_that_wait_for_each_other_are_named(cell):
 def test_access_lists_hold_on_the_page(cell):
     """A value and the names of children are shown only to a caller that may read them."""
     secret = [ACL(PERM_ALL, "digest", "anna:" + "x" * 28)]
-    with synod.BlockingCell(cell.hosts) as client:
+    with synod.BlockingCell(beside_page(cell)) as client:
         client.create("/hidden", b"password", acl=secret)
         assert "hidden" in [child["name"] for child in page(cell, "tree?path=/")["children"]]
         with pytest.raises(urllib.error.HTTPError) as refused:
@@ -133,7 +138,7 @@ def test_access_lists_hold_on_the_page(cell):
 def test_a_path_below_a_hidden_directory_is_found_only_by_those_who_know_it(cell):
     """Access lists are not passed on: the lock is open to all, but only its owner may know the name of its directory."""
     hidden = [ACL(PERM_ALL, "digest", "anna:" + "x" * 28), ACL(PERM_ALL - PERM_READ, "world", "anyone")]
-    with synod.BlockingCell(cell.hosts) as client:
+    with synod.BlockingCell(beside_page(cell)) as client:
         client.create("/team", acl=hidden)
         with client.lock("/team/merger/plan"):
             for named in ("locks?path=/team/merger/plan", "locks?find=/team/merger"):
@@ -141,12 +146,12 @@ def test_a_path_below_a_hidden_directory_is_found_only_by_those_who_know_it(cell
             assert page(cell, "locks?find=merger")["locks"] == []
             assert page(cell, "tree?find=merger")["paths"] == []
             assert page(cell, "tree?find=/team/merger")["paths"][:2] == ["/team/merger", "/team/merger/plan"]
-            assert "your credentials cannot read this lock" in typed("locks", "/team", cell=cell.hosts).stdout
+            assert "your credentials cannot read this lock" in typed("locks", "/team", cell=beside_page(cell)).stdout
 
 
 def test_a_busy_lock_stays_in_the_list(cell):
     """All clients that the last look has found are gone, and others hold the lock and wait for it."""
-    with synod.BlockingCell(cell.hosts) as client:
+    with synod.BlockingCell(beside_page(cell)) as client:
 
         def queue() -> list[str]:
             return [client.create("/busy/x__lock__", ephemeral=True, sequential=True, makepath=True) for _ in range(2)]
@@ -165,7 +170,7 @@ def test_a_busy_lock_stays_in_the_list(cell):
 def test_what_one_login_has_seen_is_not_kept_for_another(cell):
     """Viewers share answers only if they have the same identities."""
     anna = {"Authorization": "Basic " + base64.b64encode(b"anna:x").decode()}
-    with synod.BlockingCell(cell.hosts) as client:
+    with synod.BlockingCell(beside_page(cell)) as client:
         own = ACL(PERM_ALL, "digest", digest_identity(b"anna:x").decode())
         client.create("/anna", acl=[own, ACL(PERM_ALL - PERM_READ, "world", "anyone")])
         with client.lock("/anna/takeover"):
@@ -184,7 +189,7 @@ def test_what_others_write_does_not_end_the_page(cell):
         b'{"weight": []}',
         b'{"weight": %s, "due": 1e308}' % (b"9" * 400),
     )
-    with synod.BlockingCell(cell.hosts) as client:
+    with synod.BlockingCell(beside_page(cell)) as client:
         for number, data in enumerate(wrong):
             for path in ("/services/odd/{}", "/shards/odd{}/table", "/jobs/odd/{}", "/settings/odd{}"):
                 client.create(path.format(number), data, makepath=True)
@@ -205,7 +210,7 @@ def test_another_web_page_cannot_read_the_tree(cell):
 
 def test_services_are_listed(cell):
     """With their weight, and without what users wrote steering a terminal."""
-    with synod.BlockingCell(cell.hosts) as client:
+    with synod.BlockingCell(beside_page(cell)) as client:
         client.create(
             "/services/shop/a", b'{"address": "http://10.0.0.1:8000", "weight": 0, "zone": "\\u001b[2J"}', makepath=True
         )
@@ -217,11 +222,11 @@ def test_services_are_listed(cell):
 
     addresses = wait_for(shops, "a list that is newer than that of an earlier test")
     assert addresses[0] == "http://10.0.0.1:8000"
-    assert json.loads(typed("services", "other", "--json", cell=cell.hosts).stdout)["services"] == []
+    assert json.loads(typed("services", "other", "--json", cell=beside_page(cell)).stdout)["services"] == []
     assert re.search(
-        r"shop +http://10.0.0.1:8000 +a +\d+ \w+ +\?\[2J +0 +draining", typed("services", cell=cell.hosts).stdout
+        r"shop +http://10.0.0.1:8000 +a +\d+ \w+ +\?\[2J +0 +draining", typed("services", cell=beside_page(cell)).stdout
     )
-    with synod.BlockingCell(cell.hosts) as client:
+    with synod.BlockingCell(beside_page(cell)) as client:
         client.delete("/services", recursive=True)
 
 
