@@ -1,4 +1,4 @@
-# Patroni 4.1 with synchronous replication, and a synod cell as its ZooKeeper. See docs/operations/grow.md.
+# Patroni 4.1 with synchronous replication, and a synod cell as its ZooKeeper. See docs/operations/postgresql.md.
 # This file has no secrets, and is the same on every server. Patroni reads it together with cell.yml, which prepare.py
 # writes. patroni.service supplies the server's name and addresses.
 scope: shop

@@ -29,11 +29,13 @@ TRANSLATED = [
             "containers",
             "security",
             "grow",
+            "postgresql",
             "edge-sites",
             "backup",
             "records",
             "recovery",
             "monitoring",
+            "dashboard",
             "troubleshooting",
         )
     ),

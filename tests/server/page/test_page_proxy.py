@@ -27,7 +27,7 @@ def _listens(port: int) -> bool:
 @pytest.fixture
 def proxied(tmp_path):
     """A cell, and the port of an nginx in front of it. At /bare it acts like proxies that add no slash."""
-    [location] = blocks("nginx", page("operations/monitoring"))
+    [location] = blocks("nginx", page("operations/dashboard"))
     with RealCell(tmp_path, settings=STEADY) as cell:
         [port], replica = free_ports(1), f"127.0.0.1:{cell.http_ports[0]}"
         (tmp_path / "users").write_text("anna:{PLAIN}token\n")

@@ -138,7 +138,7 @@ def test_a_mistake_in_the_command_is_explained(run, words, why):
 @with_postgres
 def test_the_procedure_of_the_guide_moves_a_service_and_back(run, url, monkeypatch):
     def follow(name):
-        return run(*shlex.split(example(page("operations/grow"), name).partition(">")[0])[2:])
+        return run(*shlex.split(example(page("operations/postgresql"), name).partition(">")[0])[2:])
 
     monkeypatch.setenv("DATABASE_URL", url)
     retry = {"Idempotency-Key": "one"}
