@@ -86,7 +86,7 @@ def test_a_default_that_cannot_be_saved_is_only_reported(define, caplog):
 
 def test_defaults_do_not_fail_a_read(define):
     state = KeyState("/k", b'{"count":1}')
-    state.model(define(id=(UUID, uuid4), active=(bool, True))).active = True
+    state.copy.model(define(id=(UUID, uuid4), active=(bool, True))).active = True
     assert not state.is_changed
 
 

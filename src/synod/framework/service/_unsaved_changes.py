@@ -40,6 +40,6 @@ class UnsavedChangeWarning:
         savepoint = current_savepoint(self._service)
         states, changes = ({own.key: own}, {}) if savepoint is None else (savepoint.states, savepoint.changes)
         for key, state in states.items():
-            if is_read(key) and state.has_unsaved_value:
+            if is_read(key) and state.copy.has_unsaved_value:
                 return key
         return next(filter(is_read, changes), None)

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from synod.formats.state import RequestId, StoredCall
 from synod.framework.shards import Run, is_creation_key
 from synod.framework.state.commit import Borrowed, Collision, Commit, Delivery, Loan, StoredEntry
-from synod.framework.state.keyed import KeyState
+from synod.framework.state.models import WorkingCopy
 
 from ._engine import CommitContext, Engine
 from ._test_clock import fixture_lifetimes
@@ -20,7 +20,7 @@ class RequestTransaction:
     def __init__(self, transaction: Transaction, entry: StoredEntry) -> None:
         self.transaction, self._entry, self.state, self.response = transaction, entry, entry.state, entry.response
 
-    def share(self, state: KeyState) -> None:
+    def share(self, state: WorkingCopy) -> None:
         """Let a table use the request's own state as the record of its key."""
         if self._entry.versioned is not None:
             self.transaction.own = self._entry.versioned, state

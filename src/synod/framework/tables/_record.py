@@ -16,8 +16,7 @@ from synod.base import UserError
 from synod.framework.conversion import attribute_names, dump
 from synod.framework.state import StateMismatch, unsaved
 from synod.framework.state.commit import Versioned, is_same_state
-from synod.framework.state.keyed import KeyState
-from synod.framework.state.models import EMPTY, ModelView, decode
+from synod.framework.state.models import EMPTY, ModelView, WorkingCopy, decode
 
 from ._schema import Schema
 from ._snapshot import Snapshot
@@ -71,7 +70,7 @@ class Record:
         "versioned",
     )
 
-    def __init__(self, schema: Schema, key: str, versioned: Versioned, *, shared: KeyState | None = None) -> None:
+    def __init__(self, schema: Schema, key: str, versioned: Versioned, *, shared: WorkingCopy | None = None) -> None:
         self.schema, self.key, self.versioned = schema, key, versioned
         self.is_checked = False
         self.value: Any = None
@@ -116,7 +115,7 @@ class Record:
             self._view = self._view_of(self._base)
             self.value = self._view.value
 
-    def _load_shared(self, shared: KeyState) -> object:
+    def _load_shared(self, shared: WorkingCopy) -> object:
         self.schema.fill_ids(self.key, shared.data)
         return shared.model(self.schema.model)
 
@@ -168,7 +167,7 @@ class Record:
     def state(self) -> bytes:
         """Return the state with the changes so far, or raise `UserError` if it is invalid."""
         if self._shared is not None:
-            return self._shared.to_save()
+            return self._shared.to_save()[0]
         if self._view is None:
             if self.value is None:
                 return self._base if self._exists else EMPTY

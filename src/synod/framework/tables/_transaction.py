@@ -28,8 +28,7 @@ from synod.formats.state import StoredCall
 from synod.framework.state import Conflict, unsaved
 from synod.framework.state.bulk import PAGE_ROWS
 from synod.framework.state.commit import CALL_BYTES_MAX, Collision, Commit, TableContended, Versioned, is_same_state
-from synod.framework.state.keyed import KeyState
-from synod.framework.state.models import EMPTY, decode
+from synod.framework.state.models import EMPTY, WorkingCopy, decode
 from synod.framework.state.queries import Selection
 
 from ._contention import Contention
@@ -121,7 +120,7 @@ class Transaction:
     is_committed: bool | None = None
     refusal: NotApplied | None = None
     failure: NotApplied | None = None
-    own: tuple[Versioned, KeyState] | None = None
+    own: tuple[Versioned, WorkingCopy] | None = None
     other_changes: Callable[[], object] | None = None
     has_written = False
     has_submitted = False

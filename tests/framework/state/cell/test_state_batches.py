@@ -101,7 +101,7 @@ async def test_concurrent_saves_of_one_request_take_turns(store):
     state = KeyState(KEYS[0], await store.load(KEYS[0], HOLDER, None))
 
     async def add():
-        state.data["count"] = state.data.get("count", 0) + 1
+        state.copy.data["count"] = state.copy.data.get("count", 0) + 1
         await state.save()
 
     await asyncio.gather(add(), add(), add())

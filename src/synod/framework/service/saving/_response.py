@@ -234,7 +234,7 @@ class SavingResponse:
         if status == 500:
             self.note_unhandled(sys.exception())
         elif self.status >= 400 and attempt is not None and attempt.is_repeatable:
-            self.is_transaction_result = attempt.has_read or self.state.is_used
+            self.is_transaction_result = attempt.has_read or self.state.copy.is_used
         if self.pipelined is not None and is_whole:
             self.pipelined.defer()
         match decision := decide(status, self, has_idempotency_key=self._fingerprint is not None):

@@ -166,7 +166,7 @@ class StatefulApp:
         run.attach_saver(None)
         if run.write_guard is not None:
             run.attach_write_guard(None)
-        if is_joined or state.is_used or self._catalog is not None:
+        if is_joined or state.copy.is_used or self._catalog is not None:
             run.note_state_used()
         if run.changed_keys:
             self._check_commits(write, run, response)

@@ -79,7 +79,7 @@ class Savepoint:
             if self.is_over or self.attempt.is_sealed:
                 return None
             if key in self.states:
-                return self.states[key].encoded()
+                return self.states[key].copy.encoded()
             try:
                 loan = await self.attempt.borrow(key, _READING)
             except NotApplied as error:

@@ -122,13 +122,13 @@ class KeyedAttempt:
         """Let the functions that this context awaits join, until the token is reset. `state` is the write's own."""
         self._key_state = state
         if type(self._entry) is RequestTransaction:
-            self._entry.share(state)
+            self._entry.share(state.copy)
             self._entry.transaction.other_changes = self._changes_of_keys
         return CURRENT.set(self)
 
     def _changes_of_keys(self) -> object:
         savepoint = current_savepoint(self.run.service) or self.savepoint()
-        return savepoint.changes, {key: state.encoded() for key, state in savepoint.states.items()}
+        return savepoint.changes, {key: state.copy.encoded() for key, state in savepoint.states.items()}
 
     # -- other keys -----------------------------------------------------------------------------------
 
@@ -182,7 +182,7 @@ class KeyedAttempt:
 
     @property
     def has_read(self) -> bool:
-        """Whether the handler has read state, or has awaited a function, which may have. See also `KeyState.is_used`."""
+        """Whether the handler has read state, or has awaited a function, which may have. See also `WorkingCopy.is_used`."""
         return self.is_joined or self._has_looked or bool(self.run.calls) or self.must_commit
 
     def note_function_error(self, error: Exception) -> None:

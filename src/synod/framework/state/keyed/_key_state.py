@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 import threading
 from contextvars import ContextVar
-from typing import Any, Final, TypeVar, cast, overload
+from typing import Any, Final, TypeVar, overload
 
 from synod.base import OutcomeUnknown, SynodError, UserError
 from synod.formats.state import StoredCall
 from synod.framework.shards import Run, is_creation_key, run_if_any
 from synod.framework.state import unsaved
 from synod.framework.state.commit import CALL_BYTES_MAX, CALLS_MAX, CallSender, Entry
-from synod.framework.state.models import EMPTY, ModelView, NativeView, check_model, decode, encode_and_copy, to_text
+from synod.framework.state.models import EMPTY, WorkingCopy
 
 T = TypeVar("T")
 
@@ -23,7 +23,7 @@ _sending: Final = threading.Lock()  # a thread may send while the event loop beg
 
 
 class KeyState:
-    """One request's copy of a key's state.
+    """One request's state of a key: saves the changes to its copy, together with the calls that it sends.
 
     A `with` makes it the state of its body, and of the tasks and threads that the body starts, until the body ends.
 
@@ -35,7 +35,7 @@ class KeyState:
 
     Attributes:
         calls: those that were sent and are not saved yet.
-        can_send: clear this before the last save, or once there will be none.
+        copy: the dict and the models that the handler reads and changes.
         is_saved: whether this request has stored anything.
         is_over: whether the request has ended, so that nothing can be saved any more.
         failure: why the latest `save` failed. Frameworks respond to the exception and may not pass it on.
@@ -43,18 +43,13 @@ class KeyState:
 
     __slots__ = (
         "_before",
-        "_data",
         "_entry",
         "_is_delivery",
         "_is_renewing",
-        "_native",
-        "_saved",
         "_sender",
-        "_stored",
-        "_views",
         "_waiting",
         "calls",
-        "can_send",
+        "copy",
         "failure",
         "is_over",
         "is_saved",
@@ -66,7 +61,6 @@ class KeyState:
     ) -> None:
         self.key = key
         self.calls: list[StoredCall] = []
-        self.can_send = True
         self._sender = sender
         self._is_delivery = is_delivery
         self.is_saved = False
@@ -74,11 +68,8 @@ class KeyState:
         self._is_renewing = False
         self.failure: SynodError | None = None
         self._entry = None if isinstance(loaded, bytes) else loaded
-        self._stored = loaded if isinstance(loaded, bytes) else loaded.state
-        self._data: dict[str, Any] | None = None
-        self._saved: dict[str, Any] | None = None  # a copy of what the latest `save` has stored
-        self._views: dict[type, ModelView] = {}
-        self._native: NativeView | None = None  # only while there is no other view
+        stored = loaded if isinstance(loaded, bytes) else loaded.state
+        self.copy = WorkingCopy(key, stored, can_save=self._entry is not None)
         self._waiting: list[asyncio.Future[None]] | None = None  # during a `save`, the later calls
 
     def __enter__(self) -> None:
@@ -88,54 +79,6 @@ class KeyState:
         _current.reset(self._before)
         self.is_over = True
 
-    @property
-    def data(self) -> dict[str, Any]:
-        """The dict that the handler reads and changes."""
-        if self._native is not None:
-            self._flush_native()
-        if self._data is None:
-            self._data = decode(self._stored if self._native is None else self._native.state)
-        if self._views:
-            self._flush()
-        return self._data
-
-    def encoded(self) -> bytes:
-        """Return the state with the request's changes so far."""
-        return encode_and_copy(self.key, self.data)[0] if self.is_used else self._stored
-
-    def to_save(self) -> bytes:
-        """Return the state that `save` would store, which includes generated defaults."""
-        return self._encode_models()[0] if self._views or self._native is not None else self.encoded()
-
-    def model(self, model: type[T]) -> T:
-        """Return the state as a model, with the request's changes so far."""
-        check_model(model)
-        if self._native is None and not self._views:
-            self._native = NativeView.load(model, self._stored, self._data)
-        elif self._native is not None and not (type(self._native.value) is model and self._native.matches(self._data)):
-            self._leave_native()
-        if self._native is not None:
-            return cast("T", self._native.value)
-        self._flush(skipped=model)  # its own changes may be unfinished
-        if model in self._views:
-            self._views[model].refresh()
-        else:
-            self._views[model] = ModelView.load(self.key, self.data, model, can_save=self.can_save)
-        return cast("T", self._views[model].value)
-
-    def replace(self, value: object) -> None:
-        """Make an object the state's model."""
-        model = type(value)
-        check_model(model)
-        if self.data:
-            self.model(model)  # finds the unknown fields
-            self._leave_native()
-            view = self._views[model]
-        else:
-            view = ModelView(self.key, self.data, value, can_save=self.can_save)
-        view.replace(value)
-        self._views[model] = view
-
     def renew(self) -> None:
         """Make the next save write the state even if it is unchanged, which restarts its time to live."""
         if self._entry is None:
@@ -143,9 +86,8 @@ class KeyState:
                 f"a read cannot renew the state of {self.key}. Call synod.renew_state() in a write that holds the key, "
                 "or in a function with @app.writes(key=...)."
             )
-        if not self.is_used:
-            self._data = decode(self._stored)
-        self._is_renewing = self._stored != EMPTY
+        self.copy.note_used()
+        self._is_renewing = self.copy.stored != EMPTY
 
     def send(self, delay_s: float, to: str, arguments: dict[str, Any]) -> None:
         """Add a call to the next save, or raise `UserError`."""
@@ -177,74 +119,25 @@ class KeyState:
         self._sender.add(calls)
 
     @property
-    def can_save(self) -> bool:
-        """Whether this is a write whose last save has not begun."""
-        return self._entry is not None and self.can_send
+    def can_send(self) -> bool:
+        """Whether this is a write whose last save has not begun. Clear it before that save, or once there will be none."""
+        return self.copy.can_save
 
-    def _flush_native(self) -> None:
-        if self._native is not None and not self._native.flush(self._data):
-            self._leave_native()
-
-    def _leave_native(self) -> None:
-        """Move the model of the fast path to a general view, with its changes and those of the dict."""
-        if (native := self._native) is not None:
-            view = ModelView.load(self.key, decode(native.state), type(native.value), can_save=self.can_save)
-            if self._data is None:
-                self._data = decode(native.state)
-            view.resume(self._data, native.value, native.assignments.top_level)
-            self._native, self._views = None, {type(native.value): view}
-
-    def _encode_models(self) -> tuple[bytes, dict[str, Any] | None]:
-        """Return the state to save for a request that has used a model, and on the general path a copy of the dict."""
-        self._flush_native()
-        if self._native is not None:
-            return self._native.state, None
-        data = self.data
-        for view in self._views.values():
-            view.save_defaults()
-        return encode_and_copy(self.key, data)
-
-    def _flush(self, skipped: type | None = None) -> None:
-        """Write the changes of the models to the dict."""
-        self._views = {model: view for model, view in self._views.items() if not view.is_deleted}
-        for model, view in self._views.items():
-            if model is not skipped:
-                view.flush()
-
-    @property
-    def is_used(self) -> bool:
-        """Whether the handler has asked for the state."""
-        return self._data is not None or self._native is not None
+    @can_send.setter
+    def can_send(self, can_send: bool) -> None:
+        self.copy.can_save = can_send
 
     @property
     def has_new_value(self) -> bool:
         """Whether the request has saved a state other than the one that it loaded."""
-        return self._entry is not None and self._stored != self._entry.state
+        return self._entry is not None and self.copy.stored != self._entry.state
 
     @property
     def is_changed(self) -> bool:
         """Whether the dict or a model differs from what is stored, or a renewal or a call is unsaved."""
         if self.calls:
             return True
-        return self._is_renewing or self.has_unsaved_value
-
-    @property
-    def has_unsaved_value(self) -> bool:
-        """Whether the dict or a model differs from what is stored."""
-        if (native := self._native) is not None:
-            if native.matches(self._data) and (is_changed := native.is_changed()) is not None:
-                return is_changed or native.state != self._stored
-            self._leave_native()
-        if self._data is None:
-            return False
-        if self._views and any(view.has_unsaved_defaults or view.is_changed for view in self._views.values()):
-            return True
-        try:
-            if self._data == self._saved:
-                return False
-            return to_text(self._data).encode() != self._stored and self._data != decode(self._stored)
-        except (TypeError, ValueError, RecursionError):
-            return True
+        return self._is_renewing or self.copy.has_unsaved_value
 
     def check_unchanged(self) -> None:
         """Raise `UserError` if a request that cannot save has changed its copy."""
@@ -279,12 +172,8 @@ class KeyState:
             if self._entry is None:
                 self.check_unchanged()
             else:
-                encoded, saved = self._stored, self._saved
-                if with_changes and (self._views or self._native is not None):
-                    encoded, saved = self._encode_models()
-                elif with_changes and self._data is not None:
-                    encoded, saved = encode_and_copy(self.key, self._data)
-                is_written = encoded != self._stored or (self._is_renewing and with_changes)
+                encoded, saved = self.copy.to_save() if with_changes else (self.copy.stored, None)
+                is_written = encoded != self.copy.stored or (self._is_renewing and with_changes)
                 has_calls = with_changes and (self._is_delivery or self.calls != [])
                 if is_written or has_calls or is_forced or response is not None:
                     if has_calls:
@@ -293,7 +182,8 @@ class KeyState:
                         await self._entry.save(encoded if is_written else None, response)
                     self._is_renewing &= not is_written
                     self.is_saved = True
-                self._stored, self._saved = encoded, saved
+                if with_changes:
+                    self.copy.note_saved(encoded, saved)
             self.failure = None
         except SynodError as error:
             self.failure = error
@@ -402,8 +292,8 @@ def state(model: type[T] | None = None) -> T | dict[str, Any]:
         UserError: The calling code is not handling a request with a key, the request has ended, its service or
             system has no `state=`, or the state does not fit the model.
     """
-    current = _current_state()
-    return current.data if model is None else current.model(model)
+    copy = _current_state().copy
+    return copy.data if model is None else copy.model(model)
 
 
 def set_state(value: object) -> None:
@@ -427,7 +317,7 @@ def set_state(value: object) -> None:
     Raises:
         UserError: The calling code has no state, or the object or the existing state does not fit the class.
     """
-    _current_state().replace(value)
+    _current_state().copy.replace(value)
 
 
 def renew_state() -> None:
@@ -458,7 +348,7 @@ def state_of_write(service: str) -> KeyState | None:
     current, run = _current.get()
     if current is None or run is None or run is not run_if_any() or run.service != service:
         return None
-    return current if current.can_save and not current.is_over else None
+    return current if current.can_send and not current.is_over else None
 
 
 def send_call(service: str, delay_s: float, to: str, arguments: dict[str, Any]) -> None:

@@ -3,6 +3,7 @@
 subject                                   module
 ----------------------------------------  ---------------------------
 which values are valid, and their bytes   `_encoding`
+a request's dict and its models           `_working_copy`
 loading a model, and saving its changes   `_typed`, `_unknown_fields`
 a model's fields that are not stored yet  `_defaults`, `_assignments`
 the fast path for pydantic models         `_native_view`
@@ -17,12 +18,14 @@ from ._encoding import EMPTY, STATE_BYTES_MAX, check_size, decode, encode, encod
 from ._native_view import NativeView
 from ._typed import ModelView, as_model, check_model
 from ._unknown_fields import origins
+from ._working_copy import WorkingCopy
 
 __all__ = [
     "EMPTY",
     "STATE_BYTES_MAX",
     "ModelView",
     "NativeView",
+    "WorkingCopy",
     "as_model",
     "check_model",
     "check_size",
