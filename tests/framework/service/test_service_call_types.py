@@ -16,7 +16,7 @@ from fastapi.testclient import TestClient
 from pydantic import BaseModel
 
 import synod
-from synod.framework.service._call_codec import CallCodec
+from synod.framework.service.tasks._call_codec import CallCodec
 
 
 class Size(enum.StrEnum):

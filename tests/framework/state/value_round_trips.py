@@ -7,7 +7,7 @@ import pydantic
 
 import synod
 from framework.state.stored_models import Key
-from synod.framework.service._call_codec import CallCodec
+from synod.framework.service.tasks._call_codec import CallCodec
 
 
 def as_dataclass(kind, default=lambda: None):

@@ -2,22 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
-from asyncio import get_running_loop
-from collections.abc import Callable
+import json
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
+from typing import Any
 
+from synod.base import OutcomeUnknown, UserError
+from synod.formats.state import StoredCall
+from synod.framework.shards import KeyBusy
+from synod.framework.state.commit import Delivery
 from synod.framework.tables import Catalog
 
-from ._functions import call_in
 from ._service_keys import ServiceKeys
 from ._state_watch import RequestWatches
-from .asgi import Problem, Receive, Scope, Send
+from .asgi import Message, Problem, Receive, Scope, Send, Upload
 from .instance import InstanceLifecycle, LocalInstance, ServiceAccess
 from .kinds import SENT_PREFIX, Write, received
-from .peers import FUNCTIONS_PREFIX, require_write_access
+from .peers import FUNCTIONS_PREFIX, Broken, own_chain, require_write_access
 from .routes import Keyed
 from .steps import FAILURES, keyed_write, peer_loan, respond_to_failure, stored_call_write
+from .tasks import CallResult
+
+_serving: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
 
 
 class Calls:
@@ -72,7 +80,7 @@ class Calls:
 
     async def serve(self, instance: LocalInstance, write: Write, send: Send) -> None:
         """Find the key of a call or a stored call, and run it through an instance or a client."""
-        watches, loop = RequestWatches(), get_running_loop()
+        watches, loop = RequestWatches(), asyncio.get_running_loop()
         try:
             if (instance.loop is not loop or instance.is_discarded) and instance.is_stranded:
                 instance = await self._lifecycle.joined()
@@ -107,3 +115,72 @@ class Calls:
             write.is_task = function.is_task
         if not is_published:
             self._keys.adapt_unpublished(write, path, instance)
+
+
+async def deliver(
+    serve: Callable[[LocalInstance, Write, Send], Awaitable[None]], instance: LocalInstance, call: StoredCall
+) -> None:
+    """Run a stored call at the owner of its key, unless the call is gone. `serve` is `Calls.serve`.
+
+    Raises:
+        KeyBusy: the key did not become free.
+        SynodError: the attempt has failed, or its outcome is unknown.
+    """
+    if (fields := call.fields()) is None:
+        raise UserError(f"the record was not written by synod. Run `synod state {instance.service} --drop {call.id}`.")
+    upload = Upload(asyncio.get_running_loop().create_future, json.dumps(fields.arguments).encode())  # nobody leaves
+    write = Write("stored call", SENT_PREFIX + fields.to, [(b"idempotency-key", call.id.encode())], upload)
+    write.function, write.chain = fields.function, own_chain()
+    write.delivery, write.has_failed_before = Delivery(call.name, len(call.value)), bool(fields.failures)
+    outcome = CallResult()
+    try:
+        await serve(instance, write, outcome.send)
+    except Broken as broken:
+        raise OutcomeUnknown(f"{fields.function} may have run, but its response was lost: {broken}") from broken
+    if outcome.status == 423:
+        raise KeyBusy(f"the key of {fields.to} is in use", None)
+    if outcome.status != 200:
+        outcome.result(fields.function, doubt="was interrupted")
+
+
+async def call_in(instance: LocalInstance, serve: Callable[[Receive], Coroutine[Any, Any, None]]) -> None:
+    """Serve a call in the event loop of an instance, which then waits for the call before it leaves."""
+
+    async def serve_counted(receive: Receive) -> None:
+        with instance.calling():  # it may outlast its caller
+            await serve(receive)
+
+    async def call() -> None:
+        with instance.calling():
+            await _in_own_task(serve_counted)
+
+    assert instance.loop is not None
+    if instance.loop is not asyncio.get_running_loop():  # such as that of `asyncio.run` in a handler's thread
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call(), instance.loop))
+    else:
+        await call()
+
+
+async def _in_own_task(serve: Callable[[Receive], Coroutine[Any, Any, None]]) -> None:
+    """Serve a call in a task of its own, to which a cancelled caller is a client that has disconnected.
+
+    So a function that has begun is not cut off, whether its key is here or at another instance.
+    """
+    is_left = asyncio.Event()
+
+    async def receive() -> Message:
+        await is_left.wait()
+        return {"type": "http.disconnect"}
+
+    task = asyncio.get_running_loop().create_task(serve(receive))
+    _serving.add(task)
+    task.add_done_callback(_serving.discard)
+    try:
+        await asyncio.shield(task)
+    except asyncio.CancelledError:
+        caller = asyncio.current_task()
+        if task.cancelled() and caller is not None and not caller.cancelling():
+            raise OutcomeUnknown("the function was cancelled. Its work may be incomplete.") from None
+        raise
+    finally:
+        is_left.set()

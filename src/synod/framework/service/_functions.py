@@ -17,18 +17,16 @@ import json
 import logging
 import re
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
 from datetime import timedelta
 from typing import Any, Final, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, overload
 
 from synod.base import LockLost, NotApplied, OutcomeUnknown, SynodError, UserError
-from synod.formats.state import CallFields, Signature, StoredCall
+from synod.formats.state import CallFields, Signature
 from synod.framework._must_await import must_await
-from synod.framework._pickled_names import released_in
 from synod.framework.shards import (
     KEY_BYTES_MAX,
-    KeyBusy,
     KeyTooLong,
     RunCancelled,
     current_gate,
@@ -36,21 +34,17 @@ from synod.framework.shards import (
     is_creation_key,
     run_if_any,
 )
-from synod.framework.state.commit import Delivery
 from synod.framework.state.keyed import send_call
 from synod.framework.state.location import TTL_S_MAX
 from synod.framework.tables import Catalog, watching_sent_call
 
-from ._call_codec import CallCodec
-from ._function_body import FunctionBody, FunctionExited
-from .asgi import UNAPPLIED, Effects, Message, Receive, Send, Upload
+from .asgi import UNAPPLIED, Effects, Receive, Send, Upload
 from .hosting import on_loop
-from .instance import LocalInstance
-from .kinds import SENT_PREFIX, Write
+from .kinds import Write
 from .peers import FUNCTIONS_PREFIX, Broken, Headers, own_chain
-from .retries import CHANGED, current_calls, note_changed_keys
+from .retries import current_calls, note_changed_keys
 from .routes import ESCAPED_SLASH, PARAMETER, BadKeyArgument, Keyed, argument_in_path, argument_text, stored_shape
-from .tasks import CONCURRENCY, CallLimits, FailureLog
+from .tasks import CONCURRENCY, CallCodec, CallLimits, CallResult, FailureLog, FunctionBody, FunctionExited
 from .transactions import Restart, Savepoint, current_savepoint
 
 P = ParamSpec("P")
@@ -59,36 +53,6 @@ R = TypeVar("R")
 FAILED: Final = 500
 
 _log = logging.getLogger("synod.service._functions")
-_serving: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
-
-
-@released_in("synod.framework.service.owned_keys._functions")
-class CallFailed(SynodError):
-    """A keyed function raised an exception. Its work may be incomplete.
-
-    The function may have run in another process, so you get the name and message of the exception instead of the
-    exception itself. The traceback is in the log of the instance that ran the function.
-
-    The function's changes to state are discarded. An `HTTPException` becomes this error too, so return a value for an
-    expected failure. A function that has joined a transaction raises its own exception instead of this one.
-
-    Example:
-        ```python
-        try:
-            await pay("o-17", 500)
-        except synod.service.CallFailed as error:
-            print(error.kind, error.text)
-        ```
-
-    Attributes:
-        kind: The class name of the exception, such as `"ValueError"`.
-        text: The message of the exception.
-    """
-
-    def __init__(self, kind: str, text: str) -> None:
-        super().__init__(f"{kind}: {text}")
-        self.kind = kind
-        self.text = text
 
 
 class CallServer(Protocol):
@@ -419,7 +383,7 @@ class KeyedFunction(Generic[P, R]):
         )
 
     async def _call(self, path: str, body: bytes) -> R:
-        outcome, ids = _CallResult(), current_calls()
+        outcome, ids = CallResult(), current_calls()
         if ids is None:
             return await self._send(path, [], body, outcome)
         call = ids.take(self, path, body)
@@ -440,7 +404,7 @@ class KeyedFunction(Generic[P, R]):
                 self._caller.name, call, headers, outcome.status, outcome.headers, b"".join(outcome.parts)
             )
 
-    async def _send(self, path: str, headers: Headers, body: bytes, outcome: _CallResult) -> R:
+    async def _send(self, path: str, headers: Headers, body: bytes, outcome: CallResult) -> R:
         try:
             await self._caller.call(functools.partial(new_call, path, headers, body, own_chain()), outcome.send)
         except Broken as broken:  # in the middle of the response
@@ -493,109 +457,6 @@ def new_call(path: str, headers: Headers, body: bytes, chain: tuple[str, ...], r
     write = Write("call", path, headers, Upload(receive, body))
     write.function, write.chain = path.removeprefix(FUNCTIONS_PREFIX).partition("/")[0], chain
     return write
-
-
-async def deliver(
-    serve: Callable[[LocalInstance, Write, Send], Awaitable[None]], instance: LocalInstance, call: StoredCall
-) -> None:
-    """Run a stored call at the owner of its key, unless the call is gone. `serve` is `Calls.serve`.
-
-    Raises:
-        KeyBusy: the key did not become free.
-        SynodError: the attempt has failed, or its outcome is unknown.
-    """
-    if (fields := call.fields()) is None:
-        raise UserError(f"the record was not written by synod. Run `synod state {instance.service} --drop {call.id}`.")
-    upload = Upload(asyncio.get_running_loop().create_future, json.dumps(fields.arguments).encode())  # nobody leaves
-    write = Write("stored call", SENT_PREFIX + fields.to, [(b"idempotency-key", call.id.encode())], upload)
-    write.function, write.chain = fields.function, own_chain()
-    write.delivery, write.has_failed_before = Delivery(call.name, len(call.value)), bool(fields.failures)
-    outcome = _CallResult()
-    try:
-        await serve(instance, write, outcome.send)
-    except Broken as broken:
-        raise OutcomeUnknown(f"{fields.function} may have run, but its response was lost: {broken}") from broken
-    if outcome.status == 423:
-        raise KeyBusy(f"the key of {fields.to} is in use", None)
-    if outcome.status != 200:
-        outcome.result(fields.function, doubt="was interrupted")
-
-
-class _CallResult:
-    """Collects the response to a call, and turns it into a return value or an exception."""
-
-    def __init__(self) -> None:
-        self.status = 0
-        self.has_changed = False
-        self.headers: dict[bytes, bytes] = {}
-        self.parts: list[bytes] = []
-
-    async def send(self, message: Message) -> None:
-        if message["type"] == "http.response.start":
-            self.status = message["status"]
-            self.headers = dict(message["headers"])
-            self.has_changed = CHANGED in message["headers"]
-        else:
-            self.parts.append(message.get("body", b""))
-
-    def result(self, name: str, *, doubt: str = "may have run partially or completely") -> Any:  # noqa: ANN401 -- any JSON
-        """Return the JSON object with the function's result.
-
-        Raises:
-            SynodError: it has returned nothing.
-        """
-        members = json.loads(b"".join(self.parts) or b"{}")
-        if self.status == 200:
-            return members
-        if "error" in members:
-            raise CallFailed(members["error"], members["text"])
-        detail = members.get("detail", f"status {self.status}")
-        if members.get("applied") == "no":
-            raise NotApplied(f"the call of {name} was not applied: {detail}")
-        raise OutcomeUnknown(f"{name} {doubt}: {detail}")
-
-
-async def call_in(instance: LocalInstance, serve: Callable[[Receive], Coroutine[Any, Any, None]]) -> None:
-    """Serve a call in the event loop of an instance, which then waits for the call before it leaves."""
-
-    async def serve_counted(receive: Receive) -> None:
-        with instance.calling():  # it may outlast its caller
-            await serve(receive)
-
-    async def call() -> None:
-        with instance.calling():
-            await _in_own_task(serve_counted)
-
-    assert instance.loop is not None
-    if instance.loop is not asyncio.get_running_loop():  # such as that of `asyncio.run` in a handler's thread
-        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call(), instance.loop))
-    else:
-        await call()
-
-
-async def _in_own_task(serve: Callable[[Receive], Coroutine[Any, Any, None]]) -> None:
-    """Serve a call in a task of its own, to which a cancelled caller is a client that has disconnected.
-
-    So a function that has begun is not cut off, whether its key is here or at another instance.
-    """
-    is_left = asyncio.Event()
-
-    async def receive() -> Message:
-        await is_left.wait()
-        return {"type": "http.disconnect"}
-
-    task = asyncio.get_running_loop().create_task(serve(receive))
-    _serving.add(task)
-    task.add_done_callback(_serving.discard)
-    try:
-        await asyncio.shield(task)
-    except asyncio.CancelledError:
-        caller = asyncio.current_task()
-        if task.cancelled() and caller is not None and not caller.cancelling():
-            raise OutcomeUnknown("the function was cancelled. Its work may be incomplete.") from None
-        raise
-    finally:
-        is_left.set()
 
 
 class Functions:

@@ -27,9 +27,9 @@ from synod.framework.state.location import StateOptions, options_of
 from synod.framework.state.queries import ViewSpec
 from synod.framework.tables import Fields, Schema, Table
 
-from ._calls import Calls
+from ._calls import Calls, deliver
 from ._dispatcher import Dispatcher
-from ._functions import FunctionDecorator, KeyedFunction, deliver, new_call
+from ._functions import FunctionDecorator, KeyedFunction, new_call
 from ._key_reads import KeyReads
 from ._service_keys import RouteKey, ServiceKeys
 from ._service_tables import ServiceTables

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from ._attempts import DeliveryAttempt
+from ._call_codec import CallCodec
+from ._call_result import CallFailed, CallResult
 from ._failure_log import FailureLog
+from ._function_body import FunctionBody, FunctionExited
 from ._limits import CONCURRENCY, CallLimits
 from ._outbox import Outbox
 from ._release_check import Receiver, ReleaseCheck
@@ -11,9 +14,14 @@ from ._run_calls import run_calls
 
 __all__ = [
     "CONCURRENCY",
+    "CallCodec",
+    "CallFailed",
     "CallLimits",
+    "CallResult",
     "DeliveryAttempt",
     "FailureLog",
+    "FunctionBody",
+    "FunctionExited",
     "Outbox",
     "Receiver",
     "ReleaseCheck",

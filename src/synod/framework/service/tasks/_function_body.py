@@ -10,8 +10,7 @@ from contextvars import copy_context
 from typing import Any
 
 from synod.base import UserError
-
-from .transactions import Restart
+from synod.framework.service.transactions import Restart
 
 
 class FunctionExited(RuntimeError):
