@@ -15,15 +15,11 @@ import functools
 import inspect
 import json
 import logging
-import re
-from collections import OrderedDict
-from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Awaitable, Callable, Mapping
 from datetime import timedelta
-from typing import Any, Final, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, overload
+from typing import Any, Final, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from synod.base import LockLost, NotApplied, OutcomeUnknown, SynodError, UserError
-from synod.formats.state import CallFields, Signature
 from synod.framework._must_await import must_await
 from synod.framework.shards import (
     KEY_BYTES_MAX,
@@ -31,21 +27,18 @@ from synod.framework.shards import (
     RunCancelled,
     current_gate,
     current_run,
-    is_creation_key,
     run_if_any,
 )
-from synod.framework.state.keyed import send_call
-from synod.framework.state.location import TTL_S_MAX
-from synod.framework.tables import Catalog, watching_sent_call
+from synod.framework.tables import Restart
 
 from .asgi import UNAPPLIED, Effects, Receive, Send, Upload
 from .hosting import on_loop
 from .kinds import Write
 from .peers import FUNCTIONS_PREFIX, Broken, Headers, own_chain
-from .retries import current_calls, note_changed_keys
-from .routes import ESCAPED_SLASH, PARAMETER, BadKeyArgument, Keyed, argument_in_path, argument_text, stored_shape
-from .tasks import CONCURRENCY, CallCodec, CallLimits, CallResult, FailureLog, FunctionBody, FunctionExited
-from .transactions import Restart, Savepoint, current_savepoint
+from .retries import CHANGED, current_calls, note_changed_keys
+from .routes import ESCAPED_SLASH, PARAMETER, BadKeyArgument, Keyed, argument_in_path, argument_text
+from .tasks import CallLimits, CallResult, FailureLog, FunctionExited, FunctionHost, StoredFunction
+from .transactions import Savepoint, current_savepoint
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -55,11 +48,8 @@ FAILED: Final = 500
 _log = logging.getLogger("synod.service._functions")
 
 
-class CallServer(Protocol):
+class CallServer(FunctionHost, Protocol):
     """What a keyed function needs of its service: `_calls.Calls`."""
-
-    name: str
-    catalog: Catalog | None
 
     async def call(self, new_write: Callable[[Receive], Write], send: Send) -> None:
         """Serve a call from this process."""
@@ -128,48 +118,32 @@ class KeyedFunction(Generic[P, R]):
         name: str | None = None,
         limits: CallLimits | None = None,
     ) -> None:
+        self._targets = _KeyTargets(caller.name, name or getattr(function, "__name__", ""), keyed.key or "")
         self.limits = limits or CallLimits()
-        self._body = FunctionBody(function, CONCURRENCY + (self.limits.concurrency or CONCURRENCY))  # awaited and sent
-        if name is not None and not (isinstance(name, str) and re.fullmatch(r"\w[\w.-]{0,199}", name)):
-            raise UserError(
-                "name must have 1 to 200 letters, digits, underscores, dots or hyphens, and cannot begin with a dot or "
-                f"a hyphen, got {name!r:.100}"
-            )
+        self.stored = StoredFunction(caller, function, keyed, self._targets, name=name, limits=self.limits)
         if not keyed.key:
             raise UserError(f"{function.__name__} needs a key, such as key='/orders/{{order_id}}'")
-        self._signature = inspect.signature(function)
-        self._parameters = {found[1]: found[0] for found in PARAMETER.finditer(keyed.key)}
-        self._names = tuple(self._parameters)
-        self._has_warned = self.is_task = False
-        missing = [name for name in self._names if name not in self._signature.parameters]
-        if missing or not self._names:
+        signature, names = inspect.signature(function), self._targets.arguments
+        if not names or any(name not in signature.parameters for name in names):
             raise UserError(
                 f"the key {keyed.key!r} must contain at least one parameter, and only parameters of "
-                f"{function.__name__}{self._signature}"
+                f"{function.__name__}{signature}"
             )
-        self.name = name or function.__name__
+        self.name = self.stored.name
         self.function = function
         self.keyed = keyed
-        self.codec = CallCodec(function)
-        self.receiver = _Receiver(self.codec, keyed.key, self._names, self._path)
+        self.codec = self.stored.codec
         self._caller = caller
         functools.update_wrapper(self, function)
 
     @property
     def template(self) -> str:
         """The template of the calls' paths."""
-        path = "/".join(self._parameters.values())
-        return f"POST {FUNCTIONS_PREFIX}{self.name}/{path} key={self.keyed.key}"
+        return self.stored.template
 
-    async def run(self, arguments: dict[str, Any], *, is_sent: bool = False) -> R:
+    async def run(self, arguments: dict[str, Any]) -> R:
         """Run the function itself, with the arguments that a call has sent by name."""
-        given = dict.fromkeys(self._names, "") if is_creation_key(self.keyed.key or "") else {}
-        bound = inspect.BoundArguments(self._signature, OrderedDict(given | self.codec.decode_arguments(arguments)))
-        watching: AbstractContextManager[None] = nullcontext()
-        if is_sent and (catalog := self._caller.catalog) is not None and catalog.schemas:
-            watching = watching_sent_call(catalog, self.name, bound.arguments.values())
-        with watching:
-            result: R = await self._body.run(bound)  # `*rest` and `**more` are one argument each
+        result: R = await self.stored.run(arguments)
         return result
 
     @must_await
@@ -219,7 +193,8 @@ class KeyedFunction(Generic[P, R]):
             UserError: The service has not started, or an argument is neither JSON nor of its annotated type.
                 Testing the truth of a call without `await` also raises this error, and the function does not run.
         """
-        path, body, arguments = self._encode(args, kwargs)
+        to, body, arguments = self.stored.encode(args, kwargs)
+        path = FUNCTIONS_PREFIX + to
         savepoint = None if self.keyed.busy == "share" else current_savepoint(self._caller.name)
         if savepoint is not None and (result := await self._join(savepoint, path, arguments)) is not None:
             return self.codec.decode_result(json.loads(result))  # type: ignore[no-any-return]
@@ -298,27 +273,12 @@ class KeyedFunction(Generic[P, R]):
             UserError: The delay is invalid, or `send` would raise this error.
             LockLost: The current write has lost its key.
         """
-        if isinstance(seconds, timedelta):
-            seconds = seconds.total_seconds()
-        if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not seconds <= TTL_S_MAX:
-            raise UserError(
-                f"the first argument of {self.name}.send_after must be a delay in seconds or a timedelta, of at most "
-                f"10 years, got {seconds!r:.100}. The call was not sent. For a deadline, subtract the current time."
-            )
         if self.keyed.busy in ("share", "replace"):
             raise UserError(
                 f'the call of {self.name} was not sent: a stored call waits for its key, and the function has busy="'
                 f'{self.keyed.busy}". Remove that option, or await the function.'
             )
-        path, _, arguments = self._encode(args, kwargs)
-        self.codec.check_sent(arguments, self._names)
-        if is_creation_key(self.keyed.key or ""):  # a task's key is made up, and operators see only its real arguments
-            del arguments[self._names[0]]
-        catalog, to = self._caller.catalog, path.removeprefix(FUNCTIONS_PREFIX)
-        if catalog is not None and (transaction := catalog.transaction()) is not None:
-            transaction.send(seconds, to, arguments)
-        else:
-            send_call(self._caller.name, seconds, to, arguments)
+        self.stored.send_after(seconds, *args, **kwargs)
 
     def key_for(self, /, **arguments: object) -> str:
         """Return the key of a call, for `Service.state_of` and `Service.watch`.
@@ -334,49 +294,14 @@ class KeyedFunction(Generic[P, R]):
         Raises:
             UserError: The arguments do not fit the key template.
         """
-        if arguments.keys() != self._parameters.keys():
+        if arguments.keys() != self._targets.parameters.keys():
             raise UserError(f"key_for needs exactly the parameters of {self.keyed.key}, got {sorted(arguments)}")
         sent = json.loads(self.codec.encode_arguments(arguments))
         texts = {name: argument_text(value, as_json=sent[name]) for name, value in arguments.items()}
-        return PARAMETER.sub(lambda found: self._key_part(texts[found[1]], parameter=found[0]), self.keyed.key or "")
-
-    def _encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[str, bytes, dict[str, Any]]:
-        """Return the path of a call, and its arguments both as JSON text and as JSON data."""
-        bound = self._signature.bind(*args, **kwargs)
-        passed = {*bound.arguments, *self._names}  # an owner with an older release may not know the other parameters
-        bound.apply_defaults()
-        body = self.codec.encode_arguments({name: value for name, value in bound.arguments.items() if name in passed})
-        sent = json.loads(body)  # the key is made of what the function gets: for an enum, that is its value
-        path = self._path({name: argument_text(bound.arguments[name], as_json=sent[name]) for name in self._names})
-        return path, body, sent
-
-    def _path(self, texts: dict[str, str]) -> str:
-        parts = [self.name]
-        for name, parameter in self._parameters.items():
-            parts.append(self._key_part(texts[name], parameter=parameter))
-            # Released programs pass either spelling, and have stored state under it, so neither can be refused.
-            if ESCAPED_SLASH in texts[name] and not parameter.endswith(":path}") and not self._has_warned:
-                self._has_warned = True
-                _log.warning(
-                    "%s: two arguments share a key and its state: %.100r and %.100r. If they are different IDs, "
-                    "write {%s:path} at the end of the function's key.",
-                    self.name,
-                    texts[name],
-                    texts[name].replace(ESCAPED_SLASH, "/"),
-                    name,
-                )
-        return FUNCTIONS_PREFIX + "/".join(parts)
-
-    def _key_part(self, text: str, *, parameter: str) -> str:
-        try:
-            return argument_in_path(text, parameter=parameter, function=self.name)
-        except BadKeyArgument as error:
-            if (savepoint := current_savepoint(self._caller.name)) is not None:
-                savepoint.attempt.refuse(error)
-            raise
+        return self._targets.key_of(texts)
 
     def _too_long(self) -> str:
-        names = " or ".join(f"`{name}`" for name in self._names)
+        names = " or ".join(f"`{name}`" for name in self._targets.arguments)
         return (
             f"{self.name} was not called: its argument {names} makes the key longer than {KEY_BYTES_MAX:,} bytes. Use a "
             "shorter ID."
@@ -391,7 +316,7 @@ class KeyedFunction(Generic[P, R]):
         try:
             return await self._send(path, headers, body, outcome)
         except (SynodError, asyncio.CancelledError) as error:
-            if not outcome.has_changed:
+            if CHANGED not in outcome.header_list:
                 ids.give_back(self, path, body, call)
             if outcome.status == 422:  # from `synod.fenced` or from 0.3.0, which compare the arguments
                 raise OutcomeUnknown(
@@ -416,30 +341,45 @@ class KeyedFunction(Generic[P, R]):
         return self.codec.decode_result(outcome.result(self.name))  # type: ignore[no-any-return]
 
 
-class _Receiver(NamedTuple):
-    """A function as `ReleaseCheck` sees it."""
+class _KeyTargets:
+    """The `tasks.Targets` of a keyed function: the arguments that are parameters of its key."""
 
-    codec: CallCodec
-    key: str
-    key_names: tuple[str, ...]
-    path_of: Callable[[dict[str, str]], str]
+    def __init__(self, service: str, function: str, key: str) -> None:
+        self.parameters = {found[1]: found[0] for found in PARAMETER.finditer(key)}
+        self.arguments = tuple(self.parameters)
+        self._service, self._function, self._key = service, function, key
+        self._has_warned = False
 
-    def signature(self) -> Signature:
-        return self.codec.signature(stored_shape(self.key), self.key_names)
+    def choose(self, texts: Mapping[str, str]) -> str:
+        parts = []
+        for name, parameter in self.parameters.items():
+            parts.append(self._key_part(texts[name], parameter=parameter))
+            # Released programs pass either spelling, and have stored state under it, so neither can be refused.
+            if ESCAPED_SLASH in texts[name] and not parameter.endswith(":path}") and not self._has_warned:
+                self._has_warned = True
+                _log.warning(
+                    "%s: two arguments share a key and its state: %.100r and %.100r. If they are different IDs, "
+                    "write {%s:path} at the end of the function's key.",
+                    self._function,
+                    texts[name],
+                    texts[name].replace(ESCAPED_SLASH, "/"),
+                    name,
+                )
+        return "/".join(parts)
 
-    def mismatch(self, call: CallFields) -> str | None:
-        if is_creation_key(self.key):
-            call = call._replace(arguments=call.arguments | {self.key_names[0]: call.to.partition("/")[2]})
+    def fits(self, target: str, texts: Mapping[str, str]) -> bool:
+        return target == self.choose(texts)
+
+    def key_of(self, texts: Mapping[str, str]) -> str:
+        return PARAMETER.sub(lambda found: self._key_part(texts[found[1]], parameter=found[0]), self._key)
+
+    def _key_part(self, text: str, *, parameter: str) -> str:
         try:
-            if reason := self.codec.mismatch(call.arguments, self.key_names):
-                return reason
-            values = self.codec.decode_arguments(call.arguments)
-            path = self.path_of(
-                {name: argument_text(values[name], as_json=call.arguments[name]) for name in self.key_names}
-            )
-        except (UserError, TypeError, ValueError, RecursionError) as error:
-            return str(error)
-        return None if path == FUNCTIONS_PREFIX + call.to else f"they were sent for another key than {self.key}"
+            return argument_in_path(text, parameter=parameter, function=self._function)
+        except BadKeyArgument as error:
+            if (savepoint := current_savepoint(self._service)) is not None:
+                savepoint.attempt.refuse(error)
+            raise
 
 
 class FunctionDecorator(Protocol):
@@ -463,11 +403,11 @@ class Functions:
     """The functions of a service, which run at the owner of their key."""
 
     def __init__(self) -> None:
-        self.functions: dict[str, KeyedFunction[Any, Any]] = {}
+        self.functions: dict[str, StoredFunction] = {}
         self.limits: dict[str, CallLimits] = {}
         self._failure_log = FailureLog()
 
-    def add(self, function: KeyedFunction[Any, Any]) -> None:
+    def add(self, function: StoredFunction) -> None:
         """Add a function.
 
         Raises:

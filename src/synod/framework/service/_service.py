@@ -329,7 +329,7 @@ class Service:
                     "functions before the service starts."
                 )
             made: KeyedFunction[P, Any] = KeyedFunction(self._calls, function, keyed, name, limits)
-            self._keys.functions.add(made)
+            self._keys.functions.add(made.stored)
             self._revise_keys()
             return made
 

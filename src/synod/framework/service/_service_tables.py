@@ -16,14 +16,13 @@ from synod.framework._loops import running_loop
 from synod.framework.tables import Catalog, Engine, Fields, Schema
 
 from ._calls import Calls
-from ._functions import KeyedFunction
 from ._service_keys import ServiceKeys
-from ._table_functions import SENT_KEY, add_senders, as_task, as_transaction, body_of
+from ._table_functions import add_senders, as_task, as_transaction, body_of
 from .adapters import BYPASSING, adapt, table_services
 from .asgi import App, Receive, Scope, Send, layers
 from .instance import InstanceLifecycle, LocalInstance, ServiceAccess, test_fixtures
 from .routes import Keyed, KeyTable, RouteRule, routes_of, table_rule
-from .tasks import CallLimits
+from .tasks import TASK_KEY, CallLimits, RandomTargets, StoredFunction
 
 
 class ServiceTables:
@@ -82,23 +81,29 @@ class ServiceTables:
             or inspect.isasyncgenfunction(function)
         ):
             raise UserError(f"{function!r:.100} must be a `def` or `async def` function without `yield`")
-        keyed: KeyedFunction[..., Any] | str
+        stored: StoredFunction | str
         if is_late:
-            keyed = "it was declared after the service had started. Declare it at module level."
+            stored = "it was declared after the service had started. Declare it at module level."
         elif not (name or function.__name__.isidentifier()):
-            keyed = "it has no name. Pass name=."
+            stored = "it has no name. Pass name=."
         elif (name or function.__name__) in self._keys.functions.functions:
-            keyed = "the service has another function of that name. Rename one of them, or pass name=."
+            stored = "the service has another function of that name. Rename one of them, or pass name=."
         else:
-            options = Keyed(SENT_KEY, run_s=run_s, read_only=True).checked()
-            keyed = KeyedFunction(self._calls, body_of(function, self._app), options, name, limits.checked())
-            keyed.is_task = is_task
-            self._keys.functions.add(keyed)
+            stored = StoredFunction(
+                self._calls,
+                body_of(function, self._app),
+                Keyed(TASK_KEY, run_s=run_s, read_only=True).checked(),
+                RandomTargets(),
+                name=name,
+                limits=limits.checked(),
+                is_task=is_task,
+            )
+            self._keys.functions.add(stored)
             self._access.background.close()  # its client lacks the function
-        if isinstance(keyed, str) and (is_task or name):
-            raise UserError(f"cannot add {function.__name__}: {keyed}")
+        if isinstance(stored, str) and (is_task or name):
+            raise UserError(f"cannot add {function.__name__}: {stored}")
         wrapper = (as_task if is_task else as_transaction)(self.catalog, function)
-        add_senders(wrapper, keyed)
+        add_senders(wrapper, stored)
         return wrapper
 
     # -- the engine -----------------------------------------------------------------------------------

@@ -1,6 +1,6 @@
 """What `@app.transaction` and `@app.task` return: the function itself, with `send` and `send_after`.
 
-A sent function is a keyed function whose key is new for each call. The owner of that key keeps two deliveries of one call apart.
+A `tasks.StoredFunction` stores the calls that are sent, and runs them.
 """
 
 from __future__ import annotations
@@ -10,25 +10,21 @@ import functools
 import inspect
 from collections.abc import Awaitable, Callable, Iterator
 from datetime import timedelta
-from typing import Any, Concatenate, Final, ParamSpec, Protocol, Self, TypeVar, overload
+from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, overload
 
 from synod.base import NotApplied, UserError
-from synod.client import rng_here
 from synod.framework._must_await import must_await
-from synod.framework.shards import CREATION_KEY, run_if_any
+from synod.framework.shards import run_if_any
 from synod.framework.tables import Catalog, run_transaction, run_transaction_blocking
 
-from ._functions import KeyedFunction
 from .asgi import Effects, layer_with
+from .tasks import StoredFunction
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
 S = TypeVar("S")
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
-
-_CALL: Final = "_call"
-SENT_KEY: Final = f"{CREATION_KEY}/{{{_CALL}}}"
 
 
 class Task(Protocol[P, R_co]):
@@ -187,28 +183,25 @@ def as_task(catalog: Catalog, function: Callable[..., Any]) -> Callable[..., Any
 
 
 def body_of(function: Callable[..., Any], app: object) -> Callable[..., Any]:
-    """Return the keyed function for a sent one. Its first argument is its key."""
+    """Return what a stored call runs: the function without its result, and in a thread with Flask's application context."""
 
-    async def in_loop(_call: str, /, *args: object, **kwargs: object) -> None:
+    async def in_loop(*args: object, **kwargs: object) -> None:
         await function(*args, **kwargs)
 
-    def in_thread(_call: str, /, *args: object, **kwargs: object) -> Awaitable[object] | None:
+    def in_thread(*args: object, **kwargs: object) -> Awaitable[object] | None:
         flask = layer_with(app, "app_context")
         with contextlib.nullcontext() if flask is None else flask.app_context():
             return result if inspect.isawaitable(result := function(*args, **kwargs)) else None
 
-    body: Any = functools.wraps(function)(in_loop if inspect.iscoroutinefunction(function) else in_thread)
-    signature, first = inspect.signature(function), inspect.Parameter(_CALL, inspect.Parameter.POSITIONAL_ONLY)
-    body.__signature__ = signature.replace(parameters=[first, *signature.parameters.values()])
-    return body  # type: ignore[no-any-return]  # it is `Any` so that it can take a signature
+    return functools.wraps(function)(in_loop if inspect.iscoroutinefunction(function) else in_thread)
 
 
-def add_senders(wrapper: Any, keyed: KeyedFunction[..., Any] | str) -> None:  # noqa: ANN401 -- a function
-    """Give a function `send` and `send_after`. A text in place of the keyed function says why it cannot be sent."""
+def add_senders(wrapper: Any, stored: StoredFunction | str) -> None:  # noqa: ANN401 -- a function
+    """Give a function `send` and `send_after`. A text in place of `stored` says why it cannot be sent."""
 
     def send_after(seconds: float | timedelta, /, *args: object, **kwargs: object) -> None:
-        if isinstance(keyed, str):
-            raise UserError(f"the call of {wrapper.__name__} was not sent: {keyed}")
-        keyed.send_after(seconds, f"{rng_here().getrandbits(64):016x}", *args, **kwargs)
+        if isinstance(stored, str):
+            raise UserError(f"the call of {wrapper.__name__} was not sent: {stored}")
+        stored.send_after(seconds, *args, **kwargs)
 
     wrapper.send, wrapper.send_after = functools.partial(send_after, 0), send_after

@@ -1,29 +1,30 @@
-"""Delivers the calls that `send` and `send_after` have stored. Start with `_outbox`."""
+"""Tasks: `_stored_function` stores the calls of `send` and `send_after`, and `_outbox` delivers them."""
 
 from __future__ import annotations
 
 from ._attempts import DeliveryAttempt
-from ._call_codec import CallCodec
 from ._call_result import CallFailed, CallResult
 from ._failure_log import FailureLog
-from ._function_body import FunctionBody, FunctionExited
-from ._limits import CONCURRENCY, CallLimits
+from ._function_body import FunctionExited
+from ._limits import CallLimits
 from ._outbox import Outbox
 from ._release_check import Receiver, ReleaseCheck
 from ._run_calls import run_calls
+from ._stored_function import TASK_KEY, FunctionHost, RandomTargets, StoredFunction
 
 __all__ = [
-    "CONCURRENCY",
-    "CallCodec",
+    "TASK_KEY",
     "CallFailed",
     "CallLimits",
     "CallResult",
     "DeliveryAttempt",
     "FailureLog",
-    "FunctionBody",
     "FunctionExited",
+    "FunctionHost",
     "Outbox",
+    "RandomTargets",
     "Receiver",
     "ReleaseCheck",
+    "StoredFunction",
     "run_calls",
 ]

@@ -1,4 +1,4 @@
-"""Converts the arguments and the result of a keyed function to and from JSON, by the function's annotations.
+"""Converts the arguments and the result of a function to and from JSON, by the function's annotations.
 
     a value that `json.dumps`    is sent                    and arrives
     ---------------------------  -------------------------  ----------------------------------------------------------
@@ -117,9 +117,13 @@ class CallCodec:
         return self._contradiction(members, key_names)
 
     def signature(self, key: str, key_names: Sequence[str]) -> Signature:
-        """Return what the function accepts. `key` is the shape of its key."""
+        """Return what the function accepts. `key` is the shape of its key, and `key_names` are that key's parameters."""
         outline = Outline()
         outline.requires.update(self._required(), [f"key of {key_names}"])
+        for name in key_names:
+            if name not in self._signature.parameters:  # 0.6.0 publishes the ID of a task's call as a parameter
+                outline.requires.add(name)
+                outline.add(Any, name, (name,))
         for name in self._signature.parameters:
             outline.add(self._resolve(name, include_extras=True) or Any, name, (name,))
         return Signature(key, _checksums(outline.accepts), _checksums(outline.requires), frozenset(outline.secrets))

@@ -8,7 +8,6 @@ from typing import Any
 from synod.base import NotApplied, OutcomeUnknown, SynodError
 from synod.framework._pickled_names import released_in
 from synod.framework.service.asgi import Message
-from synod.framework.service.retries import CHANGED
 
 
 @released_in("synod.framework.service.owned_keys._functions")
@@ -45,7 +44,7 @@ class CallResult:
 
     def __init__(self) -> None:
         self.status = 0
-        self.has_changed = False
+        self.header_list: list[tuple[bytes, bytes]] = []
         self.headers: dict[bytes, bytes] = {}
         self.parts: list[bytes] = []
 
@@ -53,7 +52,7 @@ class CallResult:
         if message["type"] == "http.response.start":
             self.status = message["status"]
             self.headers = dict(message["headers"])
-            self.has_changed = CHANGED in message["headers"]
+            self.header_list = list(message["headers"])
         else:
             self.parts.append(message.get("body", b""))
 

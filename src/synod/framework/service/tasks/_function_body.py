@@ -1,4 +1,4 @@
-"""Runs the application's code of a keyed function: a `def` function in a thread, and neither kind with the power to exit."""
+"""Runs the application's code of a task or another function: a `def` function in a thread, and neither kind with the power to exit."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from contextvars import copy_context
 from typing import Any
 
 from synod.base import UserError
-from synod.framework.service.transactions import Restart
+from synod.framework.tables import Restart
 
 
 class FunctionExited(RuntimeError):
@@ -42,10 +42,10 @@ class FunctionBody:
                 raise
             if isinstance(error, BaseExceptionGroup) and error.subgroup(Restart):
                 raise
-            raise FunctionExited(f"a keyed function raised {error!r}") from error
+            raise FunctionExited(f"the function raised {error!r}") from error
 
     def _in_thread(self, bound: inspect.BoundArguments) -> object:
         try:
             return self._function(*bound.args, **bound.kwargs)
         except (StopIteration, GeneratorExit) as error:  # a future cannot pass these to a coroutine
-            raise FunctionExited(f"a keyed function raised {error!r}") from error
+            raise FunctionExited(f"the function raised {error!r}") from error
