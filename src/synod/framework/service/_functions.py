@@ -5,7 +5,7 @@ A call is a `Write`, whose path contains the function's name and the parameters 
     await pay("o-17", 500)    /.synod/functions/pay/o-17    {"order_id": "o-17", "cents": 500}
 
 So a call waits for its key, and is forwarded or rejected, like any other write. Start with `KeyedFunction.__call__`,
-then `_calls`, then `Functions.run`.
+then `_calls`, then `tasks.Functions.run`.
 """
 
 from __future__ import annotations
@@ -17,19 +17,16 @@ import json
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import timedelta
-from typing import Any, Final, Generic, ParamSpec, Protocol, TypeVar, overload
+from typing import Any, Generic, ParamSpec, Protocol, TypeVar, overload
 
-from synod.base import LockLost, NotApplied, OutcomeUnknown, SynodError, UserError
+from synod.base import NotApplied, OutcomeUnknown, SynodError, UserError
 from synod.framework._must_await import must_await
 from synod.framework.shards import (
     KEY_BYTES_MAX,
     KeyTooLong,
-    RunCancelled,
     current_gate,
-    current_run,
     run_if_any,
 )
-from synod.framework.tables import Restart
 
 from .asgi import UNAPPLIED, Effects, Receive, Send, Upload
 from .hosting import on_loop
@@ -37,13 +34,11 @@ from .kinds import Write
 from .peers import FUNCTIONS_PREFIX, Broken, Headers, own_chain
 from .retries import CHANGED, current_calls, note_changed_keys
 from .routes import ESCAPED_SLASH, PARAMETER, BadKeyArgument, Keyed, argument_in_path, argument_text
-from .tasks import CallLimits, CallResult, FailureLog, FunctionExited, FunctionHost, StoredFunction
+from .tasks import CallLimits, CallResult, FunctionHost, StoredFunction
 from .transactions import Savepoint, current_savepoint
 
 P = ParamSpec("P")
 R = TypeVar("R")
-
-FAILED: Final = 500
 
 _log = logging.getLogger("synod.service._functions")
 
@@ -397,59 +392,3 @@ def new_call(path: str, headers: Headers, body: bytes, chain: tuple[str, ...], r
     write = Write("call", path, headers, Upload(receive, body))
     write.function, write.chain = path.removeprefix(FUNCTIONS_PREFIX).partition("/")[0], chain
     return write
-
-
-class Functions:
-    """The functions of a service, which run at the owner of their key."""
-
-    def __init__(self) -> None:
-        self.functions: dict[str, StoredFunction] = {}
-        self.limits: dict[str, CallLimits] = {}
-        self._failure_log = FailureLog()
-
-    def add(self, function: StoredFunction) -> None:
-        """Add a function.
-
-        Raises:
-            UserError: there is one of this name.
-        """
-        if function.name in self.functions:
-            raise UserError(
-                f"the service already has a function named {function.name}. Rename one of the two functions, or pass name=."
-            )
-        self.functions[function.name] = function
-        self.limits[function.name] = function.limits
-
-    async def run(self, write: Write, send: Send) -> None:
-        """Run the function of a call or a stored call. Its key is held."""
-        is_sent, name = write.kind == "stored call", write.function
-        try:
-            function = self.functions[name]
-            result = await function.run(json.loads(b"".join(write.upload.parts())), is_sent=is_sent)
-            encoded = b"{}" if is_sent else function.codec.encode_result(result)
-        except (Exception, asyncio.CancelledError) as error:
-            task = asyncio.current_task()
-            if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling():
-                raise  # else the function has awaited something that was cancelled
-            run = current_run()
-            cause = error.__cause__ if isinstance(error, FunctionExited) else error
-            write.error = cause if is_sent else None
-            if error is run.refusal or isinstance(error, RunCancelled) or (isinstance(error, LockLost) and run.lost):
-                raise  # `ResponseGuard` chooses the response for these
-            is_real = True
-            try:
-                await _respond(send, FAILED, json.dumps({"error": type(cause).__name__, "text": str(cause)}).encode())
-            except Restart:  # the function has read records that were changed meanwhile
-                is_real, write.error = False, None
-                raise
-            finally:
-                if is_real and (not is_sent or self._failure_log.allows(name, error)):
-                    _log.error("the function %s raised an exception", name, exc_info=error)
-        else:
-            await _respond(send, 200, encoded)
-
-
-async def _respond(send: Send, status: int, encoded: bytes) -> None:
-    headers = [(b"content-type", b"application/json"), (b"content-length", b"%d" % len(encoded))]
-    await send({"type": "http.response.start", "status": status, "headers": headers})
-    await send({"type": "http.response.body", "body": encoded})

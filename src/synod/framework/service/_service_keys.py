@@ -13,7 +13,6 @@ from synod.base import UserError
 from synod.framework._pickled_names import released_in
 from synod.framework.shards import CREATION_KEY, RUN_S, creation_key, is_creation_key
 
-from ._functions import Functions
 from .asgi import SERVES_WSGI, layer_with, root_of
 from .instance import LocalInstance
 from .kinds import Write
@@ -37,6 +36,7 @@ from .routes import (
     routes_of,
     stored_shape,
 )
+from .tasks import Functions
 
 _log = logging.getLogger("synod.service._service_keys")
 

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from ._attempts import DeliveryAttempt
 from ._call_result import CallFailed, CallResult
-from ._failure_log import FailureLog
-from ._function_body import FunctionExited
 from ._limits import CallLimits
 from ._outbox import Outbox
+from ._registry import Functions
 from ._release_check import Receiver, ReleaseCheck
 from ._run_calls import run_calls
 from ._stored_function import TASK_KEY, FunctionHost, RandomTargets, StoredFunction
@@ -18,9 +17,8 @@ __all__ = [
     "CallLimits",
     "CallResult",
     "DeliveryAttempt",
-    "FailureLog",
-    "FunctionExited",
     "FunctionHost",
+    "Functions",
     "Outbox",
     "RandomTargets",
     "Receiver",
