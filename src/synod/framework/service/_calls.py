@@ -102,10 +102,10 @@ class Calls:
         path = write.path if write.kind == "call" else FUNCTIONS_PREFIX + write.path.removeprefix(SENT_PREFIX)
         rule, key, is_published = self._keys.table.find(write.method, path) or (None, "", True)
         if rule is None or not isinstance(keyed := rule.mark, Keyed):
-            what = "the owner of the key runs another version of the application, which does not have this function"
+            what = "the call has reached an instance with another version of the application, which lacks this function"
             advice = (
                 "Deploy a new function before its callers. Restore a removed or renamed one (see name=), or drop its "
-                "stored calls."
+                "pending tasks."
             )
             raise Problem(503, f"{what}. {advice}", retry_after_s=1)
         if write.kind == "stored call" and keyed.busy != "wait":
@@ -127,7 +127,7 @@ async def deliver(
         SynodError: the attempt has failed, or its outcome is unknown.
     """
     if (fields := call.fields()) is None:
-        raise UserError(f"the record was not written by synod. Run `synod state {instance.service} --drop {call.id}`.")
+        raise UserError(f"this task was not written by synod. Run `synod state {instance.service} --drop {call.id}`.")
     upload = Upload(asyncio.get_running_loop().create_future, json.dumps(fields.arguments).encode())  # nobody leaves
     write = Write("stored call", SENT_PREFIX + fields.to, [(b"idempotency-key", call.id.encode())], upload)
     write.function, write.chain = fields.function, own_chain()
@@ -138,7 +138,7 @@ async def deliver(
     except Broken as broken:
         raise OutcomeUnknown(f"{fields.function} may have run, but its response was lost: {broken}") from broken
     if outcome.status == 423:
-        raise KeyBusy(f"the key of {fields.to} is in use", None)
+        raise KeyBusy(f"the task call to {fields.to} has to wait for other calls or writes", None)
     if outcome.status != 200:
         outcome.result(fields.function, doubt="was interrupted")
 

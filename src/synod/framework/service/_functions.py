@@ -113,7 +113,8 @@ class KeyedFunction(Generic[P, R]):
         name: str | None = None,
         limits: CallLimits | None = None,
     ) -> None:
-        self._targets = _KeyTargets(caller.name, name or getattr(function, "__name__", ""), keyed.key or "")
+        own_name: str = getattr(function, "__name__", "")  # `StoredFunction` rejects what is not a function
+        self._targets = _KeyTargets(caller.name, name or own_name, keyed.key or "")
         self.limits = limits or CallLimits()
         self.stored = StoredFunction(caller, function, keyed, self._targets, name=name, limits=self.limits)
         if not keyed.key:

@@ -78,7 +78,7 @@ class _AttemptHandler(Protocol[A_contra]):
 
 class _NoSlot(Problem):
     def __init__(self, slots: Slots) -> None:
-        super().__init__(423, "too many stored calls are running")
+        super().__init__(423, "too many tasks are running")
         self.slots = slots
 
 
@@ -127,7 +127,7 @@ class Attempts:
         """Keep a call, but make no further attempts."""
         if await self.calls.replace(call.name, call.set_aside(error)):
             _log.error(
-                "%s: the stored call %s to %.200r was set aside: %.300r. Fix the cause, then use `synod state` with "
+                "%s: the task call %s to %.200r was set aside: %.300r. Fix the cause, then use `synod state` with "
                 "--retry or --drop.",
                 self.service,
                 call.id,
@@ -332,7 +332,7 @@ async def _wait_for(slots: Slots, until: float) -> None:
         async with asyncio.timeout_at(until):
             await slots.wait()
     except TimeoutError:
-        raise Problem(423, "too many stored calls are running") from None
+        raise Problem(423, "too many tasks are running") from None
 
 
 def _after_threads(run: Run, then: Callable[[], None]) -> None:

@@ -144,7 +144,7 @@ class CallCodec:
         if unknown := members.keys() - self._signature.parameters.keys() - {_TYPED}:
             raise TypeError(
                 f"{self._name}{self._signature} has no argument {', '.join(sorted(unknown))}. Add a parameter one release "
-                "before its callers, and keep an old one until its stored calls have run."
+                "before its callers, and keep an old one until its pending tasks have run."
             )
         try:
             return {name: _decode(members, name, self._argument(name)) for name in members if name != _TYPED}

@@ -181,7 +181,7 @@ class Outbox:
                 has_failed = False
             except SynodError as error:
                 if not has_failed:
-                    _log.warning("%s: stored calls are delayed, because they cannot be read: %s", self._service, error)
+                    _log.warning("%s: tasks are delayed, because they cannot be read: %s", self._service, error)
                 has_failed = True
             await asyncio.sleep(_SCAN_PAUSE_S)
             with contextlib.suppress(TimeoutError):
@@ -256,7 +256,7 @@ class Outbox:
         if self._failure_log.allows(fields.function if fields else "?", error):
             to, text = for_log(call, repr(error), self.attempts.functions)
             _log.warning(
-                "%s: the stored call %s to %.200r failed, and will be retried: %s", self._service, call.id, to, text
+                "%s: the task call %s to %.200r failed, and will be retried: %s", self._service, call.id, to, text
             )
         if await self.calls.replace(call.name, later):
             self.add([later])

@@ -88,11 +88,11 @@ async def _attempt(outbox: Outbox, call: StoredCall) -> SynodError | None:
             return None
         await outbox.calls.catch_up()
         if fields and await outbox.calls.read([StoredCall.name_of(SET_ASIDE_MS, call.id)]):
-            failure.add_note(f"The stored call to {fields.to} has used its attempts, and was set aside.")
+            failure.add_note(f"The task call to {fields.to} has used its attempts, and was set aside.")
             return failure
     await outbox.postpone(call, failure)
     if fields:
-        failure.add_note(f"The stored call to {fields.to} failed {attempts} times, and remains stored.")
+        failure.add_note(f"The task call to {fields.to} failed {attempts} times, and remains stored.")
     return failure
 
 
