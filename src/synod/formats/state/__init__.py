@@ -17,6 +17,7 @@ from ._functions import ANY_FUNCTION, FUNCTIONS, FunctionRecord, Misfit, Signatu
 from ._key_types import KeyTypes, decode_shapes, encode_shapes, pattern_of, unescape_id
 from ._layout import BUCKETS, HAS_CALLS, ID_DIGITS, Layout, RequestId, StateValue
 from ._location import CELL, POSTGRESQL, RESTORE, Location
+from ._schema_parts import definitions_of, field_names, plain_parts, reference_of, resolved, union_members
 from ._schemas import SCHEMAS, ModelSchema, RecordMisfit, Schemas
 from ._stored_calls import (
     BACKOFF_S_MAX,
@@ -69,12 +70,18 @@ __all__ = [
     "Usage",
     "arguments_text",
     "decode_shapes",
+    "definitions_of",
     "describe_call",
     "digest_of",
     "encode_limits",
     "encode_shapes",
+    "field_names",
     "pattern_of",
+    "plain_parts",
+    "reference_of",
+    "resolved",
     "retried_call_name",
     "shown_call",
     "unescape_id",
+    "union_members",
 ]

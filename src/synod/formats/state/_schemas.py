@@ -5,12 +5,12 @@ The znode is in the cell for either store. `conversion/_json_schema` describes h
 
 from __future__ import annotations
 
-import re
 from typing import Any, Final, NamedTuple
 
 from synod.formats import compact_json, list_of, number_of, objects_of, read_object, text_of
 
 from ._key_types import pattern_of, unescape_id
+from ._schema_parts import field_names, resolved
 
 SCHEMAS: Final = "schemas"
 
@@ -86,17 +86,14 @@ class ModelSchema(NamedTuple):
 
     def fields(self) -> dict[str, dict[str, Any]]:
         """Return the schema of each top-level field, together with the definition that it refers to."""
-        definitions = _objects_in(self.schema.get("$defs"))
-        return {
-            name: definitions.get(re.sub(r"^#/\$defs/", "", str(field.get("$ref"))), {}) | field
-            for name, field in _objects_in(self.schema.get("properties")).items()
-        }
+        properties = _objects_in(self.schema.get("properties"))
+        return {name: resolved(field, self.schema) for name, field in properties.items()}
 
     def with_defaults(self, state: dict[str, Any]) -> dict[str, Any]:
         """Return a state with the top-level fields that it has under another name, or that have a constant default."""
         filled = dict(state)
         for name, field in self.fields().items():
-            values = [state[other] for other in map(str, list_of(field, "x-names")) if other in state]
+            values = [state[other] for other in field_names(name, field) if other in state]
             if name not in state and (values or "default" in field):
                 filled[name] = values[0] if values else field["default"]
         return filled

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from synod.base import UserError
+from synod.formats.state import definitions_of, field_names, reference_of, union_members
 
 from ._dump import Mismatch
 from ._json_schema import CONSTRAINTS, OPTIONS, VERSION_KEYWORD
@@ -50,7 +51,7 @@ def schema_validator(schema: dict[str, Any], *, trusts_code: bool) -> Callable[[
             core = _translated(part if VERSION_KEYWORD in schema else _with_combined_flags(part), translate)
             return core | {"regex_engine": engine} if "pattern" in core else core
 
-        definitions = [translate(part) | {"ref": f"#/$defs/{name}"} for name, part in schema.get("$defs", {}).items()]
+        definitions = [translate(part) | {"ref": name} for name, part in definitions_of(schema).items()]
         whole: Any = {"type": "definitions", "schema": translate(schema), "definitions": definitions}
         return pydantic_core.SchemaValidator(whole)
 
@@ -86,9 +87,9 @@ def _translated(part: dict[str, Any], translate: Callable[[Any], dict[str, Any]]
     kind = part.get("type")
     options = {key: item for key, item in part.get("x-options", {}).items() if key in OPTIONS}
     limits = {key: part[word] for word, key in _KEYWORDS.items() if word in part}
-    if "$ref" in part:
-        return {"type": "definition-ref", "schema_ref": part["$ref"]}
-    if choices := part.get("anyOf") or part.get("oneOf"):
+    if definition := reference_of(part):
+        return {"type": "definition-ref", "schema_ref": definition}
+    if choices := union_members(part):
         others = [translate(choice) for choice in choices if choice != {"type": "null"}]
         union = others[0] if len(others) == 1 else {"type": "union", "choices": others}
         return union if len(others) == len(choices) else {"type": "nullable", "schema": union}
@@ -100,7 +101,7 @@ def _translated(part: dict[str, Any], translate: Callable[[Any], dict[str, Any]]
                 "type": "typed-dict-field",
                 "schema": translate({"anyOf": [field, {"type": "null"}]} if field.get("default", 0) is None else field),
                 "required": name in part.get("required", ()),
-                "validation_alias": [[other] for other in (name, *field.get("x-names", ()))],
+                "validation_alias": [[other] for other in field_names(name, field)],
             }
             for name, field in part["properties"].items()
         }

@@ -13,8 +13,7 @@ from collections.abc import Callable, Mapping
 from decimal import Decimal
 from typing import Any, Final
 
-from synod.formats import list_of
-from synod.formats.state import ModelSchema
+from synod.formats.state import ModelSchema, field_names
 
 from ._authorized_view import Document
 
@@ -55,7 +54,7 @@ class Columns:
             return {WHOLE: (state, "json")}
         stored, ids, cells = _stored_cells(state), self._model.id_texts(key), {}
         for name, field in self._fields.items():
-            found = [stored[one] for one in (name, *map(str, list_of(field, "x-names"))) if one in stored]
+            found = [stored[one] for one in field_names(name, field) if one in stored]
             if name in ids:
                 cells[name] = ids[name], "text"
             elif found:

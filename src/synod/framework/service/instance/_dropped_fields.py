@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from synod.formats.state import field_names, plain_parts
+
 _Part = dict[str, Any]
 
 
@@ -13,7 +15,8 @@ def dropped_fields(old: _Part, new: _Part) -> list[str]:
     seen: set[tuple[int, ...]] = set()
 
     def compare(before: list[_Part], after: list[_Part], prefix: str) -> Iterator[str]:
-        before, after = _alternatives(before, old), _alternatives(after, new)
+        before = [plain for part in before for plain in plain_parts(part, old)]
+        after = [plain for part in after for plain in plain_parts(part, new)]
         if not before or not after or (pair := (*map(id, before), 0, *map(id, after))) in seen:
             return
         seen.add(pair)  # a model may contain itself
@@ -29,24 +32,9 @@ def dropped_fields(old: _Part, new: _Part) -> list[str]:
     return list(dict.fromkeys(compare([old], [new], "")))
 
 
-def _alternatives(parts: list[Any], root: _Part, outer: tuple[str, ...] = ()) -> list[_Part]:
-    """Resolve references and unions."""
-    found = []
-    for part in (part for part in parts if isinstance(part, dict)):
-        if reference := part.get("$ref"):
-            if reference not in outer:
-                definition = root.get("$defs", {}).get(reference.rpartition("/")[2])
-                found += _alternatives([definition], root, (*outer, reference))
-        elif options := part.get("anyOf") or part.get("oneOf"):
-            found += _alternatives(options, root, outer)
-        else:
-            found.append(part)
-    return found
-
-
-def _fields(parts: list[_Part]) -> list[tuple[list[str], _Part]]:
+def _fields(parts: list[_Part]) -> list[tuple[tuple[str, ...], _Part]]:
     named = (item for part in parts for item in part.get("properties", {}).items())
-    return [([name, *field.get("x-names", ())], field) for name, field in named]
+    return [(field_names(name, field), field) for name, field in named]
 
 
 def _items(parts: list[_Part]) -> list[Any]:

@@ -18,7 +18,7 @@ from contextvars import Context
 from typing import Final
 
 from synod.base import BadVersion, NotApplied, UserError, counted, printable
-from synod.formats.state import EditOutcome, EditRequest, KeyEdit, ModelSchema, digest_of, pattern_of
+from synod.formats.state import EditOutcome, EditRequest, KeyEdit, ModelSchema, digest_of, field_names, pattern_of
 from synod.framework.conversion import Mismatch, load
 from synod.framework.service.routes import Keyed, Spelling, spell_key, stored_shape
 from synod.framework.service.transactions import Borrower, HeldKeys
@@ -168,7 +168,7 @@ class Editor:
         generated = [
             name
             for name, field in table.fields().items()
-            if ("default" not in field or "x-varies" in field) and given.isdisjoint((name, *field.get("x-names", ())))
+            if ("default" not in field or "x-varies" in field) and given.isdisjoint(field_names(name, field))
         ]
         new, old = ({**table.with_defaults(decode(one)), **dict.fromkeys(generated)} for one in (state, stored))
         return json.dumps(new, sort_keys=True) == json.dumps(old, sort_keys=True)

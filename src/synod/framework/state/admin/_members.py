@@ -19,7 +19,7 @@ from operator import getitem
 from typing import Any, Final, NamedTuple
 
 from synod.base import UserError, printable
-from synod.formats.state import ModelSchema
+from synod.formats.state import ModelSchema, field_names, plain_parts
 from synod.framework.conversion import DETAILS_SUFFIX
 from synod.framework.state.models import EMPTY, decode
 
@@ -111,7 +111,7 @@ def _walk(schema: Any, value: Any, path: _Path, root: dict[str, Any]) -> Iterato
             yield from _walk(first[index] if index < len(first) else schema.get("items"), item, (*path, index), root)
         return
     fields = schema.get("properties", {})
-    known = {other: field for name, field in fields.items() for other in (name, *field.get("x-names", ()))}
+    known = {other: field for name, field in fields.items() for other in field_names(name, field)}
     others = next(iter(schema.get("patternProperties", {}).values()), schema.get("additionalProperties"))
     for name, item in value.items():
         if name in known or others not in (None, False) or "properties" not in schema:
@@ -119,20 +119,14 @@ def _walk(schema: Any, value: Any, path: _Path, root: dict[str, Any]) -> Iterato
         elif name.removesuffix(DETAILS_SUFFIX) not in known:
             yield FieldDifference((*path, name), [*fields])
     for name, field in fields.items():
-        if value.keys().isdisjoint(names := (name, *field.get("x-names", ()))):
+        if value.keys().isdisjoint(names := field_names(name, field)):
             yield from (FieldDifference((*path, other), field=field) for other in names)
 
 
 def _options(schema: Any, value: dict[str, Any] | list[Any], root: dict[str, Any]) -> Iterator[dict[str, Any]]:
     """Yield the members of a union that can hold a value, by its type and its tags."""
-    if not isinstance(schema, dict):
-        return
-    if "$ref" in schema:
-        yield from _options(root.get("$defs", {}).get(schema["$ref"].rpartition("/")[2]), value, root)
-    elif options := schema.get("anyOf") or schema.get("oneOf") or schema.get("allOf"):
-        for option in options:
-            yield from _options(option, value, root)
-    elif schema.get("type") in (None, "array" if isinstance(value, list) else "object"):
-        tags = {name: field["const"] for name, field in schema.get("properties", {}).items() if "const" in field}
-        if isinstance(value, list) or all(value.get(name, tag) == tag for name, tag in tags.items()):
-            yield schema
+    for part in plain_parts(schema, root):
+        if part.get("type") in (None, "array" if isinstance(value, list) else "object"):
+            tags = {name: field["const"] for name, field in part.get("properties", {}).items() if "const" in field}
+            if isinstance(value, list) or all(value.get(name, tag) == tag for name, tag in tags.items()):
+                yield part

@@ -9,7 +9,7 @@ from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
 
-from synod.formats.state import ModelSchema
+from synod.formats.state import ModelSchema, plain_parts
 from synod.framework.conversion import ClassField, dump
 
 from ._columns import Column
@@ -29,20 +29,19 @@ _FORMATS: Final[dict[str, type]] = {
 
 def published_columns(model: ModelSchema) -> dict[str, Column]:
     """Return the columns of a table's unique fields, by their stored names. They have no defaults."""
-    fields, definitions = model.fields(), model.schema.get("$defs", {})
+    fields = model.fields()
     columns = {}
     for name in (name for names in model.unique for name in names):
-        column, _ = described(object, ClassField(name, (name,), _annotation(fields.get(name, {}), definitions)))
+        column, _ = described(object, ClassField(name, (name,), _annotation(fields.get(name, {}), model.schema)))
         columns[name] = column._replace(parse=dump, spelling="bytes") if column.kind == "any" else column
     return columns
 
 
-def _annotation(field: dict[str, Any], definitions: dict[str, Any]) -> Any:  # noqa: ANN401 -- a type or a union
+def _annotation(field: dict[str, Any], root: dict[str, Any]) -> Any:  # noqa: ANN401 -- a type or a union
     """Return a type whose values are compared like those of a field's schema."""
-    if name := str(field.get("$ref", "")).rpartition("/")[2]:
-        others = {other: one for other, one in definitions.items() if other != name}  # a type may contain itself
-        return _annotation(definitions.get(name, {}), others)
-    if options := field.get("anyOf") or field.get("oneOf") or field.get("allOf"):
-        return functools.reduce(operator.or_, (_annotation(option, definitions) for option in options))
-    spelled = str(field.get("format")).rstrip("0123456789")  # as in "uuid4"
-    return _FORMATS.get(spelled) or _TYPES.get(str(field.get("type")), object)
+    return functools.reduce(operator.or_, map(_type_of, plain_parts(field, root) or [{}]))
+
+
+def _type_of(part: dict[str, Any]) -> type:
+    spelled = str(part.get("format")).rstrip("0123456789")  # as in "uuid4"
+    return _FORMATS.get(spelled) or _TYPES.get(str(part.get("type")), object)

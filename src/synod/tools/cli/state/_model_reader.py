@@ -18,7 +18,7 @@ from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
 
-from synod.formats.state import ModelSchema
+from synod.formats.state import ModelSchema, field_names, reference_of, resolved, union_members
 from synod.framework.conversion import DETAILS_SUFFIX
 from synod.framework.state.queries import respell
 
@@ -100,18 +100,12 @@ class _Schema:
     def __init__(self, root: dict[str, Any]) -> None:
         self.root = root
 
-    def _resolved(self, part: Any) -> dict[str, Any]:
-        part = part if isinstance(part, dict) else {}
-        if "$ref" not in part:
-            return dict(part)
-        return {**self.root.get("$defs", {}).get(part["$ref"].rpartition("/")[2], {}), **part}
-
     def read(self, part: Any, value: Any, place: str, notes: _Notes) -> Any:
-        part = self._resolved(part)
+        part = resolved(part, self.root)
         kind = part.get("type")
         if value is None and (kind == "null" or part.get("default", 0) is None):
             return None
-        if options := part.get("anyOf") or part.get("oneOf"):
+        if options := union_members(part):
             return self._best(options, value, place, notes)
         if kind == "object" and isinstance(value, dict):
             if "properties" in part:
@@ -135,7 +129,7 @@ class _Schema:
         found: dict[str, Any] = {}
         for name, field in part["properties"].items():
             place = prefix + name
-            if names := [one for one in (name, *field.get("x-names", ())) if one in stored]:
+            if names := [one for one in field_names(name, field) if one in stored]:
                 value = self.read(field, stored[names[0]], place, notes)
             elif "default" in field:
                 value = self.read(field, field["default"], place, [])
@@ -153,7 +147,8 @@ class _Schema:
             own: _Notes = []
             result = self.read(option, value, place, own)
             faults = [where for where, reason in own if reason in (_MISFIT, _MISSING)]
-            names = self._resolved(option).get("properties", {}).keys() & (value if isinstance(value, dict) else ())
+            declared = resolved(option, self.root).get("properties", {})
+            names = declared.keys() & (value if isinstance(value, dict) else ())
             rank = place in faults, len(faults), type(result) is not type(value), -len(names)
             ranked.append((rank, result, own))
         _, result, own = min(ranked, key=lambda one: one[0])
@@ -162,12 +157,12 @@ class _Schema:
 
     def example(self, part: Any, outer: tuple[str, ...]) -> object:
         """Return a value of a type, or None if it has no single type. `outer` has the definitions around it."""
-        part = self._resolved(part)
-        if "$ref" in part:
-            if part["$ref"] in outer:
+        part = resolved(part, self.root)
+        if definition := reference_of(part):
+            if definition in outer:
                 return None
-            outer += (part["$ref"],)
-        if options := [one for one in part.get("anyOf", ()) if one != {"type": "null"}]:
+            outer += (definition,)
+        if options := [one for one in union_members(part) if one != {"type": "null"}]:
             return self.example(options[0], outer) if len(options) == 1 else None
         if "properties" in part:
             examples = {name: self.example(field, outer) for name, field in part["properties"].items()}
