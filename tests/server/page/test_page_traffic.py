@@ -29,7 +29,7 @@ from synod.admin.findings import english
 from synod.admin.findings._services import service_findings
 from synod.formats.services import COUNTS
 from synod.framework.service.instance import _health, _instance_reports, _traffic
-from synod.framework.service.transport import _reports
+from synod.framework.service.registry import _reports
 from synod.framework.shards import Ownership, _contended_keys
 from synod.framework.tables import _contention
 from synod.server.http import _callers

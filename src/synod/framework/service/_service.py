@@ -59,11 +59,11 @@ from .instance import (
     session_timeout_of,
 )
 from .peers import chain_of
+from .registry import app_version, service_path
 from .routes import Keyed, Mark, Spelling, stored_shape
 from .steps import UnprotectedWrites, local_loan, run_without_key
 from .tasks import CallLimits, run_calls
 from .transactions import adapt_thread_pools
-from .transport import app_version, service_path
 
 P = ParamSpec("P")
 R = TypeVar("R")

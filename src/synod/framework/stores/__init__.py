@@ -5,9 +5,10 @@ It also applies a retried write only once, and returns the first attempt's resul
 
 from __future__ import annotations
 
+from synod.framework._errors import IdempotencyKeyReused
+
 from ._alembic import TABLES, include_name
 from ._fenced import Fenced, fenced
-from ._transaction import IdempotencyKeyReused
 from ._write import Write
 
 __all__ = ["TABLES", "Fenced", "IdempotencyKeyReused", "Write", "fenced", "include_name"]

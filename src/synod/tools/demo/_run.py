@@ -15,7 +15,7 @@ from typing import Any, Final, Literal
 
 from synod.client import Cell, connect
 from synod.formats.state import Layout
-from synod.framework.service import http_module
+from synod.framework.service.transport import http_module
 from synod.framework.state.cell import Quotas
 
 from ._app import SERVICE

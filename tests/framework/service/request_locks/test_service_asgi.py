@@ -354,7 +354,7 @@ async def test_every_response_reports_the_load(monkeypatch):
     now = 0
     # Replace the clocks of this module alone: other threads of the process need the real ones.
     clocks = SimpleNamespace(monotonic_ns=lambda: now * 1_000, process_time_ns=lambda: now * 250)
-    monkeypatch.setattr("synod.framework.service.asgi._load.time", clocks)
+    monkeypatch.setattr("synod.framework.service.transport._load.time", clocks)
     shelf = Shelf()
     app = LoadReports(shelf.app())
     async with client(app) as http:

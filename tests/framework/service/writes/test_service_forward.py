@@ -9,7 +9,7 @@ import pytest
 
 from client.client_systems import wait_until
 from framework.service.peers.peer_world import body_of, echo, exchange, port_of, respond, says, scripted, settled
-from synod.framework.service.asgi._load import LOAD_HEADER
+from synod.framework.service.asgi import LOAD_HEADER
 from synod.framework.service.asgi._problems import UNAPPLIED
 from synod.framework.service.peers import _forward
 from synod.framework.service.peers._client import Broken, NotSent, Peer, PeerClient

@@ -17,7 +17,7 @@ from synod.base import QuotaExceeded
 from synod.client import Unavailable
 from synod.framework.service import _state_watch
 from synod.framework.state.cell import CellStore
-from synod.framework.state.changes import _change_signals, _watchers
+from synod.framework.state.changes import _change_signals, _postgres_signals, _watchers
 from synod.framework.state.postgres import Database
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
@@ -132,7 +132,7 @@ async def test_a_key_that_existed_only_between_two_polls_is_seen_to_be_deleted(s
     (app, put), may_poll, original = shop(**store), asyncio.Event(), Database.read
 
     async def read(database, statement, *values):
-        if statement == _change_signals._WRITE_IDS:
+        if statement == _postgres_signals._WRITE_IDS:
             await may_poll.wait()
         return await original(database, statement, *values)
 
@@ -210,7 +210,7 @@ async def test_keys_are_limited_and_closed_or_abandoned_iterators_leave_nothing(
     app, _ = shop(**store)
 
     def tasks():
-        files = (_watchers.__file__, _change_signals.__file__)
+        files = (_watchers.__file__, _change_signals.__file__, _postgres_signals.__file__)
         codes = (getattr(task.get_coro(), "cr_code", None) for task in asyncio.all_tasks())
         return [code for code in codes if code and code.co_filename in files]
 

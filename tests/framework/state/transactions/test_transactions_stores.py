@@ -25,7 +25,7 @@ from synod.framework.shards import creation_key
 from synod.framework.state import Conflict, RequestId, cause_of, unsaved
 from synod.framework.state.bulk import KEYS
 from synod.framework.state.cell import CellStore
-from synod.framework.state.changes._change_signals import _WRITE_IDS
+from synod.framework.state.changes._postgres_signals import _WRITE_IDS
 from synod.framework.state.commit import CALL_BYTES_MAX, CALLS_MAX, Delivery, guard_of
 from synod.framework.state.location import StateOptions, open_store
 from synod.framework.state.models import EMPTY

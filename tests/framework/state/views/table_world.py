@@ -9,7 +9,8 @@ import synod
 from framework.state.postgres.postgres_world import put
 from synod.framework.state.location import open_store, options_of
 from synod.framework.state.models._encoding import to_text
-from synod.framework.state.queries import PostgresViews, Selection, SqliteViews, select
+from synod.framework.state.postgres_views import PostgresViews
+from synod.framework.state.queries import Selection, SqliteViews, select
 
 
 class Tables:

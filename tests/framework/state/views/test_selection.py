@@ -18,12 +18,12 @@ from framework.state.state_databases import server, sql, url
 from framework.state.views.table_world import start, state
 from synod.framework.state import BadQuery
 from synod.framework.state.changes import _copy_feed, _feed_marks, _feed_rounds
+from synod.framework.state.postgres_views import _view_postgres
 from synod.framework.state.queries import (
     Selection,
     TableSpec,
     _locked_tables,
     _selection_sql,
-    _view_postgres,
     _view_tables,
     count,
     escape_id,

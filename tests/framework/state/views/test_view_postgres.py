@@ -22,10 +22,10 @@ from framework.state.views.view_values import UNPARSABLE, VALID
 from synod.framework.state.models._encoding import to_text
 from synod.framework.state.postgres import Database, _postgres_store
 from synod.framework.state.postgres._view_postgres_indexes import drop_unused
-from synod.framework.state.queries import _view_postgres
+from synod.framework.state.postgres_views import _view_postgres
+from synod.framework.state.postgres_views._view_postgres import PostgresViews
+from synod.framework.state.postgres_views._view_postgres_sql import CREATE_FUNCTIONS, as_v1, expression_of, indexes_of
 from synod.framework.state.queries._columns import NONE, Column
-from synod.framework.state.queries._view_postgres import PostgresViews
-from synod.framework.state.queries._view_postgres_sql import CREATE_FUNCTIONS, as_v1, expression_of, indexes_of
 from synod.framework.state.queries._view_query import Query, ViewSpec
 from synod.stores import include_name
 

@@ -16,8 +16,8 @@ from framework.state.views.stored_spellings import SPELLINGS
 from synod.framework.state import BadQuery
 from synod.framework.state.location import read_schemas
 from synod.framework.state.models._encoding import to_text
+from synod.framework.state.postgres_views._view_postgres_sql import CREATE_FUNCTIONS, expression_of
 from synod.framework.state.queries import TableSpec
-from synod.framework.state.queries._view_postgres_sql import CREATE_FUNCTIONS, expression_of
 
 Thing = pydantic.create_model(
     "Thing", id=(int, ...), **{name: (kind | None, None) for name, (kind, _) in SPELLINGS.items()}

@@ -5,7 +5,6 @@
 `_fencing_token`           calls an application with a fencing token
 `_problems`                the error responses of `synod.Service`
 `_effects`                 the writes of a request, which its error response must not deny
-`_load`                    measures an instance's load, and reports it in a header
 `_lazy_timeout`            a timeout that starts no timer unless the operation has to wait
 """
 
@@ -28,9 +27,9 @@ from ._layers import (
     root_of,
 )
 from ._lazy_timeout import DONE, awaited, finish_within, lazy_timeout
-from ._load import LOAD_HEADER, LoadMeter, LoadReports, format_report, parse_report
 from ._problems import APPLIED_HEADER, TOO_LARGE, UNAPPLIED, Problem, without_applied_header
 from ._types import (
+    LOAD_HEADER,
     SAFE_METHODS,
     App,
     Message,
@@ -58,8 +57,6 @@ __all__ = [
     "App",
     "BodyRejected",
     "Effects",
-    "LoadMeter",
-    "LoadReports",
     "Message",
     "Problem",
     "Receive",
@@ -72,14 +69,12 @@ __all__ = [
     "deferring_django",
     "finish_django",
     "finish_within",
-    "format_report",
     "is_django",
     "is_wsgi",
     "layer_with",
     "layers",
     "lazy_timeout",
     "no_application",
-    "parse_report",
     "root_of",
     "run_with_token",
     "without_applied_header",

@@ -11,6 +11,8 @@ Receive = Callable[[], Awaitable[Message]]
 Scope = MutableMapping[str, Any]
 Send = Callable[[Message], Awaitable[None]]
 App = Callable[[Scope, Receive, Send], Awaitable[None]]
+LOAD_HEADER: Final = "endpoint-load-metrics"
+
 SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})  # RFC 9110 s9.2.1
 
 

@@ -36,7 +36,7 @@ from synod.framework.state.admin import StateAdmin
 from synod.framework.state.changes import Watchers
 from synod.framework.state.commit import Store
 from synod.framework.state.location import LocatedStore, StateOptions, StateReader, open_store, reader_of
-from synod.framework.state.queries import PostgresViews, SqliteViews, Views, ViewSpec
+from synod.framework.state.queries import SqliteViews, Views, ViewSpec
 from synod.framework.tables import Catalog
 from synod.system.own_address import LOOPBACK, host_variable, means_loopback, published_address
 from synod.system.version import __version__
@@ -395,6 +395,8 @@ class LocalInstance:
         options = self._state_options
         assert options is not None
         if options.url is not None:
+            from synod.framework.state.postgres_views import PostgresViews
+
             return PostgresViews(self._view_specs, self.store)
         return SqliteViews(
             self._view_specs, self.another_client, options, self.service, is_patient=self.stateful is None

@@ -28,12 +28,11 @@ import secrets
 import socket
 import ssl
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from uvicorn import Config
 
 from synod.base import Address, UserError
-from synod.certs import Pair, Pem, add_certificate, self_signed
 from synod.framework.service.asgi import App, Receive, Scope, Send
 from synod.framework.service.hosting import with_true_end
 from synod.framework.service.peers import (
@@ -54,6 +53,9 @@ from synod.system.platform import IS_POSIX
 from synod.system.uvicorn_internals import ServerState
 
 from ._instance_options import ports_text
+
+if TYPE_CHECKING:  # only a port with TLS needs that package
+    from synod.certs import Pair
 
 KEPT_S: Final = 60
 """Time after which an unused connection is closed: more than callers keep theirs (`peers._client.KEPT_S`)."""
@@ -386,10 +388,14 @@ class _ServerConnection(LimitedProtocol):
 
 
 def _new_certificate() -> Pair:
+    from synod.certs import self_signed
+
     return self_signed("synod instance")
 
 
 def _presenting(pair: Pair) -> ssl.SSLContext:
+    from synod.certs import Pem, add_certificate
+
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     add_certificate(context, Pem(pair.cert, "the certificate"), Pem(pair.key, "the key"))

@@ -40,6 +40,7 @@ from synod.framework.service.hosting import FINALIZER_IN_SCOPE, ResponseFinalize
 from synod.framework.service.instance import LocalInstance
 from synod.framework.service.kinds import Write, scope_for_owner
 from synod.framework.service.peers import (
+    ATTEMPTS_MAX,
     BODY_BYTES_MAX,
     FORWARD_HEADER,
     GONE_S,
@@ -58,7 +59,6 @@ from synod.framework.service.peers import (
     peer_of,
     prove_write_access,
 )
-from synod.framework.service.transport import ATTEMPTS_MAX
 from synod.framework.shards import AUTOMATIC_KEY_PREFIX, EXTENSION_S, Elsewhere, Instance, RunElsewhere
 
 from ._wait import KeyWait

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from synod.base import LockLost
 from synod.client.recipes import StaleToken
+from synod.framework._errors import IdempotencyKeyReused
 from synod.framework.service.asgi import (
     APPLIED_HEADER,
     DONE,
@@ -26,7 +27,6 @@ from synod.framework.service.asgi import (
 )
 from synod.framework.service.hosting import ResponseFinalizer, expected
 from synod.framework.shards import KeyTurn, Run, RunCancelled
-from synod.framework.stores import IdempotencyKeyReused
 
 _log = logging.getLogger("synod.service._write")
 

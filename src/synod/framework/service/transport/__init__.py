@@ -10,13 +10,15 @@
 `_outcomes` classifies responses and errors, and `_attempts` limits retries; `DistributedSystem` uses both as well.
 `_retry` has the table that decides whether `_owned_service` sends a request again.
 `_tracing` and `_caller_reports` feed telemetry and the dashboard.
+`_load` has both ends of the header in which an instance reports its load.
 """
 
 from __future__ import annotations
 
-from ._attempts import ATTEMPTS_MAX, Attempts
+from ._attempts import Attempts
 from ._balancers import PolicyChoice, key_bytes, make_balancer, now_micros
 from ._discovery import Discovery
+from ._load import LoadMeter, LoadReports, format_report, parse_report
 from ._outcomes import (
     CONNECT_S,
     CONNECT_SOON_S,
@@ -28,43 +30,36 @@ from ._outcomes import (
 )
 from ._pools import LOCATION, make_client
 from ._registry import (
-    SERVICES,
     decode_entry,
     encode_entry,
     is_address,
-    new_service_path,
     registration_id_of,
-    service_path,
 )
-from ._reports import Reports
 from ._transport import Transport
-from ._version import app_version
 
 __all__ = [
-    "ATTEMPTS_MAX",
     "CONNECT_S",
     "CONNECT_SOON_S",
     "LOCATION",
-    "SERVICES",
     "Attempts",
     "Discovery",
+    "LoadMeter",
+    "LoadReports",
     "PolicyChoice",
-    "Reports",
     "RequestProgress",
     "Transport",
-    "app_version",
     "classify_failure",
     "decode_entry",
     "encode_entry",
+    "format_report",
     "http_module",
     "is_address",
     "key_bytes",
     "make_balancer",
     "make_client",
     "needs_short_connect_timeout",
-    "new_service_path",
     "now_micros",
     "outcome_of_status",
+    "parse_report",
     "registration_id_of",
-    "service_path",
 ]

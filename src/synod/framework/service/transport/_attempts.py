@@ -11,13 +11,8 @@ crashes the instances:
 
 from __future__ import annotations
 
-from typing import Final
-
 from synod.framework.balance import Outcome
-
-ATTEMPTS_MAX: Final = 3
-"""Maximum number of attempts that may have reached an instance [SRE book, chapter 22: three attempts]. Refused connections
-do not count."""
+from synod.framework.service.peers import ATTEMPTS_MAX
 
 
 class Attempts:

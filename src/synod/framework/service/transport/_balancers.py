@@ -11,10 +11,10 @@ from typing import TypeVar
 from synod.base import BadArguments, Micros, NoNode, UserError
 from synod.client import Cell, Unavailable, arguments
 from synod.framework.balance import Balancer, BalancerOptions, Rule, View, make_policy
+from synod.framework.service.registry import SERVICES, service_path
 
 from ._discovery import Discovery
 from ._outcomes import CONNECTIONS_MAX
-from ._registry import SERVICES, service_path
 
 T = TypeVar("T")
 

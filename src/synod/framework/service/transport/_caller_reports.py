@@ -1,6 +1,6 @@
 """Callers' reports for the dashboard: which instances they have ejected, and how many requests they have in flight.
 
-Only callers have this information. While someone is looking, a random sample of them reports it (see `_reports`).
+Only callers have this information. While someone is looking, a random sample of them reports it (see `registry._reports`).
 """
 
 from __future__ import annotations
@@ -16,8 +16,7 @@ from synod.formats.services import (
     ReportRequest,
 )
 from synod.framework.balance import HealthState, MemberStatistics
-
-from ._reports import Reports
+from synod.framework.service.registry import Reports
 
 REPORT_S: Final = 5.0
 """Pause between two reports."""

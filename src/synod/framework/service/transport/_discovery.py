@@ -21,9 +21,10 @@ from typing import Final, Self
 from synod.client import Cell, Unavailable, waiting
 from synod.client.recipes import Cache
 from synod.framework.balance import Endpoint, MemberStatistics, View
+from synod.framework.service.registry import service_path
 
 from ._caller_reports import CallerReports
-from ._registry import decode_entry, service_path
+from ._registry import decode_entry
 
 _log = logging.getLogger("synod.service._discovery")
 

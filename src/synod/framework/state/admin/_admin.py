@@ -18,20 +18,22 @@ import contextlib
 import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from typing import Final, NamedTuple, NoReturn
+from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 
 from synod.base import STATE_PATH, BadVersion, NoNode, QuotaExceeded, UserError, counted
 from synod.client import Cell
 from synod.formats.state import CELL, POSTGRESQL, Location, StoredCall
-from synod.framework.state import UNCHANGED
+from synod.framework.state import cause_of
 from synod.framework.state.bulk import CALLS, KEYS, KINDS, PAGE_ROWS, RESPONSES, Kind, Progress, Row, Rows
 from synod.framework.state.cell import CellRows
 from synod.framework.state.commit import CallTable
 from synod.framework.state.location import Locator, forget_releases, recorded_shapes
 from synod.framework.state.models import EMPTY
-from synod.framework.state.postgres import CallReport, Database, PostgresEdits, PostgresRows
 
 from ._offline_checks import KeyChange, check_offline
+
+if TYPE_CHECKING:  # an instance imports this module too, and needs `postgres` only with a database
+    from synod.framework.state.postgres import Database, PostgresRows
 
 _IMPORT: Final = "--import"
 MOVE: Final = "--move-to"
@@ -108,9 +110,11 @@ class StateAdmin:
         self.locator = Locator(cell, name, chroot=chroot)
         self.in_cell = CellRows(self.locator, self.progress)
         self._cell = cell
-        self._in_database = (
-            None if database is None else PostgresRows(database, cell.chroot, name, self.locator.check_exclusive)
-        )
+        self._in_database: PostgresRows | None = None
+        if database is not None:
+            from synod.framework.state import postgres
+
+            self._in_database = postgres.PostgresRows(database, cell.chroot, name, self.locator.check_exclusive)
 
     async def find(self) -> Location | None:
         """Return where the state is, or None if there is none."""
@@ -172,6 +176,8 @@ class StateAdmin:
         """Return what writes keys only if all that is read from now on still holds. Call this within `exclusive`."""
         if location.store == CELL:  # there, each write of an instance or a command checks its session
             return lambda new, _old: self.in_cell.put(KEYS, new)
+        from synod.framework.state.postgres import PostgresEdits
+
         edits = PostgresEdits(self._database(location), location.state_id, self.locator.check_exclusive)
         if not await edits.begin() and location.has_tables:
             warn(
@@ -197,6 +203,8 @@ class StateAdmin:
     async def _report_calls(self) -> None:
         """Update what the dashboard knows about calls in PostgreSQL, because no instance may be running."""
         if self._in_database is not None:
+            from synod.framework.state.postgres import CallReport
+
             await CallReport(self._cell, self.locator.layout, self._in_database).refresh()
 
     async def import_rows(
@@ -281,7 +289,7 @@ class StateAdmin:
             except BadVersion as error:
                 if start:
                     raise BadVersion(
-                        f"{str(error).replace(f' {UNCHANGED}', '')} Before that, {start:,} of {counted(len(new), 'key')} "
+                        f"{cause_of(error)} Before that, {start:,} of {counted(len(new), 'key')} "
                         "were imported. No instance can start until you have run the import again."
                     ) from None
                 await self.locator.record(location)  # the import has not begun, so instances may start

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Sequence
 from typing import Final, Literal, NamedTuple, Protocol
+from urllib.parse import quote
 
 from synod.formats.state import Usage
 from synod.framework.state.commit import CallTable
@@ -16,6 +18,11 @@ KINDS: Final[tuple[Kind, ...]] = (KEYS, RESPONSES, CALLS)
 
 PAGE_ROWS: Final = 200
 """Maximum number of rows that are read or written together: 13 MB if all states have the maximum size."""
+
+
+def as_text(key: str) -> str:
+    """Return a key as text that both PostgreSQL and SQLite accept."""
+    return re.sub("[%\0\ud800-\udfff]", lambda found: quote(found[0], errors="surrogatepass"), key)
 
 
 class Row(NamedTuple):

@@ -21,15 +21,19 @@ import contextlib
 import copy
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import QuotaExceeded
 from synod.client import Unavailable
+from synod.framework.state.cell import CellStore
 from synod.framework.state.commit import Store
-from synod.framework.state.location import StateReader
+from synod.framework.state.location import LocatedStore, StateReader
 from synod.framework.state.models import EMPTY
 
-from ._change_signals import PAUSE_S, RETRY_S, signals_of
+from ._change_signals import PAUSE_S, RETRY_S, CellSignals
+
+if TYPE_CHECKING:
+    from ._postgres_signals import PostgresSignals
 
 CHECK_S: Final = 10.0
 """Maximum time between two reads of a key, so that an unreachable store does not look like an unchanged key."""
@@ -84,7 +88,7 @@ class Watchers:
         self.loop = asyncio.get_running_loop()
         self.is_closed = False
         self._store = store
-        self._signals = signals_of(store)
+        self._signals = _signals_of(store)
         self._read_slots = asyncio.Semaphore(self._signals.reads_max)
         self._outages = 0
         self._watched: set[str] = set()
@@ -210,3 +214,14 @@ class Subscription:
         if reader is not None:
             self.watchers.remove(reader, self._wakeup)
         self._wakeup.set()
+
+
+def _signals_of(source: Store | StateReader) -> CellSignals | PostgresSignals:
+    """Return the signals for a result of `open_store` or `reader_of`."""
+    located = source.located if isinstance(source, StateReader) else source
+    assert isinstance(located, LocatedStore)
+    if isinstance(located.store, CellStore):
+        return CellSignals(located.store)
+    from ._postgres_signals import PostgresSignals
+
+    return PostgresSignals(located.store.rows)

@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import AsyncIterator, Callable
 from contextvars import Context
 from functools import cached_property
+from typing import TYPE_CHECKING
 
 from synod.base import (
     NoAuth,
@@ -21,9 +22,11 @@ from synod.formats.state import CELL, HAS_CALLS, POSTGRESQL, Layout, Location, R
 from synod.framework.state import UNCHANGED, unsaved
 from synod.framework.state.cell import REQUEST_S, WITH_TABLES, CellCommits, CellStore, Member
 from synod.framework.state.commit import CallTable, Committer, Delivery, Holder, Lifetimes, Loan, Narrowing, StoredEntry
-from synod.framework.state.postgres import CallReport, PostgresCommits, PostgresStore
 
 from ._locator import COMMAND, LEAVE_S, MAINTENANCE, WITHOUT_TABLES, Locator
+
+if TYPE_CHECKING:
+    from synod.framework.state.postgres import CallReport, PostgresStore
 
 
 class LocatedStore:
@@ -65,7 +68,11 @@ class LocatedStore:
         """The session in which the location was checked."""
         self._path: str | None = None
         self._joining = asyncio.Lock()
-        self._report = CallReport(self._cell, locator.layout, store.rows) if isinstance(store, PostgresStore) else None
+        self._report: CallReport | None = None
+        if not isinstance(store, CellStore):
+            from synod.framework.state import postgres
+
+            self._report = postgres.CallReport(self._cell, locator.layout, store.rows)
 
     async def open(self) -> None:
         """Check the location, and open the store.
@@ -77,7 +84,7 @@ class LocatedStore:
         try:
             await self._join()
             await self.store.open()
-            if isinstance(self.store, PostgresStore):  # for the keys that `synod state` writes without an instance
+            if not isinstance(self.store, CellStore):  # for the keys that `synod state` writes without an instance
                 with contextlib.suppress(NoAuth):
                     await CellStore(self._cell, self._locator.name, self.store.ttl_s).record_ttl()
             if not self._has_tables and await self._locator.unmark_tables():
@@ -172,6 +179,8 @@ class LocatedStore:
         store, lifetimes = self.store, lambda key: self.lifetimes(key)
         if isinstance(store, CellStore):
             return Committer(CellCommits(store, self, lifetimes))
+        from synod.framework.state.postgres import PostgresCommits
+
         return Committer(PostgresCommits(store, lifetimes, has_tables=self._has_tables))
 
     async def read(self, key: str) -> bytes:
@@ -294,10 +303,10 @@ class LocatedStore:
             return False
         location = location or await locator.settle(await self._first_location())
         locator.check_finished(location)
-        if isinstance(store, PostgresStore) and location.store == POSTGRESQL:
+        if not isinstance(store, CellStore) and location.store == POSTGRESQL:
             await locator.check_database(location, store.rows)
             store.state_id = location.state_id
-        elif isinstance(store, PostgresStore):
+        elif not isinstance(store, CellStore):
             raise unsaved(
                 UserError,
                 f"the state of {name} is in the cell, but this instance has a database URL in state=",
@@ -316,7 +325,7 @@ class LocatedStore:
         return True
 
     async def _first_location(self) -> Location:
-        if not isinstance(self.store, PostgresStore) or await self._cell.exists(Layout(self._locator.name).keys):
+        if isinstance(self.store, CellStore) or await self._cell.exists(Layout(self._locator.name).keys):
             return Location(CELL)
         return Location(POSTGRESQL, self.store.rows.database.address, await self.store.rows.ensure_id())
 

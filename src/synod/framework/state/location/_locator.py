@@ -22,7 +22,7 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import AsyncIterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from synod.base import (
     BadVersion,
@@ -37,7 +37,9 @@ from synod.client._internal import barrier
 from synod.formats.state import HAS_CALLS, Layout, Location
 from synod.framework.state import UNCHANGED, unsaved
 from synod.framework.state.cell import WITH_TABLES
-from synod.framework.state.postgres import PostgresRows
+
+if TYPE_CHECKING:
+    from synod.framework.state.postgres import PostgresRows
 from synod.wire import ACL, OPEN_ACL, Check, Create, Delete, SetData
 
 MAINTENANCE: Final = "With --join, restart each machine with --instances 0, which keeps the cell running."

@@ -8,32 +8,43 @@ the comparison of unique values         `_unique_values`
 the columns of a published schema       `_published_columns`
 a view's declaration and queries        `_view_query`
 its SQLite copy of a state in the cell  `_view_sqlite`, `_view_tables`, `_locked_tables`
-its queries on a state in PostgreSQL    `_view_postgres`, `_view_postgres_sql`
 the spellings that a model loads        `_spellings`
 a table's columns and IDs               `_table_spec`
 a table's query, in Python and in SQL   `_selection`, `_selection_sql`
 the guards of its indexed values        `_value_guards`
+
+The package `postgres_views` runs the queries on a state in PostgreSQL.
 """
 
 from __future__ import annotations
 
-from ._columns import plain_column
+from ._columns import NESTED, NONE, NUMBER, NUMBER_CHARS_MAX, TEXT_MAX, Column, plain_column
+from ._limits import DIGITS_MAX
 from ._published_columns import published_columns
 from ._selection import Selection
 from ._selection_sql import count, duplicates, select
-from ._spellings import respell
+from ._spellings import SPELLING_FUNCTIONS, respell
 from ._table_spec import TableSpec, escape_id
 from ._unique_values import Claim, unique_claims
 from ._value_guards import IndexedTable, ValueGuards
-from ._view_postgres import PostgresViews
-from ._view_query import LoadProgress, Query, Views, ViewSpec, cursor_of
+from ._view_query import ITEM, LIMIT_MAX, Dialect, LoadProgress, Query, Views, ViewSpec, cursor_of
 from ._view_sqlite import SqliteViews
 
 __all__ = [
+    "DIGITS_MAX",
+    "ITEM",
+    "LIMIT_MAX",
+    "NESTED",
+    "NONE",
+    "NUMBER",
+    "NUMBER_CHARS_MAX",
+    "SPELLING_FUNCTIONS",
+    "TEXT_MAX",
     "Claim",
+    "Column",
+    "Dialect",
     "IndexedTable",
     "LoadProgress",
-    "PostgresViews",
     "Query",
     "Selection",
     "SqliteViews",

@@ -1,7 +1,7 @@
 """The columns of views and tables: what queries compare in place of the stored JSON of a field.
 
 A column depends only on the stored JSON and the field's default, because PostgreSQL cannot run a validator. It is never
-NULL, so one comparison of rows continues a page. `column_value` and the functions in `_view_postgres_sql` must agree.
+NULL, so one comparison of rows continues a page. `column_value` and the functions in `postgres_views._view_postgres_sql` must agree.
 """
 
 from __future__ import annotations

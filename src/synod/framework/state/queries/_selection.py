@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from synod.base import UserError
 from synod.framework.conversion import dump
 from synod.framework.state import BadQuery
-from synod.framework.state.postgres import as_text
+from synod.framework.state.bulk import as_text
 
 from ._columns import BOOLEANS, NESTED, NONE, column_value
 from ._table_spec import TableSpec

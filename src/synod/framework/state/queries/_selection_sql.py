@@ -13,8 +13,8 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 from synod.base import SynodError, UserError
+from synod.framework.state.bulk import as_text
 from synod.framework.state.commit import Proof
-from synod.framework.state.postgres import as_text
 
 from ._columns import NONE
 from ._selection import Condition, Selection, glob_of, regex_of

@@ -12,8 +12,8 @@
 
 The spelling "bytes" has no SQL function. It makes the object that holds binary data comparable, as `Base64`.
 
-Imports and writes through the dict store such spellings. Any other text stays as it is. `respell` and `FUNCTIONS` must
-agree. Indexes depend on the results of `FUNCTIONS`, which therefore follow the rules in `_view_postgres_sql`.
+Imports and writes through the dict store such spellings. Any other text stays as it is. `respell` and `SPELLING_FUNCTIONS` must
+agree. Indexes depend on the results of `SPELLING_FUNCTIONS`, which therefore follow the rules in `postgres_views._view_postgres_sql`.
 """
 
 from __future__ import annotations
@@ -204,7 +204,7 @@ _STATEMENTS: Final = {
             FROM unnest(m, ARRAY{_UNITS_S}) AS parts (part, unit)) || 'e-6';""",  # noqa: S608 -- only constants
 }
 
-FUNCTIONS: Final = {
+SPELLING_FUNCTIONS: Final = {
     **{
         f"{name}_list(j json)": (
             "json",

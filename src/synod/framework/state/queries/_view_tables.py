@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from typing import Any, Final
 from urllib.parse import unquote
 
+from synod.framework.state.bulk import as_text
 from synod.framework.state.changes import Page
 from synod.framework.state.models import decode
-from synod.framework.state.postgres import as_text
 
 from ._column_shortcuts import column_values
 from ._columns import TEXT_MAX, column_value

@@ -6,7 +6,7 @@ the views, the instance starts and saves state: without indexes, queries are slo
 An instance creates the functions when it starts, so that scripts with a read-only role can query. If no table declares an index,
 it builds the indexes of the keys, and warns of obstacles, only after its first query: a service that never queries needs neither.
 
-A database that 0.5.0 has prepared lacks the functions of `_spellings`, and their indexes. Building those can take hours, or
+A database that 0.5.0 has prepared lacks the functions of `queries._spellings`, and their indexes. Building those can take hours, or
 need an operator. Until then, queries use the old functions and indexes, so that an upgrade makes no list slow.
 """
 
@@ -25,9 +25,9 @@ from synod.client import Unavailable
 from synod.framework.state.commit import Statement, Store
 from synod.framework.state.location import LocatedStore, StateReader
 from synod.framework.state.postgres import CREATE_TABLE, RENEWAL_S, PostgresStore, RejectedStatement, build, renew
+from synod.framework.state.queries import LIMIT_MAX, LoadProgress, Query, ViewSpec
 
 from ._view_postgres_sql import CREATE_FUNCTIONS, as_v1, dialect_of, indexes_of, suspects_of
-from ._view_query import LIMIT_MAX, LoadProgress, Query, ViewSpec
 
 _log = logging.getLogger("synod.state")
 

@@ -3,7 +3,7 @@
 PostgreSQL evaluates an index's expressions during each write, and rejects the write if one raises an error or yields too
 long an entry. So these functions accept every state, and return short values. They agree with `column_value`.
 
-Stored indexes depend on their results. So a released function never changes: those of `_spellings` have a new prefix, and
+Stored indexes depend on their results. So a released function never changes: those of `queries._spellings` have a new prefix, and
 prepare the arguments of these. The functions call only built-in functions and read no setting, so they also work under the
 empty `search_path` of a restore.
 """
@@ -16,13 +16,22 @@ from itertools import accumulate
 from typing import Final
 
 from synod.framework.conversion import BYTES_KEY
+from synod.framework.state.bulk import as_text
 from synod.framework.state.models import to_text
-from synod.framework.state.postgres import INDEX_PREFIX, IS_LIVE, as_text, literal
-from synod.framework.state.queries import _spellings
-
-from ._columns import NESTED, NONE, NUMBER, NUMBER_CHARS_MAX, TEXT_MAX, Column
-from ._limits import DIGITS_MAX
-from ._view_query import ITEM, Dialect, ViewSpec
+from synod.framework.state.postgres import INDEX_PREFIX, IS_LIVE, literal
+from synod.framework.state.queries import (
+    DIGITS_MAX,
+    ITEM,
+    NESTED,
+    NONE,
+    NUMBER,
+    NUMBER_CHARS_MAX,
+    SPELLING_FUNCTIONS,
+    TEXT_MAX,
+    Column,
+    Dialect,
+    ViewSpec,
+)
 
 _ITEMS_INDEXED_MAX: Final = 1000
 """A longer list has the single index entry `*`, so that its entries cannot take a write past its time limit."""
@@ -96,7 +105,7 @@ def _create(prefix: str, functions: dict[str, tuple[str, str]]) -> str:
 
 CREATE_FUNCTIONS: Final = {
     "synod_v1_scalar": _create("synod_v1_", _FUNCTIONS),
-    "synod_v2_duration": _create("synod_v2_", _spellings.FUNCTIONS),
+    "synod_v2_duration": _create("synod_v2_", SPELLING_FUNCTIONS),
 }
 """The statements for each prefix, under the name of its last function. They run in one transaction."""
 

@@ -18,7 +18,7 @@ from synod.formats.services import (
     ReportRequest,
 )
 
-from ._registry import service_path
+from ._paths import service_path
 
 ASKED_S: Final = 60.0
 """How long a process reports after it was asked. A page that is still open asks again before that."""

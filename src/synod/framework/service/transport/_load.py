@@ -22,10 +22,8 @@ from typing import Final
 
 from synod.base import SECOND, Micros
 from synod.framework.balance import LoadReport
+from synod.framework.service.asgi import LOAD_HEADER, App, Message, Receive, Scope, Send
 
-from ._types import App, Message, Receive, Scope, Send
-
-LOAD_HEADER: Final = "endpoint-load-metrics"
 WINDOW: Final = SECOND  # covers several requests; clients after gRPC A58 use a report at most once a second
 REPORT_BYTES_MAX: Final = 4096  # a report is one line; a longer header is ignored
 

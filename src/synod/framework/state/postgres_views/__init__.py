@@ -1,0 +1,10 @@
+"""Runs the queries of `queries` on a state in PostgreSQL. An instance imports this package only for a database URL.
+
+`_view_postgres` builds the indexes and runs the queries, and `_view_postgres_sql` has their SQL.
+"""
+
+from __future__ import annotations
+
+from ._view_postgres import PostgresViews
+
+__all__ = ["PostgresViews"]
