@@ -19,7 +19,7 @@ from uuid import UUID
 from pydantic import BaseModel
 
 import synod
-from synod.framework.state.keyed import KeyState
+from synod.framework.keys.state import KeyState
 
 ENTRIES: Final = 200
 ROUNDS: Final = 100

@@ -6,7 +6,7 @@ import enum
 import json
 
 import synod
-from synod.framework.state.keyed import KeyState
+from synod.framework.keys.state import KeyState
 from synod.framework.state.models import encode
 
 

@@ -10,7 +10,7 @@ import pytest
 
 import synod
 from framework.state.stored_models import Key
-from synod.framework.state.keyed import KeyState
+from synod.framework.keys.state import KeyState
 from synod.framework.state.models import as_model
 
 

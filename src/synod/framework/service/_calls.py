@@ -11,12 +11,12 @@ from typing import Any
 
 from synod.base import OutcomeUnknown, UserError
 from synod.formats.state import StoredCall
+from synod.framework.keys import RequestWatches
 from synod.framework.shards import KeyBusy
 from synod.framework.state.commit import Delivery
 from synod.framework.tables import Catalog
 
 from ._service_keys import ServiceKeys
-from ._state_watch import RequestWatches
 from .asgi import Message, Problem, Receive, Scope, Send, Upload
 from .instance import InstanceLifecycle, LocalInstance, ServiceAccess
 from .kinds import SENT_PREFIX, Write, received

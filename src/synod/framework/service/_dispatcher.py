@@ -22,18 +22,18 @@ from collections.abc import Awaitable
 from functools import partial
 from urllib.parse import unquote
 
-from synod.framework.state.keyed import without_state
+from synod.framework.keys import RequestWatches
+from synod.framework.keys.retries import UNKEYED_CHANGES
+from synod.framework.keys.state import without_state
 
 from ._calls import Calls
 from ._service_keys import KEYLESS_WRITE, ServiceKeys
-from ._state_watch import RequestWatches
 from .adapters import APP_IN_SCOPE, adapt
 from .asgi import App, Effects, Problem, Receive, Scope, Send, Upload, without_applied_header, writes_by_method
 from .hosting import DEADLINE_IN_SCOPE, READY_PATH, MiddlewareDeadline, ResponseFinalizer, SiteCalls, supervisor
 from .instance import InstanceLifecycle, Meter, Traffic, respond_to_health_check
 from .kinds import Write, is_request, received
 from .peers import ORIGINAL_PATH
-from .retries import UNKEYED_CHANGES
 from .routes import ADMISSION_IN_SCOPE, Creates, Keyed, KeyTable, RouteNames, RouteRule, ViewGuard
 from .saving import read_tables
 from .steps import FAILURES, UnprotectedWrites, keyed_write, respond_to_failure, run_without_key, with_connection_close

@@ -21,22 +21,27 @@ from synod.client import Cell, arguments
 from synod.client._internal import is_at_edge
 from synod.framework._job_context import LIFESPAN_JOBS, StopJobs
 from synod.framework._must_await import must_await
+from synod.framework.keys import (
+    FunctionDecorator,
+    KeyedFunction,
+    KeyReads,
+    RequestWatches,
+    StateChanges,
+    StateWatch,
+    View,
+    new_call,
+)
+from synod.framework.keys.state import without_state
 from synod.framework.shards import RUN_S, WAIT_S, Busy, run_if_any
-from synod.framework.state.keyed import without_state
 from synod.framework.state.location import StateOptions, options_of
 from synod.framework.state.queries import ViewSpec
 from synod.framework.tables import Fields, Schema, Table
 
 from ._calls import Calls, deliver
 from ._dispatcher import Dispatcher
-from ._functions import FunctionDecorator, KeyedFunction, new_call
-from ._key_reads import KeyReads
 from ._service_keys import RouteKey, ServiceKeys
 from ._service_tables import ServiceTables
-from ._state_changes import StateChanges
-from ._state_watch import RequestWatches, StateWatch
 from ._table_functions import Task, TransactionFunction
-from ._view import View
 from .adapters import adapt
 from .asgi import OWN_KEYS, SAFE_METHODS, App, Receive, Scope, Send, checked_limit, layer_with, layers, no_application
 from .hosting import (

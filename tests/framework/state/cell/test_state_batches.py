@@ -9,9 +9,9 @@ import pytest
 import synod
 from synod.base import NoAuth, state_znode_name
 from synod.client import ACL, PERM_ADMIN
+from synod.framework.keys.state import KeyState
 from synod.framework.state import RequestId
 from synod.framework.state.cell._batches import MEMBERS_MAX
-from synod.framework.state.keyed import KeyState
 from synod.framework.state.location import StateOptions, open_store
 from synod.framework.state.models import STATE_BYTES_MAX
 from synod.wire import FRAME_BYTES_MAX, OP_MULTI, OP_MULTI_READ, OP_SYNC

@@ -16,10 +16,10 @@ import synod
 from framework.service import shop_world
 from framework.state.saving.simulated_world import CALM_CELL, SESSION_MS, _use_one_bucket
 from framework.state.simulated_service import Instances, repeatable_writes
+from synod.framework.keys.transactions import _attempt as _transaction
 from synod.framework.service.peers import BODY_BYTES_MAX, PeerClient
 from synod.framework.service.retries import StoredResponse
 from synod.framework.service.retries._lifetime import RETRY_S
-from synod.framework.service.transactions import _transaction
 from synod.framework.shards import GENERATED_KEY_PREFIX
 from synod.framework.state.cell._reaper import GRACE_S
 from synod.sim import Simulation, run

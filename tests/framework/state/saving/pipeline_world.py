@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import synod
 from _waiting import wait_until
 from framework.state.state_world import once, problem, serving, shop_api
+from synod.framework.keys.state._pipeline import Pipeline, Pipelines
 from synod.framework.state.commit import Committer
-from synod.framework.state.keyed._pipeline import Pipeline, Pipelines
 from synod.framework.state.location import open_store
 
 

@@ -33,10 +33,10 @@ from framework.state.simulated_service import (
     until_no_call_is_stored,
 )
 from framework.state.stored_calls.simulated_bank import DRAIN_S, _use_one_bucket_per_shard
+from synod.framework.keys.state._pipeline import Pipeline
 from synod.framework.service.peers import Broken, PeerClient
 from synod.framework.state.cell._cell_store import CellStore
 from synod.framework.state.commit import Commit, Committer
-from synod.framework.state.keyed._pipeline import Pipeline
 from synod.sim import Outcome, Simulation, run
 
 KEY = "/items/{item}"

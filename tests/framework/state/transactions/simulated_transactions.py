@@ -36,8 +36,8 @@ from framework.state.simulated_service import Instances, postpone_faults, repeat
 from framework.state.stored_calls.simulated_bank import DRAIN_S, KEY, _use_one_bucket_per_shard
 from framework.state.transactions.transaction_history import Transaction, violation_in
 from synod.client import Unavailable
+from synod.framework.keys.transactions import _attempt as _transaction
 from synod.framework.service.peers import Broken, PeerClient
-from synod.framework.service.transactions import _transaction
 from synod.framework.state.location import LocatedStore
 from synod.sim import Outcome, Plan, Simulation, run
 from synod.tools.sim._app_sockets import Socket

@@ -18,8 +18,8 @@ from framework.state.state_databases import server, url  # noqa: F401 -- fixture
 from framework.state.state_world import problem, shop
 from framework.state.transactions.transactions_world import Node, bump, running
 from synod.base import hook
+from synod.framework.keys.transactions import _savepoint
 from synod.framework.service.routes import Keyed
-from synod.framework.service.transactions import _savepoint
 from synod.framework.state.commit import StoredEntry
 
 pytestmark = pytest.mark.usefixtures("synod_cell")

@@ -20,10 +20,10 @@ from io import BytesIO
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 from wsgiref.types import WSGIEnvironment
 
+from synod.framework.keys.state import KeyState
 from synod.framework.service.asgi import App, Message, Receive, Scope, Send
 from synod.framework.service.routes import ADMISSION_IN_SCOPE
 from synod.framework.service.saving import current_response
-from synod.framework.state.keyed import KeyState
 
 from ._shared import is_restart
 

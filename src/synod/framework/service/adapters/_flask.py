@@ -9,10 +9,10 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final
 
+from synod.framework.keys.transactions import CURRENT, Savepoint
 from synod.framework.service.asgi import SAFE_METHODS
 from synod.framework.service.instance import test_fixtures
 from synod.framework.service.routes import ADMISSION_IN_SCOPE, Route, flask_methods
-from synod.framework.service.transactions import CURRENT, Savepoint
 from synod.framework.shards import current_gate
 
 from ._bypass import Response, arriving, service_around, wsgi_detour

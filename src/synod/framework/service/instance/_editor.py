@@ -20,8 +20,8 @@ from typing import Final
 from synod.base import BadVersion, NotApplied, UserError, counted, printable
 from synod.formats.state import EditOutcome, EditRequest, KeyEdit, ModelSchema, digest_of, field_names, pattern_of
 from synod.framework.conversion import Mismatch, load
+from synod.framework.keys.transactions import Borrower, HeldKeys
 from synod.framework.service.routes import Keyed, Spelling, spell_key, stored_shape
-from synod.framework.service.transactions import Borrower, HeldKeys
 from synod.framework.state.admin import APPLY_S, EditTaker, distinct_warnings, parse_state, review_members
 from synod.framework.state.commit import Collision, Commit, StoredEntry, Versioned
 from synod.framework.state.location import LocatedStore

@@ -23,14 +23,14 @@ from synod.client import Cell, SessionInfo, State, clock_here, find_credentials,
 from synod.client._internal import check_environment, connect_or_local, is_at_edge, is_cell_named, is_hosted_here
 from synod.formats.state import StoredCall
 from synod.framework._job_context import current_job
+from synod.framework.keys.saving import StatefulApp
+from synod.framework.keys.transactions import Borrower, Hold
 from synod.framework.service.asgi import App, Send
 from synod.framework.service.hosting import probe, report_sibling_workers, server_of_worker, supervisor
 from synod.framework.service.kinds import Write
 from synod.framework.service.peers import LINK_VERSION, Links, PeerClient, caller_hash
 from synod.framework.service.routes import KeyTable
-from synod.framework.service.saving import StatefulApp
 from synod.framework.service.tasks import CallLimits, Outbox, Receiver, ReleaseCheck
-from synod.framework.service.transactions import Borrower, Hold
 from synod.framework.shards import ContendedKeys, Instance, KeyRules, Ownership, Stalls
 from synod.framework.state.admin import StateAdmin
 from synod.framework.state.changes import Watchers

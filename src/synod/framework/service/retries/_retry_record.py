@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
+from synod.framework.keys.retries import CURRENT_CALLS, ReadsFirst, earlier_result, renew, with_later_changes
+from synod.framework.keys.state import Stage
 from synod.framework.service.asgi import Send
 from synod.framework.service.kinds import Write
 from synod.framework.service.routes import KeyTable
 from synod.framework.shards import Run
 from synod.framework.state.commit import Entry, EntryLoader
-from synod.framework.state.keyed import Stage
 
-from ._call_ids import CURRENT_CALLS
 from ._lifetime import Lifetime, request_id
-from ._read_results import ReadsFirst
 from ._stored_response import Fingerprint, StoredResponse, fingerprint_of
-from ._stored_result import earlier_result, renew, with_later_changes
 
 
 class RetryRecord:

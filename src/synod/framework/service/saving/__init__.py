@@ -3,8 +3,19 @@
 from __future__ import annotations
 
 from ._decision import REPEAT_ELSEWHERE
-from ._response import current_response
-from ._stateful import StatefulApp
+from ._errors import problem_of
+from ._response import BODY, CURRENT_RESPONSE, START, SavingResponse, current_response
 from ._table_reads import read_tables
+from ._view_failure import ViewFailure
 
-__all__ = ["REPEAT_ELSEWHERE", "StatefulApp", "current_response", "read_tables"]
+__all__ = [
+    "BODY",
+    "CURRENT_RESPONSE",
+    "REPEAT_ELSEWHERE",
+    "START",
+    "SavingResponse",
+    "ViewFailure",
+    "current_response",
+    "problem_of",
+    "read_tables",
+]

@@ -17,27 +17,20 @@ from functools import partial
 from typing import Final
 
 from synod.base import OutcomeUnknown, QuotaExceeded, SynodError
+from synod.framework.keys.retries import CHANGED, UNDONE, CallIds
+from synod.framework.keys.saving import PipelinedWrite
+from synod.framework.keys.state import KeyState
+from synod.framework.keys.transactions import KeyedAttempt
 from synod.framework.service.asgi import App, Effects, Message, Send, layer_with
 from synod.framework.service.hosting import on_loop
-from synod.framework.service.retries import (
-    BODY_BYTES_MAX,
-    CHANGED,
-    RESULT_BYTES_MAX,
-    UNDONE,
-    CallIds,
-    Fingerprint,
-    record_of,
-    without_response,
-)
-from synod.framework.service.transactions import KeyedAttempt, Restart
+from synod.framework.service.retries import BODY_BYTES_MAX, RESULT_BYTES_MAX, Fingerprint, record_of, without_response
+from synod.framework.service.transactions import Restart
 from synod.framework.shards import Run, run_if_any
 from synod.framework.state import StateMismatch
-from synod.framework.state.keyed import KeyState
 from synod.framework.tables import Taken, Transaction
 
 from ._decision import Decision, decide
 from ._errors import problem_of
-from ._pipelined_write import PipelinedWrite
 from ._view_failure import ViewFailure, storable
 
 _log = logging.getLogger("synod.state")

@@ -14,14 +14,14 @@ from collections.abc import Awaitable
 from functools import partial
 
 from synod.formats.services import RESTARTS
+from synod.framework.keys.saving import StatefulApp
+from synod.framework.keys.transactions import Hold, KeyedAttempt, StatefulHandler, lend, lend_to_peer
 from synod.framework.service.asgi import Effects, Problem, Receive, Send
 from synod.framework.service.hosting import escape_request_logs
 from synod.framework.service.instance import LocalInstance
 from synod.framework.service.kinds import Handler, Write
 from synod.framework.service.peers import MISDIRECTED
-from synod.framework.service.saving import StatefulApp
 from synod.framework.service.tasks import DeliveryAttempt
-from synod.framework.service.transactions import Hold, KeyedAttempt, StatefulHandler, lend, lend_to_peer
 from synod.framework.shards import KeyTurn
 
 from ._edge_write import edge_write

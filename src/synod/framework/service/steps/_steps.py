@@ -22,12 +22,13 @@ from asyncio import AbstractEventLoop
 from functools import partial
 from typing import Final
 
+from synod.framework.keys.retries import AutomaticKey, CallId, CallIds, hide_automatic_key, is_repeatable
+from synod.framework.keys.transactions import PATIENCE_S
 from synod.framework.service.asgi import LEFT, UPLOAD_S, Problem, Send
 from synod.framework.service.hosting import FirstIterationHook, close_streams, contain_exits, install_generator_hook
 from synod.framework.service.instance import LocalInstance
 from synod.framework.service.kinds import Handler, Write
-from synod.framework.service.retries import AutomaticKey, CallId, CallIds, hide_automatic_key, ids_of, is_repeatable
-from synod.framework.service.transactions import PATIENCE_S
+from synod.framework.service.retries import ids_of
 from synod.framework.shards import (
     AUTOMATIC_KEY_PREFIX,
     CURRENT_RUN,

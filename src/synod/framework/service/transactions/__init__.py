@@ -20,29 +20,7 @@ from __future__ import annotations
 
 from synod.framework.tables import forced_restarts
 
-from ._borrowing import Borrower
-from ._held_keys import PATIENCE_S, HeldKeys
-from ._lending import Hold, lend, lend_to_peer
-from ._restart import Restart
-from ._savepoint import CURRENT, OwnKey, Savepoint, current_savepoint, note_state_read
+from ._restart import Reason, Restart
 from ._thread_pools import adapt_thread_pools
-from ._transaction import KeyedAttempt, StatefulHandler
 
-__all__ = [
-    "CURRENT",
-    "PATIENCE_S",
-    "Borrower",
-    "HeldKeys",
-    "Hold",
-    "KeyedAttempt",
-    "OwnKey",
-    "Restart",
-    "Savepoint",
-    "StatefulHandler",
-    "adapt_thread_pools",
-    "current_savepoint",
-    "forced_restarts",
-    "lend",
-    "lend_to_peer",
-    "note_state_read",
-]
+__all__ = ["Reason", "Restart", "adapt_thread_pools", "forced_restarts"]

@@ -13,9 +13,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
 from typing import Any, Final
 
+from synod.framework.keys.transactions import CURRENT
 from synod.framework.tables import Nesting
-
-from ._savepoint import CURRENT
 
 _VARIABLES: Final = frozenset(
     {"synod_run", "synod_state", "synod_calls", "synod_tables", "synod_sent_call", CURRENT.name}

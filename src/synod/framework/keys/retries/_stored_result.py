@@ -24,6 +24,7 @@ from typing import Final
 
 from synod.framework.service.asgi import Problem
 from synod.framework.service.peers import FUNCTIONS_PREFIX
+from synod.framework.service.retries import Fingerprint, StoredResponse
 from synod.framework.service.routes import KeyTable, stored_shape
 from synod.framework.shards import Run
 from synod.framework.state import RequestId
@@ -32,7 +33,6 @@ from synod.framework.state.location import pattern_of
 
 from ._call_ids import LATER, CallId, CallOrder
 from ._refusal import UNDONE
-from ._stored_response import Fingerprint, StoredResponse
 
 _log = logging.getLogger("synod.state")
 

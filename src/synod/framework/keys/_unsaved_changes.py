@@ -5,8 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from synod.framework.state.keyed import state_of_write
-
+from .state import state_of_write
 from .transactions import current_savepoint
 
 _log = logging.getLogger("synod.state")

@@ -21,6 +21,19 @@ from typing import Any, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from synod.base import NotApplied, OutcomeUnknown, SynodError, UserError
 from synod.framework._must_await import must_await
+from synod.framework.service.asgi import UNAPPLIED, Effects, Receive, Send, Upload
+from synod.framework.service.hosting import on_loop
+from synod.framework.service.kinds import Write
+from synod.framework.service.peers import FUNCTIONS_PREFIX, Broken, Headers, own_chain
+from synod.framework.service.routes import (
+    ESCAPED_SLASH,
+    PARAMETER,
+    BadKeyArgument,
+    Keyed,
+    argument_in_path,
+    argument_text,
+)
+from synod.framework.service.tasks import CallLimits, CallResult, FunctionHost, StoredFunction
 from synod.framework.shards import (
     KEY_BYTES_MAX,
     KeyTooLong,
@@ -28,13 +41,7 @@ from synod.framework.shards import (
     run_if_any,
 )
 
-from .asgi import UNAPPLIED, Effects, Receive, Send, Upload
-from .hosting import on_loop
-from .kinds import Write
-from .peers import FUNCTIONS_PREFIX, Broken, Headers, own_chain
 from .retries import CHANGED, current_calls, note_changed_keys
-from .routes import ESCAPED_SLASH, PARAMETER, BadKeyArgument, Keyed, argument_in_path, argument_text
-from .tasks import CallLimits, CallResult, FunctionHost, StoredFunction
 from .transactions import Savepoint, current_savepoint
 
 P = ParamSpec("P")

@@ -13,33 +13,23 @@ from functools import partial
 from typing import Final
 
 from synod.base import QuotaExceeded, SynodError, UserError
+from synod.framework.keys.retries import CURRENT_CALLS, AutomaticKeys, SeparateCommits, changed_keys, reporting_keys
+from synod.framework.keys.state import KeyState, Pipelines, Stage
+from synod.framework.keys.transactions import KeyedAttempt
 from synod.framework.service.asgi import App, Send
 from synod.framework.service.hosting import close_streams, on_loop
 from synod.framework.service.kinds import Handler, Write
-from synod.framework.service.retries import (
-    CURRENT_CALLS,
-    AutomaticKeys,
-    RetryRecord,
-    SentWrites,
-    SeparateCommits,
-    changed_keys,
-    reporting_keys,
-    request_id,
-)
+from synod.framework.service.retries import RetryRecord, SentWrites, request_id
 from synod.framework.service.routes import KeyTable
+from synod.framework.service.saving import BODY, CURRENT_RESPONSE, START, SavingResponse, ViewFailure, problem_of
 from synod.framework.service.tasks import Outbox
-from synod.framework.service.transactions import KeyedAttempt
 from synod.framework.shards import Gate, KeyTurn, QueueEntry, Run, current_run
 from synod.framework.state.commit import Entry, Identity, Loan, Store, StoredEntry
-from synod.framework.state.keyed import KeyState, Pipelines, Stage
 from synod.framework.state.location import StateReader
 from synod.framework.tables import ENDINGS, Catalog, RequestTransaction, RequestTransactions
 
-from ._errors import problem_of
 from ._pipelined_write import PipelinedWrite
 from ._pipelining_hint import PipeliningHint, TimedEntry
-from ._response import BODY, CURRENT_RESPONSE, START, SavingResponse
-from ._view_failure import ViewFailure
 
 _log = logging.getLogger("synod.state")
 

@@ -12,9 +12,9 @@ from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Final
 
+from synod.framework.keys.state import KeyState
 from synod.framework.service.asgi import Message, Send
 from synod.framework.shards import Run, run_if_any
-from synod.framework.state.keyed import KeyState
 
 _log = logging.getLogger("synod.state")
 

@@ -14,12 +14,11 @@ from synod.base import UserError
 from synod.framework._must_await import must_await
 from synod.framework._pickled_names import released_in
 from synod.framework.conversion import try_load_text
+from synod.framework.service.hosting import on_loop
+from synod.framework.service.instance import LocalInstance
 from synod.framework.state import StateMismatch
 from synod.framework.state.models import as_model
 from synod.framework.state.queries import Query, ViewSpec, cursor_of
-
-from .hosting import on_loop
-from .instance import LocalInstance
 
 T = TypeVar("T")
 

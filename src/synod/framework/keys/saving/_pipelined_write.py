@@ -15,8 +15,8 @@ import contextlib
 from collections.abc import Awaitable, Callable
 
 from synod.base import OutcomeUnknown, SynodError
+from synod.framework.keys.state import KeyState, Stage
 from synod.framework.shards import Gate
-from synod.framework.state.keyed import KeyState, Stage
 
 
 class PipelinedWrite(Gate):

@@ -11,11 +11,10 @@ from typing import Final, Generic, Self, TypeVar, cast
 from weakref import WeakSet
 
 from synod.base import SynodError
+from synod.framework.service.hosting import on_loop
 from synod.framework.shards import Run, run_if_any
 from synod.framework.state.changes import FeedSubscription, Subscription
 from synod.framework.state.models import as_model
-
-from .hosting import on_loop
 
 T = TypeVar("T")
 

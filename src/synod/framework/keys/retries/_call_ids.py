@@ -25,13 +25,12 @@ from typing import Final, NamedTuple
 from synod.framework.service.asgi import Message, Problem, Receive, Send
 from synod.framework.service.kinds import Handler, Write
 from synod.framework.service.peers import FUNCTIONS_PREFIX, Headers
+from synod.framework.service.retries import Lifetime, fingerprint_of
 from synod.framework.shards import GENERATED_KEY_PREFIX, Run, run_if_any
 
-from ._lifetime import Lifetime
 from ._read_results import READ_BYTES_MAX, READS, ReadResult, UnstoredReads
 from ._refusal import UNDONE, refusal_in
 from ._separate_commits import KEYS
-from ._stored_response import fingerprint_of
 
 _log = logging.getLogger("synod.state")
 

@@ -21,11 +21,10 @@ from typing import Final, NamedTuple
 
 from synod.base import NotApplied, OutcomeUnknown
 from synod.formats.state import StoredCall
+from synod.framework.service.retries import RESULT_BYTES_MAX, Fingerprint, record_of
 from synod.framework.shards import Run
 from synod.framework.state import RequestId, unsaved
 from synod.framework.state.commit import Entry, EntryLoader
-
-from ._stored_response import RESULT_BYTES_MAX, Fingerprint, record_of
 
 READS: Final = b"call-reads"
 

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any, Final
 from synod.base import NotApplied
 from synod.formats.state import StoredCall
 from synod.framework._pickled_names import released_in
+from synod.framework.keys.state import KeyState
 from synod.framework.service.routes import Keyed
 from synod.framework.shards import RUN_S, Run, run_if_any
 from synod.framework.state.commit import Loan
-from synod.framework.state.keyed import KeyState
 
 if TYPE_CHECKING:
-    from ._transaction import KeyedAttempt
+    from ._attempt import KeyedAttempt
 
 CURRENT: Final[ContextVar[KeyedAttempt | Savepoint | None]] = ContextVar("synod_savepoint", default=None)
 

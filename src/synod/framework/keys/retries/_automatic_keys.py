@@ -19,10 +19,8 @@ from typing import Final
 
 from synod.framework.service.asgi import Message, Scope, Send
 from synod.framework.service.kinds import Write
+from synod.framework.service.retries import RECORD_BYTES_MAX, request_id
 from synod.framework.shards import AUTOMATIC_KEY_PREFIX, RunIds, is_creation_key
-
-from ._lifetime import request_id
-from ._stored_response import RECORD_BYTES_MAX
 
 _log = logging.getLogger("synod.state")
 

@@ -9,6 +9,9 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any, Final, TypeVar
 
 from synod.base import UserError
+from synod.framework.service import ServiceKeys
+from synod.framework.service.hosting import on_loop
+from synod.framework.service.instance import LocalInstance, ServiceAccess
 from synod.framework.shards import current_gate, run_if_any
 from synod.framework.state.changes import Feed, FeedSubscription, Subscription
 from synod.framework.state.commit import Store
@@ -16,13 +19,10 @@ from synod.framework.state.location import StateOptions, StateReader
 from synod.framework.state.models import as_model
 from synod.framework.state.queries import ViewSpec
 
-from ._service_keys import ServiceKeys
 from ._state_changes import StateChanges, checked_etags
 from ._state_watch import StateWatch
 from ._unsaved_changes import UnsavedChangeWarning
 from ._view import View
-from .hosting import on_loop
-from .instance import LocalInstance, ServiceAccess
 from .transactions import current_savepoint, note_state_read
 
 R = TypeVar("R")

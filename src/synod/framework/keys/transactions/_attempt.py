@@ -23,18 +23,18 @@ from typing import Any, Final, NoReturn, Protocol
 
 from synod.base import NotApplied, UserError, measure
 from synod.formats.state import StoredCall
+from synod.framework.keys.state import KeyState, Stage
 from synod.framework.service.asgi import Send
 from synod.framework.service.routes import Keyed
+from synod.framework.service.transactions import Reason, Restart
 from synod.framework.shards import Run, is_creation_key
 from synod.framework.state import Conflict, unsaved
 from synod.framework.state.commit import CALL_BYTES_MAX, CALLS_MAX, Borrowed, CallSender, Loan, StoredEntry
-from synod.framework.state.keyed import KeyState, Stage
 from synod.framework.tables import Contention, RequestTransaction, Transaction, forced_restarts
 
 from ._borrowing import Borrower
 from ._copies import Copy
 from ._held_keys import HeldKeys, MustNotWait
-from ._restart import Reason, Restart
 from ._savepoint import CURRENT, Savepoint, current_savepoint
 
 KEYS_MAX: Final = 32
