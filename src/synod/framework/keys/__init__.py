@@ -1,18 +1,31 @@
-"""x"""
+"""The older modes of a service, in which a write holds a key: `synod.state()`, keyed functions, `atomic=True`, pipelining, views.
+
+They get fixes, and no features. This package imports `framework.service`, which loads it in one function (`load_keys`): when a
+service uses one of these modes, or when another instance asks for a loan. Each folder imports only folders that are listed below it.
+
+    `saving`         the `Saver` for keys
+    `transactions`   the `Attempt` for keys, and the keys that it borrows
+    `retries`        the ids and the stored results of calls, and automatic idempotency keys
+    `state`          `synod.state()`, and writes that share a commit
+
+`_instance` plugs these into an instance. The other modules at the top are the public API.
+"""
 
 from __future__ import annotations
 
 from ._functions import FunctionDecorator, KeyedFunction, new_call
+from ._instance import KeyedInstance
 from ._key_reads import KeyReads
 from ._state_changes import StateChanges
-from ._state_watch import RequestWatches, StateWatch
-from ._view import View
+from ._state_watch import StateWatch
+from ._view import Page, View
 
 __all__ = [
     "FunctionDecorator",
     "KeyReads",
     "KeyedFunction",
-    "RequestWatches",
+    "KeyedInstance",
+    "Page",
     "StateChanges",
     "StateWatch",
     "View",

@@ -9,9 +9,10 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any, Final, TypeVar
 
 from synod.base import UserError
-from synod.framework.service import ServiceKeys
+from synod.framework.service._internal import ServiceKeys
 from synod.framework.service.hosting import on_loop
 from synod.framework.service.instance import LocalInstance, ServiceAccess
+from synod.framework.service.transactions import CURRENT_ATTEMPT
 from synod.framework.shards import current_gate, run_if_any
 from synod.framework.state.changes import Feed, FeedSubscription, Subscription
 from synod.framework.state.commit import Store
@@ -23,7 +24,7 @@ from ._state_changes import StateChanges, checked_etags
 from ._state_watch import StateWatch
 from ._unsaved_changes import UnsavedChangeWarning
 from ._view import View
-from .transactions import current_savepoint, note_state_read
+from .transactions import current_savepoint
 
 R = TypeVar("R")
 
@@ -181,7 +182,8 @@ class KeyReads:
     async def _with_state(self) -> LocalInstance:
         if self._options() is None:
             raise UserError(f"the service {self.name} has no state. Pass state=True to synod.Service.")
-        note_state_read()
+        if (attempt := CURRENT_ATTEMPT.get()) is not None:  # its response may depend on the state of this service
+            attempt.note_read()
         instance = await self._access.for_reading()
         instance.check_process()
         return instance

@@ -8,11 +8,9 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Self
 
 from synod.base import UserError
-from synod.framework.service.hosting import on_loop
+from synod.framework.service.hosting import on_loop, release_with_request
 from synod.framework.state import StateChange
 from synod.framework.state.changes import FeedSubscription
-
-from ._state_watch import release_with_request
 
 
 class StateChanges:

@@ -11,18 +11,18 @@ from typing import Any
 
 from synod.base import OutcomeUnknown, UserError
 from synod.formats.state import StoredCall
-from synod.framework.keys import RequestWatches
 from synod.framework.shards import KeyBusy
 from synod.framework.state.commit import Delivery
 from synod.framework.tables import Catalog
 
 from ._service_keys import ServiceKeys
 from .asgi import Message, Problem, Receive, Scope, Send, Upload
+from .hosting import RequestWatches
 from .instance import InstanceLifecycle, LocalInstance, ServiceAccess
 from .kinds import SENT_PREFIX, Write, received
 from .peers import FUNCTIONS_PREFIX, Broken, own_chain, require_write_access
 from .routes import Keyed
-from .steps import FAILURES, keyed_write, peer_loan, respond_to_failure, stored_call_write
+from .steps import FAILURES, keyed_write, respond_to_failure, stored_call_write
 from .tasks import CallResult
 
 _serving: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
@@ -70,7 +70,7 @@ class Calls:
             write = received(scope, receive)
             if write.kind == "loan":
                 with contextlib.closing(write.upload):
-                    await peer_loan(instance, write, receive, send)
+                    await instance.keys.lend(write, receive, send)
                 return
         except FAILURES as error:
             if not await respond_to_failure(error, scope, send):

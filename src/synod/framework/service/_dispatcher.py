@@ -12,7 +12,7 @@ None of this needs a round trip to the cell, which only tracks ownership (`synod
 
 This is a class of its own because `Service.__getattr__` slows every access to an attribute of the service.
 
-Start with `Dispatcher.external`, then `Dispatcher.serve`, which makes a `Write` and hands it to `writes.keyed_write`.
+Start with `Dispatcher.external`, then `Dispatcher.serve`, which makes a `Write` and hands it to `steps.keyed_write`.
 """
 
 from __future__ import annotations
@@ -22,21 +22,27 @@ from collections.abc import Awaitable
 from functools import partial
 from urllib.parse import unquote
 
-from synod.framework.keys import RequestWatches
-from synod.framework.keys.retries import UNKEYED_CHANGES
-from synod.framework.keys.state import without_state
-
 from ._calls import Calls
 from ._service_keys import KEYLESS_WRITE, ServiceKeys
 from .adapters import APP_IN_SCOPE, adapt
 from .asgi import App, Effects, Problem, Receive, Scope, Send, Upload, without_applied_header, writes_by_method
-from .hosting import DEADLINE_IN_SCOPE, READY_PATH, MiddlewareDeadline, ResponseFinalizer, SiteCalls, supervisor
+from .hosting import (
+    DEADLINE_IN_SCOPE,
+    READY_PATH,
+    MiddlewareDeadline,
+    RequestWatches,
+    ResponseFinalizer,
+    SiteCalls,
+    supervisor,
+)
 from .instance import InstanceLifecycle, Meter, Traffic, respond_to_health_check
 from .kinds import Write, is_request, received
 from .peers import ORIGINAL_PATH
+from .retries import UNKEYED_CHANGES
 from .routes import ADMISSION_IN_SCOPE, Creates, Keyed, KeyTable, RouteNames, RouteRule, ViewGuard
 from .saving import read_tables
 from .steps import FAILURES, UnprotectedWrites, keyed_write, respond_to_failure, run_without_key, with_connection_close
+from .transactions import without_saves
 
 
 class Dispatcher:
@@ -202,8 +208,8 @@ class Dispatcher:
             self._traffic.ended += 1
             if before is not None:
                 UNKEYED_CHANGES.reset(before)
-            if changes and (instance := self._lifecycle.instance) and instance.stateful:
-                instance.stateful.separate_commits.check(scope["method"], scope["path"], changes)
+            if changes and (instance := self._lifecycle.instance) and instance.storage:
+                instance.keys.saver.check_separate_commits(scope["method"], scope["path"], changes)
 
     async def _read_with_state(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Run a request that holds no key. A read of a resource gets the state of the resource's key."""
@@ -215,9 +221,8 @@ class Dispatcher:
         if instance is not None and instance.tables is not None:
             app = partial(read_tables, instance.tables.engine, app)
         if key is None:
-            with without_state():
+            with without_saves():
                 await app(scope, receive, send)
             return
         assert instance is not None
-        assert instance.stateful is not None
-        await instance.stateful.read(key, self._app, partial(app, scope, receive), send)
+        await instance.keys.saver.read(key, self._app, partial(app, scope, receive), send)

@@ -1,8 +1,9 @@
-"""What the commands and the runner use of a service. `synod.service` publishes every name of the package itself."""
+"""What the commands, the runner and the older modes use of a service. `synod.service` publishes every name of the package itself."""
 
 from __future__ import annotations
 
 from ._service import all_services, http_entry, models_of, spellings_of, stop_jobs, tables_of
+from ._service_keys import ServiceKeys
 from .hosting import PORT_SERVED, READY_PATH, served_directly
 from .instance import CHANGE_ADVICE, RENAME_ADVICE, Model, recorded_spellings
 
@@ -12,6 +13,7 @@ __all__ = [
     "READY_PATH",
     "RENAME_ADVICE",
     "Model",
+    "ServiceKeys",
     "all_services",
     "http_entry",
     "models_of",

@@ -10,9 +10,9 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from functools import partial
+from functools import cached_property, partial
 from types import TracebackType
-from typing import Any, Final, ParamSpec, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, Self, TypeVar, overload
 from weakref import WeakValueDictionary
 from wsgiref.types import WSGIApplication
 
@@ -21,17 +21,6 @@ from synod.client import Cell, arguments
 from synod.client._internal import is_at_edge
 from synod.framework._job_context import LIFESPAN_JOBS, StopJobs
 from synod.framework._must_await import must_await
-from synod.framework.keys import (
-    FunctionDecorator,
-    KeyedFunction,
-    KeyReads,
-    RequestWatches,
-    StateChanges,
-    StateWatch,
-    View,
-    new_call,
-)
-from synod.framework.keys.state import without_state
 from synod.framework.shards import RUN_S, WAIT_S, Busy, run_if_any
 from synod.framework.state.location import StateOptions, options_of
 from synod.framework.state.queries import ViewSpec
@@ -39,6 +28,7 @@ from synod.framework.tables import Fields, Schema, Table
 
 from ._calls import Calls, deliver
 from ._dispatcher import Dispatcher
+from ._load_keys import load_keys
 from ._service_keys import RouteKey, ServiceKeys
 from ._service_tables import ServiceTables
 from ._table_functions import Task, TransactionFunction
@@ -46,6 +36,7 @@ from .adapters import adapt
 from .asgi import OWN_KEYS, SAFE_METHODS, App, Receive, Scope, Send, checked_limit, layer_with, layers, no_application
 from .hosting import (
     Lifespan,
+    RequestWatches,
     StartupGate,
     as_asgi,
     escape_logged_errors,
@@ -66,9 +57,12 @@ from .instance import (
 from .peers import chain_of
 from .registry import app_version, service_path
 from .routes import Keyed, Mark, Spelling, stored_shape
-from .steps import UnprotectedWrites, local_loan, run_without_key
+from .steps import UnprotectedWrites, run_without_key
 from .tasks import CallLimits, run_calls
-from .transactions import adapt_thread_pools
+from .transactions import adapt_thread_pools, without_saves
+
+if TYPE_CHECKING:
+    from synod.framework.keys import FunctionDecorator, KeyedFunction, KeyReads, StateChanges, StateWatch, View
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -247,7 +241,6 @@ class Service:
         self._lifecycle = InstanceLifecycle(name, self._make_instance, drain_s=DRAIN_S)
         self._websocket_start = WebSocketStart(self._lifecycle, has_state=self._state_options is not None)
         self._access = ServiceAccess(name, self._app, self._lifecycle, self._make_provisional)
-        self._reads = KeyReads(name, self._keys, self._access, lambda: self._state_options)
         max_body_bytes = checked_limit(max_body_bytes)
         self._calls = Calls(name, self._keys, self._lifecycle, self._access, max_body_bytes)
         self._dispatcher = Dispatcher(
@@ -333,7 +326,7 @@ class Service:
                     f"cannot add {function.__name__}: the service {self.name} has already started. Decorate all "
                     "functions before the service starts."
                 )
-            made: KeyedFunction[P, Any] = KeyedFunction(self._calls, function, keyed, name, limits)
+            made: KeyedFunction[P, Any] = load_keys().KeyedFunction(self._calls, function, keyed, name, limits)
             self._keys.functions.add(made.stored)
             self._revise_keys()
             return made
@@ -536,6 +529,10 @@ class Service:
         return rows, warnings
 
     # -- state ----------------------------------------------------------------------------------------
+
+    @cached_property
+    def _reads(self) -> KeyReads:
+        return load_keys().KeyReads(self.name, self._keys, self._access, lambda: self._state_options)
 
     @overload
     async def state_of(self, key: str, *, hold: bool = True) -> dict[str, Any]: ...
@@ -753,14 +750,16 @@ class Service:
                 chain has more than 1,000 calls.
         """
         seconds = arguments.seconds_or_none(within_s, "within_s") or 0.0
-        loop, _ = await self._reads.store()
+        if self._state_options is None:
+            raise UserError(f"the service {self.name} has no state. Pass state=True to synod.Service.")
+        (await self._access.for_reading()).check_process()
         instance = self._instance
-        if instance is None or instance.stateful is None or run_if_any() is not None:
+        if instance is None or instance.storage is None or instance.loop is None or run_if_any() is not None:
             raise UserError(
                 "run_calls is for a test that runs the service in its own process. Nothing was run. Call it inside "
                 "`with TestClient(app)` or `async with app`, and outside of any write."
             )
-        return await on_loop(instance.loop or loop, run_calls(instance.stateful.outbox, seconds))
+        return await on_loop(instance.loop, run_calls(instance.storage.outbox, seconds))
 
     # -- the wrapped application ----------------------------------------------------------------------
 
@@ -1013,7 +1012,8 @@ class Service:
             state=self._state_options,
             key_table=table,
             deliver=delivering,
-            borrow=local_loan,
+            keys=lambda instance: load_keys().KeyedInstance(instance),
+            has_own_keys=self._keys.has_own_keys,
             catalog=self._calls.catalog,
         )
 
@@ -1032,14 +1032,16 @@ class Service:
                 watches = RequestWatches()
                 try:
                     outside = contextlib.nullcontext() if self._tables is None else self._tables.catalog.entered(None)
-                    with without_state(), outside:
+                    with without_saves(), outside:
                         await run_without_key(self._app, scope, receive, send)
                 finally:
                     watches.end()
 
     async def request(self, scope: Scope, body: bytes, send: Send) -> None:
         """Serve a call of a keyed function from this process, on any event loop. It is given as an HTTP request."""
-        await self._calls.call(partial(new_call, scope["path"], [*scope["headers"]], body, chain_of(scope)), send)
+        await self._calls.call(
+            partial(load_keys().new_call, scope["path"], [*scope["headers"]], body, chain_of(scope)), send
+        )
 
 
 def all_services() -> list[Service]:

@@ -3,4 +3,5 @@
 import importlib
 import sys
 
+importlib.import_module("synod.framework.keys")
 sys.modules[f"{__name__}.transactions"] = importlib.import_module("synod.framework.service.transactions")

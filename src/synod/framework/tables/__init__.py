@@ -33,6 +33,7 @@ from ._engine import CommitContext, Engine
 from ._entry import RequestTransaction, RequestTransactions
 from ._functions import forced_restarts, run_transaction, run_transaction_blocking
 from ._lifetime_changes import report_lifetimes
+from ._phase import Phase
 from ._read_session import ReadSession
 from ._schema import Fields, Schema
 from ._sent_records import watching_sent_call
@@ -50,6 +51,7 @@ __all__ = [
     "Engine",
     "Fields",
     "Nesting",
+    "Phase",
     "ReadSession",
     "RecordPage",
     "RequestTransaction",

@@ -16,6 +16,7 @@ from ._arguments import Arguments
 from ._catalog import Catalog
 from ._contention import Contention
 from ._engine import Engine
+from ._phase import Phase
 from ._read_session import ReadSession
 from ._transaction import ENDINGS, Mark, Nesting, Transaction
 
@@ -131,7 +132,7 @@ class _Joined:
 
     def close(self) -> None:
         mark, self._mark, transaction = self._mark, None, self._transaction
-        if mark is not None and transaction.is_open:
+        if mark is not None and transaction.phase is Phase.OPEN:
             cause = (
                 f"{self._name} raised an exception, and its changes cannot be told from the others of its transaction"
             )
@@ -160,7 +161,7 @@ async def run_transaction(
     """Run an `async def` function, as often as needed. `arguments` are those that it gets in each attempt."""
     caller = catalog.current.get()
     attempts: _Joined | _Outermost
-    if isinstance(caller, Nesting) and caller.transaction.is_open:
+    if isinstance(caller, Nesting) and caller.transaction.phase is Phase.OPEN:
         attempts = _Joined(caller, name)
     else:
         attempts = _Outermost(engine or await catalog.engine(), caller, Arguments(name, arguments, catalog.schemas))
@@ -188,7 +189,7 @@ def run_transaction_blocking(
     caller = catalog.current.get()
     with contextlib.ExitStack() as stack:
         attempts: _Joined | _Outermost
-        if isinstance(caller, Nesting) and caller.transaction.is_open:
+        if isinstance(caller, Nesting) and caller.transaction.phase is Phase.OPEN:
             attempts = _Joined(caller, name)
         else:
             engine = stack.enter_context(catalog.engine_in_thread())

@@ -1,11 +1,4 @@
-"""One attempt of a transaction: its records, its queries and its calls. Start with `Transaction.commit`.
-
-    phase    begins when                            code that runs now
-    -------  -------------------------------------  ----------------------------------------------------------------
-    open     the attempt starts                     joins
-    sealed   the response begins, or it is dropped  is outside. A transaction function first waits for the outcome
-    closed   it has committed, or is rolled back    is outside. After a rollback, a transaction function fails, so that
-                                                    a leftover task applies no half
+"""One attempt of a transaction: its records, its queries and its calls. Start with `Transaction.commit`, and see `_phase`.
 
 A `save` in an open attempt ends one transaction and begins another, which checks only what it reads again or changes. Coroutines
 must run on the engine's event loop.
@@ -32,6 +25,7 @@ from synod.framework.state.models import EMPTY, WorkingCopy, decode
 from synod.framework.state.queries import Selection
 
 from ._contention import Contention
+from ._phase import Phase
 from ._read_session import RECORDS_PER_TURN, ReadSession
 from ._record import Record, RecordMark
 from ._schema import Schema
@@ -116,8 +110,7 @@ class Transaction:
         other_changes: returns something that differs after a change through `synod.state()` or a keyed function.
     """
 
-    is_open = True
-    is_committed: bool | None = None
+    phase = Phase.OPEN
     refusal: NotApplied | None = None
     failure: NotApplied | None = None
     own: tuple[Versioned, WorkingCopy] | None = None
@@ -148,7 +141,7 @@ class Transaction:
 
     def check_open(self) -> None:
         """Raise an error if a task has outlived the attempt."""
-        if not self.is_open:
+        if self.phase is not Phase.OPEN:
             raise unsaved(UserError, "the transaction has ended", "Await every task before the handler returns.")
 
     async def _record(self, schema: Schema, key: str) -> Record:
@@ -177,7 +170,7 @@ class Transaction:
             self._check_at, searches = 2 * self._repeats, self._searches
             reads = self._checked_reads() | ({} if self.own is None else {self.own[1].key: self.own[0]})
             collision = await self._committer.find_change(reads, [*searches])
-            if self.is_open and searches is self._searches:  # otherwise its own commit may be that change
+            if self.phase is Phase.OPEN and searches is self._searches:  # otherwise its own commit may be that change
                 self._collision = self._collision or collision
         if self._collision is not None:
             raise Restart
@@ -264,7 +257,7 @@ class Transaction:
                 f"{len(call.value):,}. The call was not sent. Pass IDs instead of large values."
             )
         self.calls.append(call)  # before the check, which a commit on the event loop may overtake
-        if not self.is_open:
+        if self.phase is not Phase.OPEN:
             self.calls.remove(call)
             self.check_open()
 
@@ -417,7 +410,7 @@ class Transaction:
     @property
     def is_used(self) -> bool:
         """Whether a commit has anything to check or to send."""
-        if self.is_committed is not None:
+        if self.phase.has_ended:
             return False
         return bool(self._searches or self.calls or self.failure or self._records or self._forgotten())
 
@@ -440,11 +433,16 @@ class Transaction:
     async def seal(self) -> None:
         """Wait for the functions that have joined, and admit nothing else."""
         async with self.root.lock:
-            self.is_open = False
+            self._admit_nothing()
+
+    def _admit_nothing(self) -> None:
+        if self.phase is Phase.OPEN:
+            self.phase = Phase.SEALED
 
     def discard(self) -> None:
         """Forget all changes. A commit then only checks what was read."""
-        self.is_open, self._is_discarded, self.calls, self.failure = False, True, [], None
+        self._admit_nothing()
+        self._is_discarded, self.calls, self.failure = True, [], None
         self.expected = []
 
     @staticmethod
@@ -553,9 +551,9 @@ class Transaction:
 
     def close(self, *, is_committed: bool = False, outer: ReadSession | None = None) -> None:
         """End the attempt, unless it has ended. `outer` is the read request that gets the records."""
-        if self.is_committed is not None:
+        if self.phase.has_ended:
             return
-        self.is_open, self.is_committed = False, is_committed
+        self.phase = Phase.COMMITTED if is_committed else Phase.ROLLED_BACK
         self.context.attempts -= 1
         if is_committed:
             for record in self._records.values():
@@ -568,9 +566,9 @@ class Transaction:
 
     async def committed(self) -> None:
         """Wait for the outcome of a sealed attempt, and raise an error unless it has committed."""
-        if self.is_committed is None:
+        if not self.phase.has_ended:
             self._ended = self._ended or asyncio.Event()
             await self._ended.wait()
-        if not self.is_committed:
+        if self.phase is not Phase.COMMITTED:
             cause = "the request or function that has started this task was rejected, has failed or runs again"
             raise unsaved(NotApplied, cause, "To keep a change, await synod.current_run().save() before the response.")

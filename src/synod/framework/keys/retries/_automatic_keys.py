@@ -17,10 +17,10 @@ import secrets
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from synod.framework.service.asgi import Message, Scope, Send
+from synod.framework.service.asgi import Message, Send
 from synod.framework.service.kinds import Write
 from synod.framework.service.retries import RECORD_BYTES_MAX, request_id
-from synod.framework.shards import AUTOMATIC_KEY_PREFIX, RunIds, is_creation_key
+from synod.framework.shards import AUTOMATIC_KEY_PREFIX, RunIds
 
 _log = logging.getLogger("synod.state")
 
@@ -48,6 +48,8 @@ class AutomaticKeys:
 
     def take(self, write: Write, send: Send, instances: int) -> AutomaticKey | None:
         """Give a write a key, unless there is no space for its record. Always `settle` the result."""
+        if write.keyed.busy not in ("wait", "refuse"):  # with "replace", a retry would cancel a newer request
+            return None
         now = self._now()
         while self._seconds and self._seconds[0] <= now:
             self._used_bytes -= self._expiring.pop(heapq.heappop(self._seconds))
@@ -101,17 +103,3 @@ class AutomaticKey:
             size = self.record_bytes + len(message.get("body", b""))
         self.record_bytes = min(size, RECORD_BYTES_MAX)
         return self._send(message)
-
-
-def is_repeatable(write: Write) -> bool:
-    """Return whether a transaction may get an automatic key.
-
-    A creation may not, and neither may a write without a key: its sender has drawn its key at random, whereas its receiver would
-    derive one from the header, so the retry would not find the record. With `busy="replace"`, a retry would cancel a newer request.
-    """
-    return write.keyed.busy in ("wait", "refuse") and not is_creation_key(write.key)
-
-
-def hide_automatic_key(scope: Scope) -> None:
-    """Remove the header, so that a request looks the same to the application whether it was forwarded or not."""
-    scope["headers"] = [pair for pair in scope["headers"] if pair[0] != b"idempotency-key"]

@@ -18,15 +18,15 @@ import logging
 import sys
 import threading
 from collections.abc import Mapping
-from contextvars import ContextVar
 from functools import cache
 from typing import Final, NamedTuple
 
-from synod.framework.service.asgi import Message, Problem, Receive, Send
-from synod.framework.service.kinds import Handler, Write
+from synod.base import OutcomeUnknown
+from synod.framework.service.asgi import Problem
+from synod.framework.service.kinds import Write
 from synod.framework.service.peers import FUNCTIONS_PREFIX, Headers
-from synod.framework.service.retries import Lifetime, fingerprint_of
-from synod.framework.shards import GENERATED_KEY_PREFIX, Run, run_if_any
+from synod.framework.service.retries import CURRENT_CALLS, Lifetime, RequestCalls, fingerprint_of
+from synod.framework.shards import GENERATED_KEY_PREFIX, run_if_any
 
 from ._read_results import READ_BYTES_MAX, READS, ReadResult, UnstoredReads
 from ._refusal import UNDONE, refusal_in
@@ -39,8 +39,6 @@ CHANGED: Final = (b"call-changed", b"true")
 
 LATER: Final = b"call-later"
 """Accompanies a stored result: the idempotency keys of the calls with which the request went on to change the same key."""
-
-CURRENT_CALLS: Final[ContextVar[CallIds | None]] = ContextVar("synod_calls", default=None)
 
 _FINGERPRINT: Final = b"call-fingerprint"
 _mutex: Final = threading.Lock()  # a request's threads may call too
@@ -66,9 +64,6 @@ class CallOrder(NamedTuple):
     def header(self) -> tuple[bytes, bytes]:
         """Return the header that carries this order."""
         return b"call-order", b"%d%s" % (self.number, b"!" * self.is_cleanup)
-
-
-_NO_ORDER: Final = CallOrder(0, is_cleanup=False)
 
 
 class CallId(NamedTuple):
@@ -113,30 +108,26 @@ class CallId(NamedTuple):
 
 
 class CallIds:
-    """Numbers the calls of one attempt of a request that has an idempotency key.
+    """Numbers the calls of one attempt of a request that has an idempotency key. These are its `NumberedCalls`.
 
     Attributes:
         own: the id of the request, if it is itself a call.
-        own_order: its order in that case.
         carried: the results that the call must store before its change.
-        run: the request's hold on its key, if it has a key.
         has_changed: whether a call has reported a change.
-        is_over: whether the request has ended. A task that outlives the request makes ordinary calls.
     """
 
-    def __init__(self, idempotency_key: str, write: Write, run: Run | None, own: CallId | None = None) -> None:
-        self.own = own
-        self.own_order = CallOrder.of(dict(write.headers)) if own else _NO_ORDER
-        self.run = run
+    def __init__(self, request: RequestCalls) -> None:
+        write, run = request.write, request.run
+        own = self.own = None if write.kind == "request" else CallId.of(write)
+        if own and run:
+            run.note_is_call()
         self.has_changed = False
-        self.is_over = False
-        self._idempotency_key = idempotency_key
+        self._request = request
+        self._idempotency_key = request.idempotency_key
         self._write = write
-        self._body_hash = ""
         self._counts: dict[object, int] = {}
         self._failed: dict[object, list[CallId]] = {}
         self._order_max = 0
-        self._has_responded = False
         self._expected: set[str] = set()
         self._made: set[str] = set()
         self._refusal: Problem | None = None
@@ -153,8 +144,8 @@ class CallIds:
             if failed := self._failed.get((function, path, arguments)):
                 return failed.pop(0)
             position, repeats = self._count(function, path), self._count(function, path, arguments)
-        write, run = self._write, self.run
-        sender = self.own.sender if self.own else fingerprint_of(self._body_hash, write.headers)
+        write, run = self._write, self._request.run
+        sender = self.own.sender if self.own else fingerprint_of(self._request.body_hash, write.headers)
         if run is None:  # no stored response keeps other users out, so equal arguments must not be enough
             request, arguments = _hash(write.method, write.path, write.query), arguments + sender
         else:
@@ -171,7 +162,7 @@ class CallIds:
 
     def _order(self) -> CallOrder:
         """Return the order of a call that the current task makes now."""
-        return CallOrder(0 if self._has_responded else self._order_max + 1, sys.exception() is not None)
+        return CallOrder(0 if self._request.has_responded else self._order_max + 1, sys.exception() is not None)
 
     def headers_for(self, service: str, call: CallId) -> list[tuple[bytes, bytes]]:
         """Return the headers of a call that the current task makes now."""
@@ -203,74 +194,27 @@ class CallIds:
             self._made.add(call.key_at(call.position))
             self._expected.update(headers.get(LATER, b"").decode().split())
 
-    def may_succeed(self) -> bool:
-        """Return False, and log why, if this attempt has used a stored result and skipped a later change of its key."""
+    def obstacle(self) -> OutcomeUnknown | None:
+        """Return an error, and log it, if this attempt has used a stored result and skipped a later change of its key."""
         if self._expected <= self._made:
-            return True
+            return None
         _log.error("%s %s: %s", self._write.method, self._write.path, UNDONE)
         self._refusal = Problem(409, UNDONE, applied=True)
-        return False
+        return OutcomeUnknown(UNDONE)
+
+    def refusal_for(self, status: int) -> Problem | None:
+        """Return what replaces a response. The success of a request with state is also checked earlier, before it saves."""
+        if status >= 400:
+            return self._refusal if status == 500 else None
+        return self._refusal if self.obstacle() is not None else None
+
+    def result_headers(self) -> list[tuple[bytes, bytes]]:
+        """Return what marks a stored result as a change, with the order of its call."""
+        return [CHANGED, CallOrder.of(dict(self._write.headers)).header()]
 
     def _count(self, *what: object) -> int:
         self._counts[what] = self._counts.get(what, -1) + 1
         return self._counts[what]
-
-    async def serve(self, handler: Handler, send: Send) -> None:
-        """Run a handler, whose calls then get their ids from this object.
-
-        Raises:
-            Problem: the request is a retry that cannot succeed.
-        """
-        refusal: Problem | None = None
-        is_begun = False
-
-        async def send_unless_refused(message: Message) -> None:
-            nonlocal refusal, is_begun
-            if message["type"] == "http.response.start" and not is_begun:
-                is_begun, refusal = True, self._refusal_for(message.get("status", 0))
-            if refusal is None:
-                await send(message)
-            elif message.get("more_body"):  # the stream may have no end
-                raise refusal
-
-        before = CURRENT_CALLS.set(self)
-        try:
-            await handler(send_unless_refused)
-        except Exception as error:
-            refusal = refusal if is_begun else self._refusal_for(500)
-            if refusal is None:
-                raise
-            if not isinstance(error, Problem):
-                what = self._write.method, self._write.path, refusal.status
-                _log.warning("%s %s: a retry gets %d", *what, exc_info=True)
-        finally:
-            self.is_over = True
-            CURRENT_CALLS.reset(before)
-        if refusal is not None:
-            raise refusal
-
-    def _refusal_for(self, status: int) -> Problem | None:
-        """Return what replaces a response. The success of a request with state is also checked earlier, before it saves."""
-        if status >= 400:
-            return self._refusal if status == 500 else None
-        self._has_responded = True
-        return self._refusal if self._expected and not self.may_succeed() else None
-
-    def hashing(self, receive: Receive) -> Receive:
-        """Hash the body of a request without a key as the application reads it, since that body is not buffered."""
-        if dict(self._write.headers).get(b"content-type", b"").lower().startswith(b"multipart/"):
-            return receive  # each attempt has another boundary
-        digest = hashlib.sha256()
-        self._body_hash = digest.hexdigest()
-
-        async def receive_and_hash() -> Message:
-            message = await receive()
-            digest.update(message.get("body", b""))
-            if not message.get("more_body"):
-                self._body_hash = digest.hexdigest()
-            return message
-
-        return receive_and_hash
 
 
 def current_calls() -> CallIds | None:
@@ -278,7 +222,12 @@ def current_calls() -> CallIds | None:
     calls, run = CURRENT_CALLS.get(), run_if_any()
     if run is not None:
         run = run.root or run  # a function that has joined a transaction calls as a part of its request
-    return None if calls is None or calls.is_over or calls.run is not run else calls
+    if calls is None or calls.is_over or calls.run is not run:
+        return None
+    with _mutex:
+        if not isinstance(ids := calls.ids, CallIds):
+            ids = calls.ids = CallIds(calls)
+    return ids
 
 
 @cache

@@ -1,6 +1,6 @@
 """The 4xx responses to a retry that can never succeed. Clients would retry a 5xx with the same `Idempotency-Key`.
 
-A refused call raises `OutcomeUnknown` in the handler, and every framework turns that into a 500, which `CallIds.serve`
+A refused call raises `OutcomeUnknown` in the handler, and every framework turns that into a 500, which `RequestCalls.serve`
 replaces. A handler that catches the error and chooses another status keeps its response.
 """
 

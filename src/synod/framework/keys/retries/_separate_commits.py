@@ -9,19 +9,16 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Mapping
-from contextvars import ContextVar
 from typing import Final
 
 from synod.framework.keys.state import KeyState
 from synod.framework.service.asgi import Message, Send
+from synod.framework.service.retries import UNKEYED_CHANGES
 from synod.framework.shards import Run, run_if_any
 
 _log = logging.getLogger("synod.state")
 
 KEYS: Final = b"call-keys"
-
-UNKEYED_CHANGES: Final[ContextVar[dict[str, set[str]] | None]] = ContextVar("synod_changes", default=None)
-"""The counterpart of `Run.changed_keys` for a request without a key."""
 
 
 def changed_keys(run: Run, state: KeyState) -> set[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from ._pipelined_write import PipelinedWrite
-from ._saver import StatefulApp
+from ._saver import KeyedSaver
 
-__all__ = ["PipelinedWrite", "StatefulApp"]
+__all__ = ["KeyedSaver"]

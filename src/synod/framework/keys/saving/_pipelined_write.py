@@ -15,17 +15,18 @@ import contextlib
 from collections.abc import Awaitable, Callable
 
 from synod.base import OutcomeUnknown, SynodError
-from synod.framework.keys.state import KeyState, Stage
+from synod.framework.keys.state import Stage
+from synod.framework.service.transactions import Saves
 from synod.framework.shards import Gate
 
 
 class PipelinedWrite(Gate):
-    """A write that may have seen unsaved state. A failure to confirm that state is recorded in `KeyState.failure`."""
+    """A write that may have seen unsaved state. A failure to confirm that state is recorded in `Saves.failure`."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, stage: Stage, state: KeyState) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, stage: Stage, saves: Saves) -> None:
         self.loop = loop
         self._stage = stage
-        self._state = state
+        self._saves = saves
         self._may_defer = True
         self._respond: Callable[[], Awaitable[None]] | None = None
         self._soon: asyncio.Handle | None = None
@@ -65,7 +66,7 @@ class PipelinedWrite(Gate):
         try:
             await self._stage.confirm()
         except SynodError as error:
-            self._state.failure, self._state.is_saved = error, False
+            self._saves.failure, self._saves.is_saved = error, False
         else:
             await respond()
 
@@ -81,8 +82,8 @@ class PipelinedWrite(Gate):
         try:
             await self._stage.confirm()
         except SynodError as error:
-            if not isinstance(self._state.failure, OutcomeUnknown):
-                self._state.failure = error
+            if not isinstance(self._saves.failure, OutcomeUnknown):
+                self._saves.failure = error
             raise
 
     async def finish(self) -> None:

@@ -2,86 +2,41 @@
 
 from __future__ import annotations
 
-import asyncio
-import threading
-from contextvars import ContextVar
-from typing import Any, Final, TypeVar, overload
+from typing import Any, TypeVar, overload
 
-from synod.base import OutcomeUnknown, SynodError, UserError
-from synod.formats.state import StoredCall
-from synod.framework.shards import Run, is_creation_key, run_if_any
+from synod.base import UserError
+from synod.framework.service.transactions import CURRENT_SAVES
+from synod.framework.shards import is_creation_key, run_if_any
 from synod.framework.state import unsaved
-from synod.framework.state.commit import CALL_BYTES_MAX, CALLS_MAX, CallSender, Entry
 from synod.framework.state.models import EMPTY, WorkingCopy
 
 T = TypeVar("T")
 
-_current: Final[ContextVar[tuple[KeyState | None, Run | None]]] = ContextVar("synod_state", default=(None, None))
-"""The current state, and the run in which it was set. A function of another service may be called in this context."""
-
-_sending: Final = threading.Lock()  # a thread may send while the event loop begins the last save
-
 
 class KeyState:
-    """One request's state of a key: saves the changes to its copy, together with the calls that it sends.
-
-    A `with` makes it the state of its body, and of the tasks and threads that the body starts, until the body ends.
+    """One request's state of a key, as the `OwnState` of its `Saves`, which describes the methods for saving.
 
     Args:
         key: the key.
-        loaded: the entry for a write, or only the encoded state for a read.
-        sender: for a write that can send calls.
-        is_delivery: whether the write is a stored call, which must be saved even without a change.
+        loaded: its encoded state.
+        is_write: whether the request holds the key, and can save.
 
     Attributes:
-        calls: those that were sent and are not saved yet.
         copy: the dict and the models that the handler reads and changes.
-        is_saved: whether this request has stored anything.
-        is_over: whether the request has ended, so that nothing can be saved any more.
-        failure: why the latest `save` failed. Frameworks respond to the exception and may not pass it on.
     """
 
-    __slots__ = (
-        "_before",
-        "_entry",
-        "_is_delivery",
-        "_is_renewing",
-        "_sender",
-        "_waiting",
-        "calls",
-        "copy",
-        "failure",
-        "is_over",
-        "is_saved",
-        "key",
-    )
+    __slots__ = ("_is_renewing", "_is_write", "_loaded", "_saving", "copy", "key")
 
-    def __init__(
-        self, key: str, loaded: Entry | bytes, sender: CallSender | None = None, *, is_delivery: bool = False
-    ) -> None:
+    def __init__(self, key: str, loaded: bytes, *, is_write: bool) -> None:
         self.key = key
-        self.calls: list[StoredCall] = []
-        self._sender = sender
-        self._is_delivery = is_delivery
-        self.is_saved = False
-        self.is_over = False
+        self.copy = WorkingCopy(key, loaded, can_save=is_write)
+        self._loaded = loaded
+        self._is_write = is_write
         self._is_renewing = False
-        self.failure: SynodError | None = None
-        self._entry = None if isinstance(loaded, bytes) else loaded
-        stored = loaded if isinstance(loaded, bytes) else loaded.state
-        self.copy = WorkingCopy(key, stored, can_save=self._entry is not None)
-        self._waiting: list[asyncio.Future[None]] | None = None  # during a `save`, the later calls
-
-    def __enter__(self) -> None:
-        self._before = _current.set((self, run_if_any()))
-
-    def __exit__(self, kind: object, error: object, trace: object) -> None:
-        _current.reset(self._before)
-        self.is_over = True
 
     def renew(self) -> None:
         """Make the next save write the state even if it is unchanged, which restarts its time to live."""
-        if self._entry is None:
+        if not self._is_write:
             raise UserError(
                 f"a read cannot renew the state of {self.key}. Call synod.renew_state() in a write that holds the key, "
                 "or in a function with @app.writes(key=...)."
@@ -89,130 +44,37 @@ class KeyState:
         self.copy.note_used()
         self._is_renewing = self.copy.stored != EMPTY
 
-    def send(self, delay_s: float, to: str, arguments: dict[str, Any]) -> None:
-        """Add a call to the next save, or raise `UserError`."""
-        if self._sender is None:
-            raise _unsent(to, f'a read of {self.key}, or a request with busy="share", saves nothing')
-        call = self._sender.new_call(self.key, delay_s, to, arguments)
-        with _sending:
-            size = sum([len(other.value) for other in self.calls], len(call.value))
-            if len(self.calls) >= CALLS_MAX or size > CALL_BYTES_MAX:
-                raise UserError(
-                    f"one write can send {CALLS_MAX} calls with {CALL_BYTES_MAX:,} bytes in all, and this would be call "
-                    f"{len(self.calls) + 1} with {size:,} bytes. The call was not sent. Pass IDs instead of large "
-                    "values, or send one call that sends the rest."
-                )
-            self.calls.append(call)  # before the check, because `save` takes the lock only if there are calls
-            if self.is_over or not self.can_send:
-                self.calls.pop()
-                raise _unsent(to, f"the request for {self.key} has already responded or ended")
-
-    async def _save_with_calls(self, entry: Entry, state: bytes | None, response: bytes | None) -> None:
-        assert self._sender is not None
-        with _sending:
-            calls = self.calls[:]
-        if calls:
-            await self._sender.prepare()
-        await entry.save(state, response, calls)
-        self._is_delivery = False
-        del self.calls[: len(calls)]
-        self._sender.add(calls)
-
-    @property
-    def can_send(self) -> bool:
-        """Whether this is a write whose last save has not begun. Clear it before that save, or once there will be none."""
-        return self.copy.can_save
-
-    @can_send.setter
-    def can_send(self, can_send: bool) -> None:
-        self.copy.can_save = can_send
-
     @property
     def has_new_value(self) -> bool:
         """Whether the request has saved a state other than the one that it loaded."""
-        return self._entry is not None and self.copy.stored != self._entry.state
+        return self.copy.stored != self._loaded
 
     @property
     def is_changed(self) -> bool:
-        """Whether the dict or a model differs from what is stored, or a renewal or a call is unsaved."""
-        if self.calls:
-            return True
         return self._is_renewing or self.copy.has_unsaved_value
 
-    def check_unchanged(self) -> None:
-        """Raise `UserError` if a request that cannot save has changed its copy."""
-        if self.is_changed:
-            raise unsaved(
-                UserError,
-                f"a read changed the state of {self.key}",
-                "Change state only in a write that holds the key. To build a response from it, change a copy: "
-                "copy.deepcopy(synod.state()).",
-            )
+    def freeze(self) -> None:
+        self.copy.can_save = False
 
-    async def save(self, response: bytes | None = None, *, with_changes: bool = True, is_forced: bool = False) -> None:
-        """Store the state if it has changed, together with a response if one is given.
+    def to_write(self) -> bytes | None:
+        if not self._is_write:
+            if self.is_changed:
+                raise unsaved(
+                    UserError,
+                    f"a read changed the state of {self.key}",
+                    "Change state only in a write that holds the key. To build a response from it, change a copy: "
+                    "copy.deepcopy(synod.state()).",
+                )
+            return None
+        encoded, data = self.copy.to_save()
+        is_written = encoded != self.copy.stored or self._is_renewing
+        self._saving = encoded, data, is_written
+        return encoded if is_written else None
 
-        Args:
-            response: for a retry of the request.
-            with_changes: False stores only the response.
-            is_forced: whether the entry has something of its own to save.
-
-        Raises:
-            UserError: the state is invalid, or this is a read and it has changed.
-            NotApplied: nothing was saved.
-            OutcomeUnknown: this save or an earlier one may have been applied.
-        """
-        while self._waiting is not None:  # an `asyncio.Lock` would cost every request seven calls
-            self._waiting.append(asyncio.get_running_loop().create_future())
-            await self._waiting[-1]
-        if isinstance(self.failure, OutcomeUnknown):  # the stored version is unknown
-            raise self.failure
-        waiting = self._waiting = []
-        try:
-            if self._entry is None:
-                self.check_unchanged()
-            else:
-                encoded, saved = self.copy.to_save() if with_changes else (self.copy.stored, None)
-                is_written = encoded != self.copy.stored or (self._is_renewing and with_changes)
-                has_calls = with_changes and (self._is_delivery or self.calls != [])
-                if is_written or has_calls or is_forced or response is not None:
-                    if has_calls:
-                        await self._save_with_calls(self._entry, encoded if is_written else None, response)
-                    else:
-                        await self._entry.save(encoded if is_written else None, response)
-                    self._is_renewing &= not is_written
-                    self.is_saved = True
-                if with_changes:
-                    self.copy.note_saved(encoded, saved)
-            self.failure = None
-        except SynodError as error:
-            self.failure = error
-            raise
-        except asyncio.CancelledError:
-            self.failure = OutcomeUnknown(f"saving the state of {self.key} was canceled. It may have been saved.")
-            raise
-        finally:
-            self._waiting = None
-            for later in waiting:
-                if not later.done():
-                    later.set_result(None)
-
-
-class _NoState:
-    """The context manager of `without_state`. Many requests use it, and a generator would be slower."""
-
-    __slots__ = ("_before",)
-
-    def __enter__(self) -> None:
-        self._before = _current.set((None, None))
-
-    def __exit__(self, kind: object, error: object, trace: object) -> None:
-        _current.reset(self._before)
-
-
-def without_state() -> _NoState:
-    """Give the body of a `with` no state: a server may start a request in the context of an earlier request."""
-    return _NoState()
+    def note_saved(self) -> None:
+        encoded, data, is_written = self._saving
+        self._is_renewing &= not is_written
+        self.copy.note_saved(encoded, data)
 
 
 @overload
@@ -345,50 +207,29 @@ def renew_state() -> None:
 
 def state_of_write(service: str) -> KeyState | None:
     """Return the state of the calling code, if that is a write of this service that can still save."""
-    current, run = _current.get()
-    if current is None or run is None or run is not run_if_any() or run.service != service:
+    saves, run = CURRENT_SAVES.get()
+    if saves is None or run is None or run is not run_if_any() or run.service != service:
         return None
-    return current if current.can_send and not current.is_over else None
-
-
-def send_call(service: str, delay_s: float, to: str, arguments: dict[str, Any]) -> None:
-    """Add a call of a service's function to the next save of the current request, or raise `UserError`."""
-    current, run = _current.get()
-    if current is None or run is None or run is not run_if_any():
-        raise _unsent(to, f"this code is not in a write that holds a key, or the service {service} lacks state=True")
-    if run.service != service:
-        raise _unsent(to, f"the function belongs to the service {service}, and this write to {run.service}")
-    if run.is_key_lost:
-        run.check()
-    current.send(delay_s, to, arguments)
-    run.note_state_used()
-
-
-def _unsent(to: str, reason: str) -> UserError:
-    return UserError(
-        f"the call of {to.partition('/')[0]} was not sent: {reason}. A call is saved with the state of a write, so send "
-        "it in the write's handler or in a keyed function, or with tables in a function with @app.transaction. "
-        "Elsewhere, await the function."
-    )
+    return saves.state if isinstance(saves.state, KeyState) and saves.can_send and not saves.is_over else None
 
 
 def _current_state() -> KeyState:
-    current, run = _current.get()
-    if current is None or run is not run_if_any():
+    saves, run = CURRENT_SAVES.get()
+    if saves is None or run is not run_if_any():
         raise UserError(
             "this code has no state. Pass state=True to synod.Service or DistributedSystem, and call synod.state() in "
             "a route that has a key (`synod routes` lists them). Elsewhere, read a key with `await app.state_of(key)`. "
             "In a test, call the Service itself, with the synod_cell fixture and an ASGI test client: Django's test "
             "client bypasses it."
         )
-    if current.is_over:
+    if saves.is_over:
         raise UserError(
-            f"the request for {current.key} has ended, so this task or thread has no state. To change the state later, "
+            f"the request for {saves.key} has ended, so this task or thread has no state. To change the state later, "
             "call a function with @app.writes(key=...). To read it, use `await app.state_of(key)`."
         )
-    if is_creation_key(current.key):
+    if type(saves.state) is not KeyState or is_creation_key(saves.key):
         raise UserError(
             "a route without a key or with @synod.creates() has no state, because no later request has its key. Change "
             "a resource by awaiting a function with @app.writes(key=...), or with a request to its own path."
         )
-    return current
+    return saves.state

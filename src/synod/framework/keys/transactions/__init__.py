@@ -1,25 +1,27 @@
-"""x"""
+"""With `atomic=True`, the keyed functions that a write awaits run in its process, on borrowed keys, and share its commit.
+
+    step      module         what happens
+    --------  -------------  -------------------------------------------------------------------------------------
+    borrow    `_borrowing`   The first use of a key asks its owner for a loan, which waits in the key's queue.
+    lend      `_lending`     The owner loads the key, and returns its state with the terms that the commit checks.
+    order     `_held_keys`   A transaction waits only for keys in ascending order. Otherwise it restarts.
+    run       `_savepoint`   A function changes its key in memory. Its changes are discarded if it raises.
+    commit    `_attempt`     One `multi` or SQL statement saves all keys, the sent calls and the response.
+
+In the cell, the commit checks the fence of the write's own key, and each lender's fence at the version that was lent. Another
+instance can write a lent key only when that fence is gone. The lender can write it only after the borrower has promised
+that no commit will follow, or after the lender has advanced the fence's version. So nothing that a successful commit has
+read was written in between. The argument needs no clock, and covers keys that are absent, recreated or only read.
+
+In PostgreSQL, the commit compares and locks every row that the transaction has used.
+"""
 
 from __future__ import annotations
 
-from ._attempt import KeyedAttempt, StatefulHandler
+from ._attempt import KeyedAttempt, current_savepoint
 from ._borrowing import Borrower
-from ._held_keys import PATIENCE_S, HeldKeys
+from ._held_keys import HeldKeys
 from ._lending import Hold, lend, lend_to_peer
-from ._savepoint import CURRENT, OwnKey, Savepoint, current_savepoint, note_state_read
+from ._savepoint import Savepoint
 
-__all__ = [
-    "CURRENT",
-    "PATIENCE_S",
-    "Borrower",
-    "HeldKeys",
-    "Hold",
-    "KeyedAttempt",
-    "OwnKey",
-    "Savepoint",
-    "StatefulHandler",
-    "current_savepoint",
-    "lend",
-    "lend_to_peer",
-    "note_state_read",
-]
+__all__ = ["Borrower", "HeldKeys", "Hold", "KeyedAttempt", "Savepoint", "current_savepoint", "lend", "lend_to_peer"]

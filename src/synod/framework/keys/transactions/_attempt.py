@@ -1,13 +1,6 @@
-"""One attempt of a write in a service with `atomic=True`: its commit, its rollback, or its restart.
+"""One attempt of a write in a service with keys and `atomic=True` or tables: its commit, its rollback, or its restart.
 
-    phase         begins when                                 a function that is called now
-    ------------  ------------------------------------------  -------------------------------------------------
-    open          the write has loaded its own key            joins
-    sealed        the response begins                         waits for the outcome
-    committed     the save has succeeded                      is a transaction of its own
-    rolled back   the write fails, is rejected, or restarts   fails, so that a leftover task applies no half
-
-A transaction stands between the request's `KeyState` and the store, as its `Entry` and `CallSender`. Start with
+An attempt stands between the request's `Saves` and the store, as their `Destination` and `CallSender`. Start with
 `KeyedAttempt.borrow`, then `KeyedAttempt.save`.
 """
 
@@ -18,24 +11,23 @@ import hashlib
 import threading
 from collections import Counter
 from collections.abc import Awaitable, Sequence
-from contextvars import Token
-from typing import Any, Final, NoReturn, Protocol
+from typing import Any, Final, NoReturn
 
-from synod.base import NotApplied, UserError, measure
+from synod.base import NotApplied, UserError
 from synod.formats.state import StoredCall
 from synod.framework.keys.state import KeyState, Stage
-from synod.framework.service.asgi import Send
+from synod.framework.service.kinds import Write
 from synod.framework.service.routes import Keyed
-from synod.framework.service.transactions import Reason, Restart
-from synod.framework.shards import Run, is_creation_key
+from synod.framework.service.transactions import CURRENT_ATTEMPT, Progress, Reason
+from synod.framework.shards import Run, is_creation_key, run_if_any
 from synod.framework.state import Conflict, unsaved
 from synod.framework.state.commit import CALL_BYTES_MAX, CALLS_MAX, Borrowed, CallSender, Loan, StoredEntry
-from synod.framework.tables import Contention, RequestTransaction, Transaction, forced_restarts
+from synod.framework.tables import Phase, RequestTransaction, Transaction, forced_restarts
 
 from ._borrowing import Borrower
 from ._copies import Copy
 from ._held_keys import HeldKeys, MustNotWait
-from ._savepoint import CURRENT, Savepoint, current_savepoint
+from ._savepoint import CURRENT, Savepoint
 
 KEYS_MAX: Final = 32
 CHANGED_BYTES_MAX: Final = 512 << 10
@@ -50,81 +42,68 @@ _CONFLICT_PAUSE_S: Final = 0.05
 _creating: Final = threading.Lock()  # a request's threads may call functions too
 
 
-class StatefulHandler(Protocol):
-    """A `Handler` that loads and saves state, and can do that as a part of a transaction."""
-
-    def __call__(self, send: Send, attempt: KeyedAttempt | None = None) -> Awaitable[None]: ...
+def current_savepoint(service: str) -> Savepoint | None:
+    """Return what a call of a service's function joins, or None if the calling code is not in its transaction."""
+    run = run_if_any()
+    if run is None or run.service != service:
+        return None
+    if (savepoint := CURRENT.get()) is not None and savepoint.run is run:
+        return savepoint
+    attempt = CURRENT_ATTEMPT.get()
+    if isinstance(attempt, KeyedAttempt) and attempt.is_atomic and attempt.run is run:
+        return attempt.savepoint()
+    return None
 
 
 class KeyedAttempt:
-    """One attempt. Its tasks cannot reach the next attempt, which is another object. Always call `close`.
+    """An `Attempt`, which describes the methods that have no docstring here.
 
     Args:
         borrower: the local instance.
-        key: the write's own key.
-        keyed: the write's options.
-        chain: the keys that the write's callers hold.
-        is_atomic: False in a service that only has tables. Keyed functions then commit separately, and a handler runs again
-            only if it has used a table.
+        write: what this is an attempt of.
+        progress: of this attempt.
+        is_atomic: False in a service that has tables, but not that option. Keyed functions then commit separately, and a
+            handler runs again only if it has used a table.
     """
 
     # Most writes use no other key, and change few of these defaults.
-    is_sealed = False
-    restart_reason: Reason | None = None
-    refusal: NotApplied | None = None
-    """The latest error that kept a function from being applied. Frameworks respond to it with a bare 500."""
     is_joined = False
     """Whether the handler has asked for another key."""
     run: Run
     state: bytes
     response: bytes | None
     transaction: Transaction | None = None
-    """In a service with tables, the records. Its commit also saves the keys."""
-    _contention: Contention | None = None
     _entry: StoredEntry | Stage | RequestTransaction
-    _key_state: KeyState | None = None
+    _own: KeyState | None = None
     _root: Savepoint | None = None
     _keys: HeldKeys | None = None
-    restarts: tuple[Reason, ...] = ()
+    _refusal: NotApplied | None = None
     _copies: tuple[Copy, ...] = ()
     _has_looked = False
     _function_errors: tuple[Exception, ...] = ()
-    _is_committed: bool | None = None
-    _may_have_saved = False
-    _is_settled = True
     _is_over_limit = False
     _ended: asyncio.Event | None = None
 
-    def __init__(self, borrower: Borrower, key: str, keyed: Keyed, chain: tuple[str, ...], *, is_atomic: bool) -> None:
-        self.is_atomic = is_atomic
+    def __init__(self, borrower: Borrower, write: Write, progress: Progress, *, is_atomic: bool) -> None:
+        self.is_atomic, self.progress = is_atomic, progress
         self.loop, self.table = borrower.loop, borrower.table
         self._borrower = borrower
-        self._key = key
-        self._keyed = keyed
-        self._chain = chain
+        self._write, self._key, self._keyed = write, write.key, write.keyed
 
-    def begin(
-        self,
-        run: Run,
-        entry: StoredEntry | Stage | RequestTransaction,
-        outbox: CallSender,
-        *,
-        is_delivery: bool = False,
-    ) -> None:
+    def begin(self, run: Run, entry: StoredEntry | Stage | RequestTransaction, outbox: CallSender) -> None:
         """Take the place of the entry that the write has loaded."""
         self.run, self.state, self.response = run, entry.state, entry.response
-        self._entry, self._outbox, self._is_delivery = entry, outbox, is_delivery
+        self._entry, self._outbox = entry, outbox
         if type(entry) is RequestTransaction:
             self.transaction = entry.transaction
-            self._contention = entry.transaction.contention = self._contention or entry.transaction.contention
+        self.progress.begin(run, self.transaction)
 
-    def enter(self, state: KeyState) -> Token[KeyedAttempt | Savepoint | None]:
-        """Let the functions that this context awaits join, until the token is reset. `state` is the write's own."""
-        self._key_state = state
+    def enter(self, state: KeyState) -> None:
+        """Let the functions that the handler awaits join. `state` is the write's own."""
+        self._own = state
         if type(self._entry) is RequestTransaction:
             self._entry.share(state.copy)
             self._entry.transaction.other_changes = self._changes_of_keys
-        return CURRENT.set(self)
 
     def _changes_of_keys(self) -> object:
         savepoint = current_savepoint(self.run.service) or self.savepoint()
@@ -135,8 +114,8 @@ class KeyedAttempt:
     def savepoint(self) -> Savepoint:
         """Return the savepoint of the handler."""
         with _creating:
-            root, state = self._root, self._key_state
-            if state is None:
+            root, state = self._root, self._own
+            if state is None or self.progress.phase.has_ended:
                 return Savepoint(self, self.run, {}, {})
             if root is None:
                 self._borrowing, self._call_counts = asyncio.Lock(), Counter[tuple[str, str]]()
@@ -146,7 +125,7 @@ class KeyedAttempt:
     async def borrow(self, key: str, keyed: Keyed) -> Loan:
         """Hold a key until the commit, or raise `NotApplied` or `Restart`."""
         async with self._borrowing:  # a function that has raised may have left a task behind
-            self.check_open()
+            self.progress.check_open()
             keys = self._keys = self._keys or self._new_keys({})
             if key in keys.used:
                 return keys.used[key]
@@ -158,39 +137,38 @@ class KeyedAttempt:
                 if isinstance(self._entry, Stage):
                     await self.run.confirm()
                     self._entry = await self._entry.detached()
-                    self.check_open()
+                    self.progress.check_open()
                 loan = await keys.use(key, keyed, may_restart=self._may_restart)
             except MustNotWait:
-                self.check_open()
+                self.progress.check_open()
                 self._restart("contention")
             except NotApplied as error:
-                self.check_open()
+                self.progress.check_open()
                 self.refuse(error)
-            self.check_open()
+            self.progress.check_open()
             return loan
 
     def _new_keys(self, known: dict[str, Keyed]) -> HeldKeys:
-        return HeldKeys(self._borrower, self._key, self._chain, self._keyed.run_s, known)
+        return HeldKeys(self._borrower, self._key, self._write.chain, self._keyed.run_s, known)
 
     def note_copy(self, key: str, value: object) -> None:
         """Remember a result of `state_of`, to warn if the handler changes it."""
         self._copies += (Copy(key, value),)
 
     def note_read(self) -> None:
-        """Remember that the handler has read state in another way than by `synod.state` or a function."""
         self._has_looked = True
 
     @property
-    def has_read(self) -> bool:
-        """Whether the handler has read state, or has awaited a function, which may have. See also `WorkingCopy.is_used`."""
-        return self.is_joined or self._has_looked or bool(self.run.calls) or self.must_commit
+    def rests_on_reads(self) -> bool:
+        """A function that the handler has awaited may have read too."""
+        has_read = self.is_joined or self._has_looked or bool(self.run.calls) or self.must_commit
+        return self._is_repeatable and (has_read or (self._own is not None and self._own.copy.is_used))
 
     def note_function_error(self, error: Exception) -> None:
         """Remember an exception for which a function's changes were discarded."""
         self._function_errors += (error,)
 
     def has_function_raised(self, error: BaseException) -> bool:
-        """Return whether an exception has come out of a function."""
         return any(error is raised for raised in self._function_errors)
 
     def idempotency_key_for(self, function: str, key: str) -> str | None:
@@ -202,68 +180,53 @@ class KeyedAttempt:
         parts = run.service, run.key, run.idempotency_key, function, key, self._call_counts[function, key]
         return f"synod-call-{hashlib.blake2b(ascii(parts).encode(), digest_size=16).hexdigest()}"
 
+    @property
+    def refusal(self) -> NotApplied | None:
+        return self._refusal or (None if self.transaction is None else self.transaction.refusal)
+
     def refuse(self, error: NotApplied) -> NoReturn:
         """Raise an error that becomes the response, unless the handler catches it."""
-        self.refusal = error
+        self._refusal = error
         raise error
-
-    def check_open(self) -> None:
-        """Raise an error if nothing can join any more."""
-        if self.restart_reason is not None:
-            raise Restart
-        if self.is_sealed:
-            raise NotApplied(
-                f"the request for {self._key} has failed or was rejected, so its tasks cannot change state any more. "
-                "To keep a change, await synod.current_run().save() before the response."
-            )
 
     async def committed(self) -> None:
         """Wait for the outcome of a sealed transaction, and raise an error unless it has committed."""
-        if self._is_committed is None:
+        if not self.progress.phase.has_ended:
             self._ended = self._ended or asyncio.Event()
             await self._ended.wait()
-        if not self._is_committed:
-            self.check_open()
+        if self.progress.phase is not Phase.COMMITTED:
+            self.progress.check_open()
 
     # -- restarts -------------------------------------------------------------------------------------
 
     @property
-    def has_effects(self) -> bool:
-        """Whether this attempt may have done something that a rollback does not undo."""
-        return self._may_have_saved or self.run.has_effects or self.run.has_sent_write
-
-    @property
     def _may_restart(self) -> bool:
         is_replacing = self._keyed.busy == "replace"  # a second attempt would cancel a newer request
-        return self.is_repeatable and not self.has_effects and not is_replacing and len(self.restarts) < KEYS_MAX
+        return self._is_repeatable and not is_replacing and self.progress.may_restart
 
     @property
-    def is_repeatable(self) -> bool:
+    def _is_repeatable(self) -> bool:
         """Whether the handler was written as a transaction."""
         return self.is_atomic or (self.transaction is not None and self.transaction.is_joined)
 
     def _restart(self, reason: Reason) -> NoReturn:
-        self.restart_reason = reason
-        self.close()
-        raise Restart
+        try:
+            self.progress.restart(reason)
+        finally:
+            self._release()
 
     def _restart_for_test(self) -> None:
         uses_state = self.is_joined or self.must_commit or not is_creation_key(self._key)
-        if uses_state and "test" not in self.restarts and self._is_committed is None and self._may_restart:
+        if uses_state and self.progress.lacks_test_restart and self._may_restart:
             self._restart("test")
 
     async def next_attempt(self) -> KeyedAttempt:
         """Return the attempt after a restart, with the keys that precede its own."""
-        assert self.restart_reason is not None
-        measure("transaction.restarts", service=self.run.service, reason=self.restart_reason)
-        later = KeyedAttempt(self._borrower, self._key, self._keyed, self._chain, is_atomic=self.is_atomic)
-        later.restarts = (*self.restarts, self.restart_reason)
+        progress = await self.progress.after_restart()
+        if progress.contention is None and progress.restarts[-1] == "conflict":
+            await asyncio.sleep(_CONFLICT_PAUSE_S * progress.restarts.count("conflict"))
+        later = KeyedAttempt(self._borrower, self._write, progress, is_atomic=self.is_atomic)
         later._keys = self._new_keys({**self._keys.known} if self._keys else {})
-        if self._contention is not None:
-            later._contention = self._contention
-            await self._contention.before_attempt()
-        elif self.restart_reason == "conflict":
-            await asyncio.sleep(_CONFLICT_PAUSE_S * later.restarts.count("conflict"))
         try:
             await later._keys.take_known(is_own_key_held=False)
         except BaseException:
@@ -280,7 +243,6 @@ class KeyedAttempt:
 
     @property
     def has_changes(self) -> bool:
-        """Whether a function has changed or sent something that is not saved."""
         has_records = self.transaction is not None and self.transaction.has_changes
         return has_records or (self._root is not None and bool(self._root.changes or self._root.calls))
 
@@ -292,28 +254,26 @@ class KeyedAttempt:
         )
 
     async def seal(self) -> None:
-        """Prepare the commit of a successful response: wait for the functions that have begun, and admit no others."""
         if self._root is not None:
             async with self._root.lock:
                 pass
         if self.transaction is not None:
             await self.transaction.seal()
-        self.check_open()
+        self.progress.check_open()
         if forced_restarts:
             self._restart_for_test()
-        self.is_sealed = True
+        self.progress.seal()
         for copy in self._copies:
             copy.warn_if_changed(self.run.service)
 
-    async def reject(self) -> None:
-        """Roll back for an error response. The response depends on what the handler has read, so check the loans."""
-        self.check_open()
-        await self.roll_back()
+    async def before_partial_save(self) -> None:
+        if self.is_joined and self.progress.phase is not Phase.OPEN:
+            await self.committed()
 
     async def roll_back(self) -> None:
-        """Do what `reject` does, also after a commit has been refused. An attempt that has ended stays as it is."""
-        self.is_sealed = True
-        if self._is_committed is None and self.must_commit and self._is_settled:
+        """An error response depends on what the handler has read, so check the loans."""
+        self.progress.seal()
+        if not self.progress.phase.has_ended and self.must_commit and self.progress.is_settled:
             loans = [loan for _, loan in sorted(self._keys.used.items())] if self._keys else []
             assert not isinstance(self._entry, Stage)
             await self._settle(self._entry.validate(loans), may_save=False)
@@ -324,23 +284,23 @@ class KeyedAttempt:
         if forced_restarts:
             self._restart_for_test()
         if (root := self._root) is None:
-            is_rolled_back = self.is_joined and not self._is_committed
-            if self.restart_reason or (is_rolled_back and (state is not None or calls)):
-                self.check_open()
+            is_rolled_back = self.is_joined and self.progress.phase is not Phase.COMMITTED
+            if self.progress.restart_reason or (is_rolled_back and (state is not None or calls)):
+                self.progress.check_open()
             await self._commit(state, response, calls, ())
             return
         async with root.lock:
-            if self._is_committed is False:
-                self.check_open()
+            if self.progress.phase is Phase.ROLLED_BACK:
+                self.progress.check_open()
             used = sorted(self._keys.used.items()) if self._keys else ()
             calls = [*calls, *root.calls]
             self._check_limits(sum(map(len, root.changes.values()), len(state or b"")), calls)
             if root.calls:
                 await self._outbox.prepare()
-                if self._is_committed is False:  # the loans were given back meanwhile
-                    self.check_open()
+                if self.progress.phase is Phase.ROLLED_BACK:  # the loans were given back meanwhile
+                    self.progress.check_open()
             await self._commit(state, response, calls, [(loan, root.changes.get(key)) for key, loan in used])
-            self.release_keys()
+            self._forget_keys()
             if root.calls:
                 self._outbox.add(root.calls)
             root.changes, root.calls = {}, ()
@@ -367,46 +327,46 @@ class KeyedAttempt:
         return self._settle(entry.save(state, response, calls, borrowed=borrowed))
 
     async def _settle(self, saving: Awaitable[None], *, may_save: bool = True) -> None:
-        had_saved = self._may_have_saved
-        self._may_have_saved, self._is_settled = True, False  # both remain after a cancellation or an unknown outcome
         try:
-            await saving
-        except Exception as error:
-            if isinstance(error, NotApplied) or (self.transaction is not None and not self.transaction.has_submitted):
-                self._may_have_saved, self._is_settled = had_saved, True
-            if isinstance(error, Conflict) and self._is_curable and self._may_restart:
+            await self.progress.follow(saving, may_save=may_save)
+        except Conflict:
+            if self._is_curable and self._may_restart:
                 self._restart("conflict")
             raise
-        self._may_have_saved, self._is_settled = had_saved or may_save, True
 
     @property
     def _is_curable(self) -> bool:
         """With tables, `Contention` counts the losses, and another attempt may store its response before a rejection does."""
+        phase = self.progress.phase
         if self.transaction is not None:
-            return not self._is_committed
-        return self._is_committed is None and self.restarts.count("conflict") < CONFLICTS_MAX
+            return phase is not Phase.COMMITTED
+        return not phase.has_ended and self.progress.restarts.count("conflict") < CONFLICTS_MAX
 
-    def release_keys(self) -> None:
-        """Give the borrowed keys back, and forget them."""
-        if self._keys is not None:
-            self._keys.release(is_settled=self._is_settled)
-            self._keys = None
+    # -- the end --------------------------------------------------------------------------------------
 
     def close(self, *, is_committed: bool = False) -> None:
-        """End the attempt, unless it has ended."""
-        if self._is_committed is None:
-            self.is_sealed, self._is_committed = True, is_committed
-            with _creating:
-                self._key_state = self._root = None  # they refer to this object
-            self._function_errors = ()  # and so do their tracebacks
-            if self._keys is not None:
-                self._keys.release(is_settled=self._is_settled)
-            if self.transaction is not None:
-                self.transaction.close(is_committed=is_committed)
-            if self._contention is not None and self.restart_reason is None:
-                self._contention.close()
-            if self._ended is not None:
-                self._ended.set()
+        if not self.progress.phase.has_ended:
+            self.progress.end(is_committed=is_committed)
+            self._release()
+
+    def _release(self) -> None:
+        """Let go of everything that an attempt has held until its end."""
+        with _creating:
+            self._root = None  # it refers to this object
+        self._function_errors = ()  # and so do their tracebacks
+        if self._keys is not None:
+            self._keys.release(is_settled=self.progress.is_settled)
+        if self._ended is not None:
+            self._ended.set()
+
+    def _forget_keys(self) -> None:
+        """Give the borrowed keys back, and forget them."""
+        if self._keys is not None:
+            self._keys.release(is_settled=self.progress.is_settled)
+            self._keys = None
+
+    def before_forward(self) -> None:
+        self._forget_keys()  # the new owner would wait for the keys that a restart has borrowed here
 
     # -- sending --------------------------------------------------------------------------------------
 

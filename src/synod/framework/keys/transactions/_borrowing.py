@@ -19,7 +19,7 @@ from synod.framework.state.commit import Loan
 from ._lending import Hold
 
 Serve = Callable[[Write, Hold, Send], Awaitable[None]]
-"""Takes a loan to the owner of its key: `writes.local_loan`."""
+"""Takes a loan to the owner of its key."""
 
 
 class LenderLost(NotApplied):

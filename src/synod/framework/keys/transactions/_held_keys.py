@@ -13,6 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 from synod.base import NotApplied
+from synod.framework.service.kinds import PATIENCE_S
 from synod.framework.service.routes import Keyed
 from synod.framework.shards import EXTENSION_S, WAIT_S, is_creation_key
 from synod.framework.state.commit import Loan
@@ -21,9 +22,6 @@ from ._borrowing import Borrower, Borrowing, LenderLost
 
 LENDERS_MAX: Final = 3
 """How many owners of a key are asked, if each of them is lost before it responds."""
-
-PATIENCE_S: Final = 0.1
-"""How long a handler that can restart waits for a key. That is enough for a queue of some dozen commits."""
 
 _WITHOUT_WAITING: Final = Keyed("", "refuse", 0.0)
 

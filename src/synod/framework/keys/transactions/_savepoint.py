@@ -9,41 +9,20 @@ from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import NotApplied
 from synod.formats.state import StoredCall
-from synod.framework._pickled_names import released_in
 from synod.framework.keys.state import KeyState
 from synod.framework.service.routes import Keyed
-from synod.framework.shards import RUN_S, Run, run_if_any
+from synod.framework.service.transactions import OwnKey, Saves
+from synod.framework.shards import RUN_S, Run
 from synod.framework.state.commit import Loan
+from synod.framework.tables import Phase
 
 if TYPE_CHECKING:
     from ._attempt import KeyedAttempt
 
-CURRENT: Final[ContextVar[KeyedAttempt | Savepoint | None]] = ContextVar("synod_savepoint", default=None)
+CURRENT: Final[ContextVar[Savepoint | None]] = ContextVar("synod_savepoint", default=None)
+"""That of the running function. The handler's own is created on first use."""
 
 _READING: Final = Keyed()
-
-
-@released_in("synod.framework.service.owned_keys.transactions._savepoint")
-class OwnKey(NotApplied):
-    """A function needs a key that one of its callers is changing."""
-
-
-def current_savepoint(service: str) -> Savepoint | None:
-    """Return what a call of a service's function joins, or None if the calling code is not in its transaction."""
-    current = CURRENT.get()
-    if current is None or current.run is not run_if_any() or current.run.service != service:
-        return None
-    if isinstance(current, Savepoint):
-        return current
-    return current.savepoint() if current.is_atomic else None
-
-
-def note_state_read() -> None:
-    """Tell the current transaction, if there is one, that its response may depend on the state of some service."""
-    if isinstance(current := CURRENT.get(), Savepoint):
-        current = current.attempt
-    if current is not None:
-        current.note_read()
 
 
 class Savepoint:
@@ -76,15 +55,15 @@ class Savepoint:
     async def read(self, key: str) -> bytes | None:
         """Return a key's state with the transaction's changes, and hold the key. Return None after the transaction."""
         async with self.lock:
-            if self.is_over or self.attempt.is_sealed:
+            if self.is_over or self.attempt.progress.phase is not Phase.OPEN:
                 return None
             if key in self.states:
                 return self.states[key].copy.encoded()
             try:
                 loan = await self.attempt.borrow(key, _READING)
             except NotApplied as error:
-                if type(error) is not NotApplied or self.attempt.is_sealed:  # a limit, or a rollback
-                    raise
+                if type(error) is not NotApplied or self.attempt.progress.phase is not Phase.OPEN:
+                    raise  # a limit, or a rollback
                 self.attempt.refuse(NotApplied(f"{error} To read without waiting, pass hold=False to state_of."))
             return self.changes.get(key, loan.state)
 
@@ -98,7 +77,7 @@ class Savepoint:
         async with self.lock:
             if self.is_over:
                 raise NotApplied(f"{name} was not called, because its caller has already returned. Await each call.")
-            if not attempt.is_sealed:
+            if attempt.progress.phase is Phase.OPEN:
                 if key in self.states:
                     why = f"{name} was not called, because it needs {key}, which its caller holds."
                     attempt.refuse(OwnKey(f"{why} Change that state directly in the caller."))
@@ -109,16 +88,17 @@ class Savepoint:
     async def _run(self, name: str, loan: Loan, run_s: float, function: Callable[[], Awaitable[bytes]]) -> bytes:
         key, attempt = loan.key, self.attempt
         entry = _MemoryEntry(attempt, self.changes.get(key, loan.state))
-        state = KeyState(key, entry, entry)
+        state = KeyState(key, entry.state, is_write=True)
+        saves = Saves(key, entry, entry, state)
         run = self.run.joined(key, loan.token, attempt.idempotency_key_for(name, key))
         inner = Savepoint(attempt, run, {**self.states, key: state}, {**self.changes}, self.calls)
         mark = None if attempt.transaction is None else attempt.transaction.mark()
         before = CURRENT.set(inner)
         try:
-            with run.as_current(), state:
+            with run.as_current(), saves:
                 result = await (function() if run_s is RUN_S else self._within(run_s, name, function))
             async with inner.lock:
-                await self._keep(state)
+                await self._keep(saves)
             mark = None
         except Exception as error:
             attempt.note_function_error(error)
@@ -129,14 +109,14 @@ class Savepoint:
             inner.is_over = True
             run.lose()
             CURRENT.reset(before)
-        attempt.check_open()
+        attempt.progress.check_open()
         self.changes = inner.changes if entry.changed is None else {**inner.changes, key: entry.changed}
         self.calls = (*inner.calls, *entry.calls)
         return result
 
-    async def _keep(self, state: KeyState) -> None:
+    async def _keep(self, saves: Saves) -> None:
         try:
-            await state.save()
+            await saves.save()
         except NotApplied as invalid:
             self.attempt.refuse(invalid)
 
@@ -151,7 +131,7 @@ class Savepoint:
 
 
 class _MemoryEntry:
-    """The `Entry` and `CallSender` of a function, which keep what it saves for the transaction's commit."""
+    """The `Destination` and `CallSender` of a function, which keep what it saves for the transaction's commit."""
 
     def __init__(self, attempt: KeyedAttempt, state: bytes) -> None:
         self.state = state

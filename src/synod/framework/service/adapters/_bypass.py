@@ -20,10 +20,10 @@ from io import BytesIO
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 from wsgiref.types import WSGIEnvironment
 
-from synod.framework.keys.state import KeyState
 from synod.framework.service.asgi import App, Message, Receive, Scope, Send
 from synod.framework.service.routes import ADMISSION_IN_SCOPE
 from synod.framework.service.saving import current_response
+from synod.framework.service.transactions import Saves
 
 from ._shared import is_restart
 
@@ -108,7 +108,7 @@ class Detour(Generic[T]):
         self._body: bytes | None = body
         self._attempts = queue.SimpleQueue[_Attempt | None]()
         self._latest: Response[T] | None = None
-        self._state: KeyState | None = None
+        self._saves: Saves | None = None
         self._messages: list[Message] = []
         self._served = service.serve_test({**scope, APP_IN_SCOPE: self._app}, self._receive, self._send)
         self._served.add_done_callback(lambda _: self._attempts.put(None))
@@ -138,7 +138,7 @@ class Detour(Generic[T]):
             attempt.outcome.set_exception(error)
 
     async def _app(self, scope: Scope, _receive: Receive, send: Send) -> None:
-        self._state = saving.state if (saving := current_response()) else None
+        self._saves = saving.saves if (saving := current_response()) else None
         attempt = _Attempt(scope, copy_context(), Future())
         attempt.outcome.set_running_or_notify_cancel()
         self._attempts.put(attempt)
@@ -163,7 +163,7 @@ class Detour(Generic[T]):
         if (latest := self._latest) is not None and (latest.status, latest.body) == (start["status"], body):
             return latest
         headers = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in start["headers"]]
-        error = self._state.failure if self._state is not None and start["status"] == 500 else None
+        error = self._saves.failure if self._saves is not None and start["status"] == 500 else None
         return Response(start["status"], headers, body, error=error)
 
 

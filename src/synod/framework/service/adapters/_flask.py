@@ -9,10 +9,10 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final
 
-from synod.framework.keys.transactions import CURRENT, Savepoint
 from synod.framework.service.asgi import SAFE_METHODS
 from synod.framework.service.instance import test_fixtures
 from synod.framework.service.routes import ADMISSION_IN_SCOPE, Route, flask_methods
+from synod.framework.service.transactions import CURRENT_ATTEMPT
 from synod.framework.shards import current_gate
 
 from ._bypass import Response, arriving, service_around, wsgi_detour
@@ -75,10 +75,9 @@ def _defer_callback(register: Any) -> Any:
     def call_on_close(self: object, func: Callable[[], object]) -> object:
         if (gate := current_gate()) is not None:
             gate.hold_key()
-        if (current := CURRENT.get()) is None:
+        if (attempt := CURRENT_ATTEMPT.get()) is None:
             return register(self, func)
-        attempt = current.attempt if isinstance(current, Savepoint) else current
-        register(self, lambda: attempt.restart_reason or func())
+        register(self, lambda: attempt.progress.restart_reason or func())
         return func
 
     return call_on_close

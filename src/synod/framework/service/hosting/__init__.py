@@ -12,6 +12,7 @@ from ._lifespan import Lifespan, StartupGate, has_lifespan
 from ._log_escaping import escape_logged_errors, escape_request_logs
 from ._middleware_deadline import DEADLINE_IN_SCOPE, MiddlewareDeadline
 from ._probe import READY_PATH, probe, unreachable
+from ._request_watches import RequestWatches, release_with_request
 from ._site_calls import RETRY_AFTER_S, SiteCalls
 from ._supervisor import PIPE, PORT_SERVED, supervisor
 from ._workers import report_sibling_workers, server_of_worker
@@ -27,6 +28,7 @@ __all__ = [
     "FirstIterationHook",
     "Lifespan",
     "MiddlewareDeadline",
+    "RequestWatches",
     "ResponseFinalizer",
     "SiteCalls",
     "StartupGate",
@@ -42,6 +44,7 @@ __all__ = [
     "is_in_request",
     "on_loop",
     "probe",
+    "release_with_request",
     "report_sibling_workers",
     "served_directly",
     "server_of_worker",

@@ -9,6 +9,7 @@ from ._instance import LocalInstance
 from ._instance_options import internal_ports_of, session_timeout_of
 from ._lifecycle import InstanceLifecycle, respond_to_health_check
 from ._models import CHANGE_ADVICE, RENAME_ADVICE, Model, declared_models
+from ._older_modes import AutomaticKey
 from ._stored_keys import recorded_spellings
 from ._traffic import Meter, Traffic
 from ._websocket_start import WebSocketStart
@@ -16,6 +17,7 @@ from ._websocket_start import WebSocketStart
 __all__ = [
     "CHANGE_ADVICE",
     "RENAME_ADVICE",
+    "AutomaticKey",
     "Background",
     "EdgeLink",
     "InstanceLifecycle",

@@ -1,7 +1,7 @@
 """Applies the edits of `synod state` and of the dashboard, which `state.admin` hands to this instance.
 
 An edit is a transaction without a handler. It borrows its keys from their owners, compares them with what the operator has seen,
-and commits. So it waits for the requests of those keys, ends their pipelines, and is safe for the reasons in `transactions`.
+and commits. So it waits for the requests of those keys, ends their pipelines, and is safe for the reasons in `keys.transactions`.
 A record that only its table writes needs no loan, which would cost a request to its owner: it is committed like any other record.
 """
 
@@ -20,8 +20,7 @@ from typing import Final
 from synod.base import BadVersion, NotApplied, UserError, counted, printable
 from synod.formats.state import EditOutcome, EditRequest, KeyEdit, ModelSchema, digest_of, field_names, pattern_of
 from synod.framework.conversion import Mismatch, load
-from synod.framework.keys.transactions import Borrower, HeldKeys
-from synod.framework.service.routes import Keyed, Spelling, spell_key, stored_shape
+from synod.framework.service.routes import Keyed, KeyTable, Spelling, spell_key, stored_shape
 from synod.framework.state.admin import APPLY_S, EditTaker, distinct_warnings, parse_state, review_members
 from synod.framework.state.commit import Collision, Commit, StoredEntry, Versioned
 from synod.framework.state.location import LocatedStore
@@ -31,6 +30,7 @@ from synod.framework.tables import Schema, commit_edit, edited_record
 
 from ._instance_tables import InstanceTables
 from ._models import declared_models
+from ._older_modes import Loans
 
 _log = logging.getLogger("synod.state")
 
@@ -44,11 +44,13 @@ class Editor:
     def __init__(
         self,
         store: LocatedStore,
-        borrower: Borrower,
+        key_table: KeyTable,
+        new_loans: Callable[[float], Loans],
         views: Sequence[ViewSpec],
         tables: Callable[[], InstanceTables | None],
     ) -> None:
-        self._store, self._borrower, self._views, self._tables = store, borrower, views, tables
+        self._store, self._key_table, self._new_loans = store, key_table, new_loans
+        self._views, self._tables = views, tables
         self._published: dict[str, list[ModelSchema]] = {}
         self._taker = EditTaker(store.locator, self._is_suited, self._apply)
         self._task = Context().run(store.locator.cell.run_in_background, self._taker.run())
@@ -69,7 +71,7 @@ class Editor:
 
     async def _apply(self, request: EditRequest) -> EditOutcome:
         edits = {edit.key: edit for edit in sorted(request.edits, key=lambda edit: edit.key)}  # the order of loans
-        spellings = self._borrower.table.spellings()
+        spellings = self._key_table.spellings()
         states = {key: self._checked_state(edit, spellings) for key, edit in edits.items()}
         if request.is_comparison:
             found = zip(
@@ -118,7 +120,7 @@ class Editor:
 
     async def _attempt(self, request: EditRequest, edits: dict[str, KeyEdit], states: dict[str, bytes]) -> EditOutcome:
         is_check, warnings = request.is_check, []
-        held, is_settled, committer = HeldKeys(self._borrower, "", (), APPLY_S, {}), True, self._store.committer
+        held, is_settled, committer = None, True, self._store.committer
         try:
             await self._store.join()
             if is_check or not self._needs_loans(edits):
@@ -127,6 +129,7 @@ class Editor:
                 written = [key for key in edits if not states[key] == reads[key].state == EMPTY]
                 commit = Commit(reads, {key: Versioned(states[key]) for key in written})
             else:
+                held = self._new_loans(APPLY_S)
                 borrowed = [(await held.use(key, Keyed(), may_restart=False), states[key]) for key in edits]
                 commit = StoredEntry(committer, "", None, None).commit_of(None, None, (), borrowed)
             for key, edit in edits.items():
@@ -148,11 +151,12 @@ class Editor:
             is_settled = True
             return EditOutcome(warning="\n".join(distinct_warnings(warnings)), claims=claims)
         finally:
-            held.release(is_settled=is_settled)
+            if held is not None:
+                held.release(is_settled=is_settled)
 
     def _needs_loans(self, keys: Iterable[str]) -> bool:
         """Return whether a route or a function can hold one of these keys. Each table has one rule of its own."""
-        rules = Counter(stored_shape(rule.key) for rule in self._borrower.table.rules if rule.has_state)
+        rules = Counter(stored_shape(rule.key) for rule in self._key_table.rules if rule.has_state)
         patterns = [(pattern_of([shape]), count) for shape, count in rules.items()]
         return any(
             self._schema_of(key) is None or sum(count for pattern, count in patterns if pattern.fullmatch(key)) > 1

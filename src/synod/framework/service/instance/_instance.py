@@ -23,13 +23,11 @@ from synod.client import Cell, SessionInfo, State, clock_here, find_credentials,
 from synod.client._internal import check_environment, connect_or_local, is_at_edge, is_cell_named, is_hosted_here
 from synod.formats.state import StoredCall
 from synod.framework._job_context import current_job
-from synod.framework.keys.saving import StatefulApp
-from synod.framework.keys.transactions import Borrower, Hold
-from synod.framework.service.asgi import App, Send
+from synod.framework.service.asgi import App
 from synod.framework.service.hosting import probe, report_sibling_workers, server_of_worker, supervisor
-from synod.framework.service.kinds import Write
 from synod.framework.service.peers import LINK_VERSION, Links, PeerClient, caller_hash
 from synod.framework.service.routes import KeyTable
+from synod.framework.service.saving import Saver, Storage, TableSaver
 from synod.framework.service.tasks import CallLimits, Outbox, Receiver, ReleaseCheck
 from synod.framework.shards import ContendedKeys, Instance, KeyRules, Ownership, Stalls
 from synod.framework.state.admin import StateAdmin
@@ -52,6 +50,7 @@ from ._instance_views import InstanceViews, check_view_keys
 from ._internal_port import InternalPort
 from ._model_check import ModelCheck
 from ._models import declared_models
+from ._older_modes import InstanceKeys
 from ._stored_keys import check_and_record_keys, check_client_keys, digest_of_keys
 from ._traffic import Traffic
 from ._varying_defaults import settle_defaults
@@ -95,7 +94,8 @@ class LocalInstance:
         state: where the state of its keys is kept; None if they have none.
         key_table: its keys, which are checked against the stored state.
         deliver: runs a stored call through an instance.
-        borrow: serves a loan that an instance asks for.
+        keys: loads the older modes for an instance.
+        has_own_keys: whether a route or a keyed function has a key.
         version: of the application, for operators.
         traffic: counts the requests.
         views: what `Service.view` and `Service.table` have declared.
@@ -120,7 +120,8 @@ class LocalInstance:
         state: StateOptions | None = None,
         key_table: KeyTable,
         deliver: Callable[[LocalInstance, StoredCall], Awaitable[None]],
-        borrow: Callable[[LocalInstance, Write, Hold, Send], Awaitable[None]],
+        keys: Callable[[LocalInstance], InstanceKeys],
+        has_own_keys: bool,
         version: str = "",
         traffic: Traffic | None = None,
         views: Sequence[ViewSpec] = (),
@@ -139,12 +140,14 @@ class LocalInstance:
         self._session_timeout_ms = session_timeout_of(session_timeout_ms)
         self._internal_ports = internal_ports_of(internal_ports)
         self._state_options = state
-        self._key_table = key_table
+        self.key_table = key_table
         self._deliver = deliver
-        self._borrow = borrow
+        self._load_keys = keys
         self.is_atomic = state is not None and state.is_atomic
+        self.is_pipelined = state is not None and state.is_pipelined
+        self._has_only_tables = catalog is not None and not (has_own_keys or self.is_atomic)
         self.has_transactions = self.is_atomic or catalog is not None
-        """Whether each write is a `KeyedAttempt`. Only with `is_atomic` do keyed functions join it."""
+        """Whether each write is a transaction. Only with `is_atomic` do keyed functions join it."""
         self._version = version
         self._traffic = traffic or Traffic()
         self.contended = ContendedKeys(service)
@@ -157,8 +160,8 @@ class LocalInstance:
         self._reports: InstanceReports | None = None
         self._health: Health | None = None
         self._editor: Editor | None = None
-        self.stateful: StatefulApp | None = None
-        """Runs requests with their state, if the service has any."""
+        self.storage: Storage | None = None
+        """None in a client, and in a service that has neither tables nor state."""
         self.edge: EdgeLink | None = None
         self._reader: StateReader | None = None
         self.watchers: Watchers | None = None
@@ -189,9 +192,18 @@ class LocalInstance:
         return self._ownership
 
     @cached_property
-    def borrower(self) -> Borrower:
-        """Borrows keys for the transactions that run here."""
-        return Borrower(self.ownership, self._key_table, partial(self._borrow, self))
+    def keys(self) -> InstanceKeys:
+        """The older modes. Using this imports them."""
+        return self._load_keys(self)
+
+    @cached_property
+    def saver(self) -> Saver[Any]:
+        """Loads and saves around the handlers of an instance that has `storage`."""
+        if not self._has_only_tables:
+            return self.keys.saver
+        assert self.storage is not None
+        assert self.tables is not None
+        return TableSaver(self.storage, self.tables.request_transactions())
 
     @property
     def cell(self) -> Cell:
@@ -251,6 +263,8 @@ class LocalInstance:
             host = await _own_address(cell, self._host or host_variable())
             path = ownership.directory.path
             own = Instance(self.name, public_address=_public_address(host))
+            if store is not None and not self._has_only_tables:
+                _ = self.saver  # imports the older modes before the first request
             await self._load_views(own, LoadReport(cell, path, self.name), partial(read_instances, cell, path))
             self._port = InternalPort(self._app, host=host, port=self._internal_ports or 0, state=state)
             await self._port.open()
@@ -267,9 +281,7 @@ class LocalInstance:
                 await self._model_check.publish()
             self._reports = InstanceReports(cell, ownership, self._traffic, self.contended)
             self._reports.start()
-            self._health = Health(
-                cell, ownership, None if self.stateful is None else self.stateful.store, self.contended
-            )
+            self._health = Health(cell, ownership, None if self.storage is None else self.storage.store, self.contended)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(READY_S):
                     await ownership.ready()
@@ -280,7 +292,9 @@ class LocalInstance:
             raise
         self._has_started = True
         if store is not None:
-            self._editor = Editor(store, self.borrower, self._view_specs, lambda: self.tables)
+            self._editor = Editor(
+                store, self.key_table, lambda hold_s: self.keys.new_loans(hold_s), self._view_specs, lambda: self.tables
+            )
         self._start_deliveries()
         if self.tables is not None:
             self.tables.note_started()
@@ -292,10 +306,8 @@ class LocalInstance:
             check_service(self.ownership.directory, self._rules)
             if self._reader is not None:
                 store = self._reader.located
-                self.stateful = StatefulApp(
-                    self.service, store, SESSION_MS / 1000, self._key_table, self._outbox(store)
-                )
-                self.stateful.reader = self._reader
+                self.storage = Storage(self.service, store, SESSION_MS / 1000, self._outbox(store))
+                self.storage.reader = self._reader
             await self._load_views(Instance(self.name), None, _no_instances)
         except BaseException:
             await self.stop()
@@ -308,8 +320,8 @@ class LocalInstance:
         self._start_deliveries()
 
     def _start_deliveries(self) -> None:
-        if self.stateful is not None and self.delivers_calls and not self.is_standby:
-            self.stateful.outbox.start()
+        if self.storage is not None and self.delivers_calls and not self.is_standby:
+            self.storage.outbox.start()
 
     async def connect(self, *, needs_cell: bool) -> None:
         """Become a client of the service, in place of `start`: forward every call, and record nothing.
@@ -339,7 +351,7 @@ class LocalInstance:
                 await check_environment(cell, ownership.directory.path, f"the service {self.service}")
             await ownership.follow()
             if self._state_options is not None:
-                await check_client_keys(cell, self.service, self._key_table, may_refuse=needs_cell)
+                await check_client_keys(cell, self.service, self.key_table, may_refuse=needs_cell)
                 self._reader = reader_of(self._state_options, cell, self.service)
                 self.watchers = Watchers(self._reader)
                 if self._catalog is not None:
@@ -348,7 +360,7 @@ class LocalInstance:
                         tables.commit_through(self.edge, self._store_on)
                 if (job := current_job()) is not None and job.is_once:
                     # A migration precedes its instance's check. It would skip the hidden keys, and then count as done.
-                    await check_and_record_keys(cell, self.service, self._reader, self._key_table, dry_run=True)
+                    await check_and_record_keys(cell, self.service, self._reader, self.key_table, dry_run=True)
         except BaseException:
             await self.stop()
             raise
@@ -356,7 +368,7 @@ class LocalInstance:
     @property
     def store(self) -> Store | StateReader:
         """Where to read the state of a service that has state."""
-        store = self._reader if self.stateful is None else self.stateful.reader
+        store = self._reader if self.storage is None else self.storage.reader
         assert store is not None
         return store
 
@@ -371,7 +383,7 @@ class LocalInstance:
     def views(self) -> InstanceViews:
         """Return the views of a service that has some."""
         if self._views is None:
-            check_view_keys(self._view_specs, self._key_table, self.service)
+            check_view_keys(self._view_specs, self.key_table, self.service)
             self._views = InstanceViews(
                 self._view_specs,
                 self._view_engine,
@@ -399,7 +411,7 @@ class LocalInstance:
 
             return PostgresViews(self._view_specs, self.store)
         return SqliteViews(
-            self._view_specs, self.another_client, options, self.service, is_patient=self.stateful is None
+            self._view_specs, self.another_client, options, self.service, is_patient=self.storage is None
         )
 
     def _described(self, entry: Instance, host: str) -> Instance:
@@ -417,16 +429,16 @@ class LocalInstance:
             started_ms=clock_here().wall_ms(),
             is_replaceable=self._fenced and state is not None and state.url is None,
             is_atomic=self.is_atomic,
-            digests=() if self._model_check is None else (*self._model_check.release, digest_of_keys(self._key_table)),
+            digests=() if self._model_check is None else (*self._model_check.release, digest_of_keys(self.key_table)),
         )
 
-    def _meet_tables(self, store: LocatedStore, stateful: StatefulApp) -> None:
+    def _meet_tables(self, store: LocatedStore, storage: Storage) -> None:
         """Let this release's transactions take turns with those of a release that has tables, and ignores owners."""
         catalog = Catalog.empty(self.service)
-        stateful.use_tables(self._open_tables(catalog, store, stateful.outbox).request_transactions(), catalog)
+        storage.use_tables(self._open_tables(catalog, store, storage.outbox).request_transactions(), catalog)
 
     def _outbox(self, store: Store, *, is_pipelined: bool = False) -> Outbox:
-        deliver, table = partial(self._deliver, self), self._key_table
+        deliver, table = partial(self._deliver, self), self.key_table
         return Outbox(
             store, self.ownership, table, deliver, self.call_limits, self.receivers, is_pipelined=is_pipelined
         )
@@ -449,27 +461,20 @@ class LocalInstance:
         store = await open_store(options, cell, self.service)
         await settle_defaults(cell, self.service, self._view_specs)
         outbox = self._outbox(store, is_pipelined=options.is_pipelined)
-        self.stateful = StatefulApp(
-            self.service,
-            store,
-            cell.session_timeout_ms / 1000,
-            self._key_table,
-            outbox,
-            is_pipelined=options.is_pipelined,
-        )
+        self.storage = Storage(self.service, store, cell.session_timeout_ms / 1000, outbox)
         if self._catalog is not None:
-            self.stateful.use_tables(
+            self.storage.use_tables(
                 await self._open_tables(self._catalog, store, outbox).open_for_writes(), self._catalog
             )
         elif options.is_atomic and not options.is_pipelined:
-            store.on_tables = partial(self._meet_tables, store, self.stateful)
+            store.on_tables = partial(self._meet_tables, store, self.storage)
         self.watchers = Watchers(store)
         old_shapes = await StateAdmin(cell, self.service).shapes()
         self._release_check = ReleaseCheck(self.ownership, store.calls, self.receivers, old_shapes)
         models = declared_models(() if self._catalog is None else self._catalog.schemas, self._view_specs)
         self._model_check = ModelCheck(self.ownership, store, models)
         await self._model_check.check()
-        await check_and_record_keys(cell, self.service, store, self._key_table)
+        await check_and_record_keys(cell, self.service, store, self.key_table)
         is_supervisors = self._named_cell is not None and self._named_cell == os.environ.get(PRIVATE_CELL)
         if options.url is None and (cell.is_in_process or is_supervisors):
             _log.warning(
@@ -552,7 +557,7 @@ class LocalInstance:
             return True
         if self.loop is None or not self.loop.is_closed():
             return False
-        if self.stateful is not None:  # every request uses the store, whose connections belong to that loop
+        if self.storage is not None:  # every request uses the store, whose connections belong to that loop
             return True
         return self._cell is None or self._cell.lease_deadline <= self._cell.now() or self.has_other_cell
 
@@ -607,12 +612,12 @@ class LocalInstance:
             until = loop.time() + drain_s
             if self._editor is not None:
                 await self._editor.close(min(drain_s, ANSWER_S))
-            if self.stateful is not None and not self._ownership.has_heirs:
-                self.stateful.outbox.stop()
+            if self.storage is not None and not self._ownership.has_heirs:
+                self.storage.outbox.stop()
             await self._ownership.drain()
             await self._ownership.end_runs(drain_s)
-            if self.stateful is not None:
-                await self.stateful.outbox.close(ANSWER_S)
+            if self.storage is not None:
+                await self.storage.outbox.close(ANSWER_S)
             if self._calls:  # of functions that run in other instances
                 await asyncio.wait(self._calls, timeout=max(until - loop.time(), 0.0))
             await self._port.close(max(until - loop.time(), ANSWER_S))
@@ -632,8 +637,8 @@ class LocalInstance:
             self._release_check.stop()
         if self._model_check is not None:
             self._model_check.stop()
-        if self.stateful is not None:
-            await self.stateful.outbox.close()
+        if self.storage is not None:
+            await self.storage.outbox.close()
         port, self._port = self._port, None
         if port is not None:
             await port.close(0.0)
@@ -645,8 +650,8 @@ class LocalInstance:
             await self._views.stop()
         self.links.close()
         await self.peer_client.aclose()
-        if self.stateful is not None:
-            await self.stateful.store.close()
+        if self.storage is not None:
+            await self.storage.store.close()
         if self._reader is not None:
             await self._reader.close()
         if self.edge is not None:

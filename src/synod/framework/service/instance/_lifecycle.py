@@ -100,7 +100,7 @@ class InstanceLifecycle:
     async def _start(self, instance: LocalInstance, state: dict[str, Any]) -> LocalInstance:
         await self._leave()  # an instance that is stranded, or whose `close` was interrupted
         await instance.start(state)
-        if self.is_unattended and instance.stateful is not None and instance.cell.is_in_process:
+        if self.is_unattended and instance.storage is not None and instance.cell.is_in_process:
             keep_in_process_cell()  # a test client without a lifespan needs a new instance for each request
         self.is_leaving = False
         self._closed_on = None

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from ._http import LEND_PATH, LOAN_HEADER, SENT_PREFIX, is_request, received, scope_for_owner
-from ._write import Handler, LoanRequest, Write
+from ._write import PATIENCE_S, Handler, LoanRequest, Write
 
 __all__ = [
     "LEND_PATH",
     "LOAN_HEADER",
+    "PATIENCE_S",
     "SENT_PREFIX",
     "Handler",
     "LoanRequest",

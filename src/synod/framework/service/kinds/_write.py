@@ -27,6 +27,9 @@ Kind = Literal["request", "call", "stored call", "loan"]
 Handler = Callable[[Send], Awaitable[None]]
 """What runs while a write holds its key. It passes the response to its argument."""
 
+PATIENCE_S: Final = 0.1
+"""How long a handler that can restart waits for a loan. That is enough for a queue of some dozen commits."""
+
 _DEFAULT_OPTIONS: Final = Keyed()
 
 

@@ -1,9 +1,10 @@
-"""Recognizes the retry of a request or a call, and finds what its first attempt returned. Start with `_idempotency`."""
+"""Recognizes the retry of a request, and finds what its first attempt returned. Start with `_idempotency`."""
 
 from __future__ import annotations
 
-from ._idempotency import idempotency_key_of, ids_of
+from ._idempotency import hide_automatic_key, idempotency_key_of, ids_of
 from ._lifetime import Lifetime, request_id
+from ._request_calls import CURRENT_CALLS, UNKEYED_CHANGES, NumberedCalls, RequestCalls
 from ._retry_record import RetryRecord
 from ._sent_writes import SentWrites
 from ._stored_response import (
@@ -19,14 +20,19 @@ from ._stored_response import (
 
 __all__ = [
     "BODY_BYTES_MAX",
+    "CURRENT_CALLS",
     "RECORD_BYTES_MAX",
     "RESULT_BYTES_MAX",
+    "UNKEYED_CHANGES",
     "Fingerprint",
     "Lifetime",
+    "NumberedCalls",
+    "RequestCalls",
     "RetryRecord",
     "SentWrites",
     "StoredResponse",
     "fingerprint_of",
+    "hide_automatic_key",
     "idempotency_key_of",
     "ids_of",
     "record_of",

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from synod.framework.service.asgi import Problem
+from synod.framework.service.asgi import Problem, Scope
 from synod.framework.service.kinds import Write
 from synod.framework.shards import KEY_BYTES_MAX, NO_IDS, RunIds
 
@@ -44,6 +44,11 @@ def ids_of(write: Write) -> RunIds:
     for part in parts:
         digest.update(part)
     return RunIds(key, digest.hexdigest(), chain)
+
+
+def hide_automatic_key(scope: Scope) -> None:
+    """Remove the key that a forwarding instance has added, so that a request looks the same to the application whether it was forwarded or not."""
+    scope["headers"] = [pair for pair in scope["headers"] if pair[0] != b"idempotency-key"]
 
 
 def _without(boundary: bytes, parts: Iterable[bytes]) -> Iterator[bytes]:

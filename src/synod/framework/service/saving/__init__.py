@@ -1,21 +1,32 @@
-"""Loads a request's state before the application runs, and saves it before the response. Start with `_stateful`."""
+"""Runs a handler in a transaction, and commits before its response is sent.
+
+    `_table_saver`     opens the transaction of a write, or replays the response that a retry has stored
+    `_storage`         calls the handler
+    `_response`        holds the response back, and saves what `_decision` says
+    `_table_attempt`   commits, rolls back, or restarts the handler
+
+`framework.keys` has another `Saver` and another `Attempt`, and shares the rest.
+"""
 
 from __future__ import annotations
 
 from ._decision import REPEAT_ELSEWHERE
 from ._errors import problem_of
-from ._response import BODY, CURRENT_RESPONSE, START, SavingResponse, current_response
+from ._response import SavingResponse, current_response
+from ._saver import Saver
+from ._storage import Storage, begin_delivery, respond_as_delivered
 from ._table_reads import read_tables
-from ._view_failure import ViewFailure
+from ._table_saver import TableSaver
 
 __all__ = [
-    "BODY",
-    "CURRENT_RESPONSE",
     "REPEAT_ELSEWHERE",
-    "START",
+    "Saver",
     "SavingResponse",
-    "ViewFailure",
+    "Storage",
+    "TableSaver",
+    "begin_delivery",
     "current_response",
     "problem_of",
     "read_tables",
+    "respond_as_delivered",
 ]

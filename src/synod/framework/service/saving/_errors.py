@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 
 from synod.base import NoAuth, OutcomeUnknown, QuotaExceeded, SynodError, UserError
-from synod.framework.keys.transactions import OwnKey
 from synod.framework.service.asgi import Problem
 from synod.framework.service.routes import BadKeyArgument
+from synod.framework.service.transactions import OwnKey
 from synod.framework.shards import KeyTooLong
 from synod.framework.state import BadQuery, cause_of
 from synod.framework.tables import Taken

@@ -1,4 +1,4 @@
-"""Holds a response back until its state is saved, as `_decision` says. Start with `SavingResponse.send`.
+"""Holds a response back until its changes are saved, as `_decision` says. Start with `SavingResponse.send`.
 
 The headers of a streamed write wait for the first part of the body, except with `text/event-stream`. If the save before
 the last byte fails, the connection is closed, so the caller sees an incomplete response. `BaseHTTPMiddleware` hides
@@ -12,19 +12,23 @@ import asyncio
 import contextlib
 import logging
 import sys
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 from synod.base import OutcomeUnknown, QuotaExceeded, SynodError
-from synod.framework.keys.retries import CHANGED, UNDONE, CallIds
-from synod.framework.keys.saving import PipelinedWrite
-from synod.framework.keys.state import KeyState
-from synod.framework.keys.transactions import KeyedAttempt
 from synod.framework.service.asgi import App, Effects, Message, Send, layer_with
 from synod.framework.service.hosting import on_loop
-from synod.framework.service.retries import BODY_BYTES_MAX, RESULT_BYTES_MAX, Fingerprint, record_of, without_response
-from synod.framework.service.transactions import Restart
+from synod.framework.service.retries import (
+    BODY_BYTES_MAX,
+    RESULT_BYTES_MAX,
+    Fingerprint,
+    RequestCalls,
+    record_of,
+    without_response,
+)
+from synod.framework.service.transactions import Attempt, Restart, Saves
 from synod.framework.shards import Run, run_if_any
 from synod.framework.state import StateMismatch
 from synod.framework.tables import Taken, Transaction
@@ -47,18 +51,34 @@ def current_response() -> SavingResponse | None:
     return response if response is not None and run is not None and response.run is run else None
 
 
+class Deferral(Protocol):
+    """Lets a write with `pipelined=True` return before its commit. Its response waits for that commit."""
+
+    def defer(self) -> None:
+        """Let the save for a complete response return before its commit."""
+
+    async def respond(self, respond: Callable[[], Awaitable[None]]) -> None:
+        """Begin the response once it is true."""
+
+    async def confirm(self) -> None:
+        """Wait until what the write has seen is durable."""
+
+    async def finish(self) -> None:
+        """Wait for the commit, now that the application has returned."""
+
+
 class SavingResponse:
     """Wraps the server's `send`. Its properties are the `Facts` of the decision.
 
     Args:
         app: produces the response; None for a function.
-        state: of the request.
+        saves: of the request.
         send: receives the response.
         run: the request's hold on its key; None for a read, for which saving only checks that nothing has changed.
+        attempt: for a transaction.
         fingerprint: of a request with an `Idempotency-Key`.
         calls: of such a request.
-        pipelined: for a write in a pipeline.
-        attempt: for a write with `atomic=True`.
+        deferral: for a write in a pipeline.
     """
 
     __slots__ = (
@@ -70,15 +90,15 @@ class SavingResponse:
         "_silent_views",
         "app",
         "attempt",
+        "deferral",
         "hides_changes",
         "is_aborted",
         "is_begun",
         "is_call",
         "is_saved",
         "is_transaction_result",
-        "pipelined",
         "run",
-        "state",
+        "saves",
         "status",
         "view_failure",
     )
@@ -86,18 +106,18 @@ class SavingResponse:
     def __init__(
         self,
         app: App | None,
-        state: KeyState,
+        saves: Saves,
         send: Send,
         run: Run | None = None,
+        attempt: Attempt | None = None,
         fingerprint: Fingerprint | None = None,
-        calls: CallIds | None = None,
-        pipelined: PipelinedWrite | None = None,
-        attempt: KeyedAttempt | None = None,
+        calls: RequestCalls | None = None,
+        deferral: Deferral | None = None,
     ) -> None:
         self.app = app
-        self.state = state
+        self.saves = saves
         self.run = run
-        self.pipelined = pipelined
+        self.deferral = deferral
         self.attempt = attempt
         self.status = 0
         """Of the response. Once a response that hides an exception has begun, the status that the exception stands for."""
@@ -125,15 +145,15 @@ class SavingResponse:
 
     @property
     def has_failed(self) -> bool:
-        return self.state.failure is not None
+        return self.saves.failure is not None
 
     @property
     def has_saved(self) -> bool:
-        return self.state.is_saved
+        return self.saves.is_saved
 
     @property
     def has_changes(self) -> bool:
-        return (self.attempt is not None and self.attempt.has_changes) or self.state.is_changed
+        return (self.attempt is not None and self.attempt.has_changes) or self.saves.has_changes
 
     @property
     def has_written(self) -> bool:
@@ -141,14 +161,14 @@ class SavingResponse:
 
     @property
     def has_changed_others(self) -> bool:
-        return self._calls is not None and self._calls.has_changed
+        return self._calls is not None and self._calls.ids is not None and self._calls.ids.has_changed
 
     @property
     def has_applied(self) -> bool:
         """Whether the request has saved state, or may have written to a database or through a keyed function or `Transport`."""
         run = run_if_any()  # a request with `busy="share"` has one too
         has_effects = run is not None and (run.has_effects or run.has_sent_write)
-        return self.state.is_saved or has_effects or (self.run is None and Effects.current().may_be_applied)
+        return self.saves.is_saved or has_effects or (self.run is None and Effects.current().may_be_applied)
 
     def note_raised(self, error: BaseException, status: int | None, route: object, *, has_begun: bool) -> None:
         """Save nothing more, unless the view has raised a response such as a redirect. See `ViewFailure.of`."""
@@ -179,7 +199,7 @@ class SavingResponse:
         kind, held = message["type"], self._held
         is_last = kind == BODY and not message.get("more_body")
         if is_last or kind == "http.response.pathsend" or (kind == START and message["status"] >= 400):
-            self.state.can_send = False
+            self.saves.freeze()
         try:
             if self.is_begun or (kind != START and not held):
                 await self._pass_on(message, is_last=is_last)
@@ -220,16 +240,17 @@ class SavingResponse:
         if status < 400 and attempt is not None and self.view_failure is None:
             await attempt.seal()
         if status < 400 and (failure := self.view_failure) is not None:
-            self.status, self.state.can_send, self.hides_changes = failure.status, False, self.has_changes
+            self.status, self.hides_changes = failure.status, self.has_changes
+            self.saves.freeze()
             if failure.has_begun and self.hides_changes:  # the view's own success would claim that they were saved
                 await self._abort()
                 return
         if status == 500:
             self.note_unhandled(sys.exception())
-        elif self.status >= 400 and attempt is not None and attempt.is_repeatable:
-            self.is_transaction_result = attempt.has_read or self.state.copy.is_used
-        if self.pipelined is not None and is_whole:
-            self.pipelined.defer()
+        elif self.status >= 400 and attempt is not None:
+            self.is_transaction_result = attempt.rests_on_reads
+        if self.deferral is not None and is_whole:
+            self.deferral.defer()
         match decision := decide(status, self, has_idempotency_key=self._fingerprint is not None):
             case Decision.SAVE | Decision.SAVE_AND_STORE:
                 await self._commit(held if is_whole else None, is_stored=decision is Decision.SAVE_AND_STORE)
@@ -241,8 +262,8 @@ class SavingResponse:
             case Decision.REPLACE:
                 await self._abort()
                 return
-        if self.pipelined is not None:
-            await self.pipelined.respond(partial(self._begin, held))
+        if self.deferral is not None:
+            await self.deferral.respond(partial(self._begin, held))
             return
         self.is_begun = True
         for message in held:
@@ -251,13 +272,13 @@ class SavingResponse:
     async def _commit(self, whole: list[Message] | None, *, is_stored: bool) -> None:
         """Save the changes of a successful response. `whole` is None for a stream."""
         attempt = self.attempt
-        if self._calls and not self._calls.may_succeed():
-            self.state.failure = OutcomeUnknown(UNDONE)  # the save raises it
+        if self._calls and self._calls.ids and (obstacle := self._calls.ids.obstacle()):
+            self.saves.failure = obstacle  # the save raises it
         if not is_stored:
             self._fingerprint = None  # the end of a stream stores nothing either
         record = self._record_of(whole) if self._fingerprint else None
         try:
-            await self.state.save(record, is_forced=attempt is not None and attempt.must_commit)
+            await self.saves.save(record, is_forced=attempt is not None and attempt.must_commit)
         except Taken as taken:
             await self._reject(taken)
             raise
@@ -269,11 +290,11 @@ class SavingResponse:
         """Treat a unique value that is taken at the commit like a 409 of the handler, which synod's own response replaces."""
         await self._roll_back(is_sealed=True)
         if self._fingerprint:
-            self.is_transaction_result, had_saved = True, self.state.is_saved
+            self.is_transaction_result, had_saved = True, self.saves.is_saved
             problem = problem_of("", taken, is_applied=self.has_applied)
             await self._store_error(problem.messages(), problem.status)
-            self.state.is_saved = had_saved  # a stored rejection is no effect
-        self.state.failure = taken
+            self.saves.is_saved = had_saved  # a stored rejection is no effect
+        self.saves.failure = taken
 
     async def _begin(self, held: list[Message]) -> None:
         self.is_begun = True
@@ -282,20 +303,17 @@ class SavingResponse:
 
     def note_unhandled(self, error: BaseException | None) -> None:
         """Keep an error of synod that the framework's 500 would hide. `error` is None if the framework has swallowed it."""
-        refusal, transaction = (
-            (None, None) if self.attempt is None else (self.attempt.refusal, self.attempt.transaction)
-        )
-        refusal = refusal if transaction is None else refusal or transaction.refusal
+        refusal = None if self.attempt is None else self.attempt.refusal
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
         if error is None:
             error = refusal
         if isinstance(error, StateMismatch) or (refusal is not None and type(error) is type(refusal)):
             assert isinstance(error, SynodError)
-            self.state.failure = self.state.failure or error
+            self.saves.failure = self.saves.failure or error
 
     async def _abort(self) -> None:
-        self.state.can_send = False
+        self.saves.freeze()
         self.is_aborted = True
         await self.end_in_failure()
 
@@ -308,8 +326,8 @@ class SavingResponse:
         if (attempt := self.attempt) is None:
             return
         try:
-            if Transaction.may_rest_on_reads(self.state.failure):
-                with contextlib.suppress(SynodError):  # it is `state.failure` now
+            if Transaction.may_rest_on_reads(self.saves.failure):
+                with contextlib.suppress(SynodError):  # it is `saves.failure` now
                     await self._roll_back(is_sealed=True)
         finally:
             attempt.close()
@@ -317,10 +335,12 @@ class SavingResponse:
     async def _roll_back(self, *, is_sealed: bool = False) -> None:
         if self.attempt is not None:
             try:
-                await (self.attempt.roll_back() if is_sealed else self.attempt.reject())
+                if not is_sealed:
+                    self.attempt.progress.check_open()
+                await self.attempt.roll_back()
             except SynodError as error:
-                if not isinstance(self.state.failure, OutcomeUnknown):
-                    self.state.failure = error
+                if not isinstance(self.saves.failure, OutcomeUnknown):
+                    self.saves.failure = error
                 raise
 
     async def _store_error(self, whole: list[Message] | None, status: int) -> None:
@@ -330,7 +350,7 @@ class SavingResponse:
         elif status < 400 and storable(whole, status) is not whole:
             whole = None
         try:
-            await self.state.save(self._record_of(whole), with_changes=False)
+            await self.saves.save(self._record_of(whole), with_changes=False)
         except SynodError as error:
             if self.is_transaction_result and not isinstance(error, QuotaExceeded):  # another attempt may succeed
                 raise
@@ -338,13 +358,13 @@ class SavingResponse:
 
     async def _pass_on(self, message: Message, *, is_last: bool) -> None:
         """Send a later part of a stream. The last part waits for another save."""
-        if self.pipelined is not None and not self.is_begun:
-            await self.pipelined.confirm()
+        if self.deferral is not None and not self.is_begun:
+            await self.deferral.confirm()
         if is_last and self.status < 400:
             if self.run is None or not (self.run.loss or self.view_failure):
                 await self._save_end()
                 self.is_saved = self.run is not None
-            elif self.state.is_changed:  # stopped midway: a complete response would claim that this was saved
+            elif self.saves.has_changes:  # stopped midway: a complete response would claim that this was saved
                 return
         await self._send(message)
 
@@ -352,9 +372,9 @@ class SavingResponse:
         """Save at the end of a stream, and record that the request is complete."""
         record = without_response(self._fingerprint, is_complete=True) if self._fingerprint else None
         try:
-            await self.state.save(record)
+            await self.saves.save(record)
         except SynodError:
-            if record is None or self.state.is_changed:  # otherwise the response is true, and a retry gets "perhaps"
+            if record is None or self.saves.has_changes:  # otherwise the response is true, and a retry gets "perhaps"
                 raise
 
     async def save_now(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -362,20 +382,20 @@ class SavingResponse:
         await on_loop(loop, self._save_part())
 
     async def _save_part(self) -> None:
-        if self.pipelined is not None:
-            await self.pipelined.confirm()
+        if self.deferral is not None:
+            await self.deferral.confirm()
         attempt = self.attempt
-        if attempt is not None and attempt.is_joined and attempt.is_sealed:
-            await attempt.committed()
-        await self.state.save(self._record_of(None), is_forced=attempt is not None and attempt.must_commit)
+        if attempt is not None:
+            await attempt.before_partial_save()
+        await self.saves.save(self._record_of(None), is_forced=attempt is not None and attempt.must_commit)
 
     def _record_of(self, whole: list[Message] | None) -> bytes | None:
         """Return what a save stores for a retry: the whole response, or at the first save that the request has begun."""
         if not self._fingerprint:
             return None
         if whole is None:
-            return None if self.state.is_saved else without_response(self._fingerprint, is_complete=False)
-        if self._calls and self.is_call:
-            whole[0]["headers"] += [CHANGED, self._calls.own_order.header()]
+            return None if self.saves.is_saved else without_response(self._fingerprint, is_complete=False)
+        if self._calls and self._calls.ids and self.is_call:
+            whole[0]["headers"] += self._calls.ids.result_headers()
         body = b"".join([part.get("body", b"") for part in whole[1:]])
         return record_of(self._fingerprint, whole[0], body, RESULT_BYTES_MAX if self.is_call else BODY_BYTES_MAX)

@@ -176,7 +176,7 @@ class Forwarder:
         """Return the write as an HTTP request, and the headers that only the internal port trusts."""
         write, scope = self._write, scope_for_owner(self._write)
         is_old = write.kind != "request" and not owner.caller_hash
-        if is_old and self._instance.stateful is None and not self._maybe_applied:
+        if is_old and self._instance.storage is None and not self._maybe_applied:
             self._has_id = False  # with one, an owner of 0.3.0 would reject a function's second block of `synod.fenced`
         if write.ids.idempotency_key is not None and not self._has_id:
             scope = {**scope, "headers": [pair for pair in scope["headers"] if pair[0] != b"idempotency-key"]}

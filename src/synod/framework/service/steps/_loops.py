@@ -12,16 +12,17 @@ from __future__ import annotations
 from asyncio import AbstractEventLoop, CancelledError, get_running_loop
 from collections.abc import Awaitable
 from functools import partial
+from typing import Any
 
 from synod.formats.services import RESTARTS
-from synod.framework.keys.saving import StatefulApp
-from synod.framework.keys.transactions import Hold, KeyedAttempt, StatefulHandler, lend, lend_to_peer
-from synod.framework.service.asgi import Effects, Problem, Receive, Send
+from synod.framework.service.asgi import Effects, Problem, Send
 from synod.framework.service.hosting import escape_request_logs
 from synod.framework.service.instance import LocalInstance
 from synod.framework.service.kinds import Handler, Write
 from synod.framework.service.peers import MISDIRECTED
+from synod.framework.service.saving import Saver, Storage
 from synod.framework.service.tasks import DeliveryAttempt
+from synod.framework.service.transactions import Attempt, AttemptHandler
 from synod.framework.shards import KeyTurn
 
 from ._edge_write import edge_write
@@ -41,39 +42,26 @@ def keyed_write(
     """
     if instance.edge is not None:
         return edge_write(instance, loop, write, send)
-    stateful = instance.stateful
     if write.keyed.busy == "share":
-        shared = handler if stateful is None else partial(stateful.share, write, handler)
+        shared = handler if instance.storage is None else partial(instance.keys.saver.share, write, handler)
         return plain_write(instance, loop, write, lambda respond: Effects.of(write.scope).count(shared(respond)), send)
-    if stateful is None:
+    if instance.storage is None:
         return plain_write(instance, loop, write, handler, send)
-    with_state = partial(stateful.write, write, handler)
-    return (transaction_write if instance.has_transactions else plain_write)(instance, loop, write, with_state, send)
+    saver = instance.keys.saver if write.kind == "call" else instance.saver
+    if instance.has_transactions:
+        return transaction_write(instance, loop, write, saver, partial(saver.write, write, handler), send)
+    return plain_write(instance, loop, write, partial(saver.write, write, handler), send)
 
 
 async def stored_call_write(instance: LocalInstance, write: Write, function: Handler, send: Send) -> None:
-    """Run a stored call like `keyed_write`, inside an `DeliveryAttempt`, which limits and counts it."""
-    stateful = _stateful_of(instance)
+    """Run a stored call like `keyed_write`, inside a `DeliveryAttempt`, which limits and counts it."""
+    outbox, saver, loop = storage_of(instance).outbox, instance.saver, get_running_loop()
     if instance.is_standby and not all(other.standby for other in instance.ownership.directory.instances.values()):
         raise Problem(MISDIRECTED, "this instance has not run the application's lifespan, and is giving up its keys")
-    is_transaction = instance.has_transactions and not write.is_task
-    with_key = partial(transaction_write if is_transaction else plain_write, instance, get_running_loop(), write)
-    await DeliveryAttempt(stateful.outbox.attempts, write, function, stateful.deliver).serve(with_key, send)
-
-
-def local_loan(instance: LocalInstance, write: Write, hold: Hold, send: Send) -> Awaitable[None]:
-    """Borrow a key for this instance. If this instance owns it, `hold` gets the loan, and otherwise `send` does."""
-    stateful = _stateful_of(instance)
-    handler = partial(lend, instance.ownership, stateful.store, stateful.lend, hold)
-    return plain_write(instance, get_running_loop(), write, lambda _: handler(), send)
-
-
-def peer_loan(instance: LocalInstance, write: Write, receive: Receive, send: Send) -> Awaitable[None]:
-    """Lend a key to another instance, also without `atomic=True`: during a deploy, other instances have that option first."""
-    assert write.loan is not None
-    stateful = _stateful_of(instance)
-    handler = partial(lend_to_peer, instance.ownership, stateful.store, stateful.lend, write.loan.borrower, receive)
-    return plain_write(instance, get_running_loop(), write, handler, send)
+    with_key = partial(plain_write, instance, loop, write)
+    if instance.has_transactions and not write.is_task:
+        with_key = partial(transaction_write, instance, loop, write, saver)
+    await DeliveryAttempt(outbox.attempts, write, function, saver.deliver).serve(with_key, send)
 
 
 async def plain_write(
@@ -92,23 +80,28 @@ async def plain_write(
 
 
 async def transaction_write(
-    instance: LocalInstance, loop: AbstractEventLoop, write: Write, handler: StatefulHandler, send: Send
+    instance: LocalInstance,
+    loop: AbstractEventLoop,
+    write: Write,
+    saver: Saver[Any],
+    handler: AttemptHandler,
+    send: Send,
 ) -> None:
     """Run a write as a transaction, as often as it restarts."""
     steps, scope = Steps(instance, loop, write, send), write.scope
-    attempt = KeyedAttempt(instance.borrower, write.key, write.keyed, write.chain, is_atomic=instance.is_atomic)
+    attempt: Attempt = saver.new_attempt(write)
     original = {**scope}  # routers change the scope
     try:
         await steps.read_body()
         while True:
             while (turn := await steps.take_key()) is None:
-                attempt.release_keys()  # the new owner would wait for the keys that a restart has borrowed here
+                attempt.before_forward()
                 if steps.owner.is_atomic:
                     steps.add_automatic_key(len(instance.ownership.directory.instances))
                 if await steps.forward():
                     return
             error = await steps.run(partial(handler, attempt=attempt), turn)
-            if attempt.restart_reason is None or isinstance(error, CancelledError):
+            if attempt.progress.restart_reason is None or isinstance(error, CancelledError):
                 await steps.conclude(error)
                 return
             error = None  # its traceback keeps the handler's resources alive
@@ -123,19 +116,21 @@ async def transaction_write(
         raise steps.after_attempts(problem) from problem.__cause__
     finally:
         attempt.close()
+        attempt.progress.leave_turns()
         steps.settle_automatic_key()
 
 
-async def _next_attempt(attempt: KeyedAttempt, turn: KeyTurn) -> KeyedAttempt:
+async def _next_attempt(attempt: Attempt, turn: KeyTurn) -> Attempt:
     """Restart a transaction, unless it was canceled or has had an effect while its handler was being unwound."""
-    if attempt.has_effects or turn.why:
+    if attempt.progress.has_effects or turn.why:
         why = turn.why or "its handler wrote elsewhere after the rollback"
         what = f"the transaction was rolled back, and was not restarted: {why}."
-        raise Problem(503, what, applied=attempt.has_effects, retry_after_s=1)
+        raise Problem(503, what, applied=attempt.progress.has_effects, retry_after_s=1)
     return await attempt.next_attempt()
 
 
-def _stateful_of(instance: LocalInstance) -> StatefulApp:
-    if instance.stateful is None:
+def storage_of(instance: LocalInstance) -> Storage:
+    """Return the storage for a write from an instance that has state, or raise `Problem` if this one has none."""
+    if instance.storage is None:
         raise Problem(503, "the owner of the key runs a version of the application without state", retry_after_s=1)
-    return instance.stateful
+    return instance.storage

@@ -22,13 +22,11 @@ from asyncio import AbstractEventLoop
 from functools import partial
 from typing import Final
 
-from synod.framework.keys.retries import AutomaticKey, CallId, CallIds, hide_automatic_key, is_repeatable
-from synod.framework.keys.transactions import PATIENCE_S
 from synod.framework.service.asgi import LEFT, UPLOAD_S, Problem, Send
 from synod.framework.service.hosting import FirstIterationHook, close_streams, contain_exits, install_generator_hook
-from synod.framework.service.instance import LocalInstance
-from synod.framework.service.kinds import Handler, Write
-from synod.framework.service.retries import ids_of
+from synod.framework.service.instance import AutomaticKey, LocalInstance
+from synod.framework.service.kinds import PATIENCE_S, Handler, Write
+from synod.framework.service.retries import RequestCalls, hide_automatic_key, ids_of
 from synod.framework.shards import (
     AUTOMATIC_KEY_PREFIX,
     CURRENT_RUN,
@@ -154,21 +152,22 @@ class Steps:
         self._key_wait.restart()
 
     def add_automatic_key(self, shares: int) -> None:
-        """Let a transaction be retried, unless it has been forwarded already. Always call `settle_automatic_key` afterward.
+        """Let a write to a key be retried, unless it has been forwarded already. Always call `settle_automatic_key` afterward.
 
-        `shares` is the number of instances that share the space for its record.
+        `shares` is the number of instances that share the space for its record. A write without a key gets none: its sender
+        has drawn its key at random, whereas its receiver would derive one from the header, and not find the record.
         """
-        write, stateful = self._write, self._instance.stateful
+        write, instance = self._write, self._instance
         is_first = self._forwarder is None and write.ids.idempotency_key is None
-        if is_first and stateful and is_repeatable(write):
-            self._automatic_key = stateful.automatic_keys.take(write, self._send, shares)
+        if is_first and instance.storage is not None and not is_creation_key(write.key):
+            self._automatic_key = instance.keys.saver.automatic_keys.take(write, self._send, shares)
             if self._automatic_key is not None:
                 self._send = self._automatic_key.send
 
     def settle_automatic_key(self) -> None:
         """Account for the record of a write that has ended."""
-        if self._automatic_key is not None and self._instance.stateful:
-            self._instance.stateful.automatic_keys.settle(self._automatic_key, self._write)
+        if self._automatic_key is not None:
+            self._instance.keys.saver.automatic_keys.settle(self._automatic_key, self._write)
 
     @property
     def forwarder(self) -> Forwarder:
@@ -192,7 +191,7 @@ class Steps:
         write, run = self._write, turn.run
         assert run is not None
         if run.idempotency_key is not None:
-            handler = _with_call_ids(handler, write, run.idempotency_key, run)
+            handler = self._with_calls(handler, run.idempotency_key, run)
         response = self.response = ResponseGuard(write.scope, self._send, turn, run)
         before = CURRENT_RUN.set(run)
         try:
@@ -207,6 +206,15 @@ class Steps:
             return turn.end(None)
         finally:
             CURRENT_RUN.reset(before)
+
+    def _with_calls(self, handler: Handler, idempotency_key: str, run: Run) -> Handler:
+        write = self._write
+        calls = RequestCalls(idempotency_key, write, run)
+        if write.kind == "call":
+            calls.ids = self._instance.keys.call_ids(calls)
+        elif write.kind == "request" and idempotency_key.startswith(AUTOMATIC_KEY_PREFIX):
+            hide_automatic_key(write.scope)
+        return partial(calls.serve, handler)
 
     async def conclude(self, error: BaseException | None) -> None:
         """Finish the response of the last run.
@@ -234,8 +242,8 @@ class Steps:
         if failure.is_repeat:
             other = "another attempt with the same Idempotency-Key is in progress, and may be applied."
             detail = f"{other} This attempt failed: {failure.cause}. Try again later."
-        elif self._instance.stateful and (idempotency_key := self._write.ids.idempotency_key):
-            is_applied = await self._instance.stateful.has_record(self._write, idempotency_key)
+        elif self._instance.storage and (idempotency_key := self._write.ids.idempotency_key):
+            is_applied = await self._instance.storage.has_record(self._write, idempotency_key)
             detail = f"{failure.cause}. This attempt was not applied; try again later."
         return Problem(
             409 if failure.refused else 423 if holder else 503,
@@ -244,15 +252,6 @@ class Steps:
             retry_after_s=1,
             more={} if holder is None else {"since": holder.since, "request": holder.what},
         )
-
-
-def _with_call_ids(handler: Handler, write: Write, idempotency_key: str, run: Run) -> Handler:
-    if write.kind == "request" and idempotency_key.startswith(AUTOMATIC_KEY_PREFIX):
-        hide_automatic_key(write.scope)
-    call = None if write.kind == "request" else CallId.of(write)
-    if call is not None:
-        run.note_is_call()
-    return partial(CallIds(idempotency_key, write, run, call).serve, handler)
 
 
 def _waits_for_itself(key: str) -> Problem:

@@ -12,12 +12,11 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Final
 
-from synod.framework.keys.retries import CURRENT_CALLS, CallIds
 from synod.framework.service.asgi import App, Message, Problem, Receive, Scope, Send, Upload, writes_by_method
 from synod.framework.service.hosting import unkeyed_request
 from synod.framework.service.kinds import Write
 from synod.framework.service.peers import chain_of, propagating_chain
-from synod.framework.service.retries import idempotency_key_of
+from synod.framework.service.retries import CURRENT_CALLS, RequestCalls, idempotency_key_of
 from synod.framework.service.routes import Route
 from synod.framework.shards import without_run
 
@@ -44,7 +43,7 @@ async def run_without_key(app: App, scope: Scope, receive: Receive, send: Send) 
         if "synod" in scope:
             await app(scope, receive, send)
         elif scope["type"] == "http" and (key := idempotency_key_of(scope["headers"])) and writes_by_method(scope):
-            calls = CallIds(key, Write("request", scope["path"], scope["headers"], Upload(receive), scope), None)
+            calls = RequestCalls(key, Write("request", scope["path"], scope["headers"], Upload(receive), scope), None)
             await calls.serve(partial(app, scope, calls.hashing(receive)), send)
         else:
             before = CURRENT_CALLS.set(None)

@@ -29,14 +29,14 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from contextvars import Context
 from functools import partial
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Final
 
 from synod.base import LockLost, NotApplied, OutcomeUnknown, QuotaExceeded, SynodError, UserError
 from synod.client import Cell, clock_here
 from synod.formats.state import UNFINISHED_ERROR, AttemptCounts, StoredCall
-from synod.framework.keys.transactions import OwnKey
 from synod.framework.service.asgi import Message, Problem, Send
 from synod.framework.service.kinds import Handler, Write
+from synod.framework.service.transactions import Attempt, AttemptHandler, OwnKey
 from synod.framework.shards import KeyTooLong, Run, RunCancelled, Stalls, call_after, current_run
 from synod.framework.state.commit import CallTable
 
@@ -66,16 +66,6 @@ _HEALTHY_CHECKS: Final = 3
 _OUTAGE_STATUSES: Final = (421, 423, 502, 503, 507)
 
 
-A = TypeVar("A")
-A_contra = TypeVar("A_contra", contravariant=True)
-
-
-class _AttemptHandler(Protocol[A_contra]):
-    """Runs the function, in an attempt of a transaction if it gets one. A delivery only passes that attempt on."""
-
-    def __call__(self, send: Send, attempt: A_contra | None = None) -> Awaitable[None]: ...
-
-
 class _NoSlot(Problem):
     def __init__(self, slots: Slots) -> None:
         super().__init__(423, "too many tasks are running")
@@ -98,11 +88,11 @@ class Attempts:
         self.calls = calls
         self.functions = functions
         self.isolation = Slots(1)
-        self.suspects: set[DeliveryAttempt[Any]] = set()
+        self.suspects: set[DeliveryAttempt] = set()
         """The suspects that are running, including those that have released `isolation`."""
         self.survived: deque[str] = deque(maxlen=4 * CONCURRENCY)
         """The IDs of calls whose count of unfinished attempts could not be cleared, because of an outage."""
-        self.claims: dict[str, DeliveryAttempt[Any] | None] = {}
+        self.claims: dict[str, DeliveryAttempt | None] = {}
         """The running attempts by the name of their call. One that has just failed is None."""
         self._limits = limits
         self._slots: dict[str, Slots] = {}
@@ -135,14 +125,14 @@ class Attempts:
             )
 
 
-class DeliveryAttempt(Generic[A]):
+class DeliveryAttempt:
     """One delivery, including the restarts of its transaction. It does nothing if the delivery is forwarded.
 
     Args:
         shared: of the instance.
         write: the stored call.
         function: runs the function.
-        with_state: is `StatefulApp.deliver`.
+        with_state: is `Saver.deliver`.
     """
 
     def __init__(
@@ -150,7 +140,7 @@ class DeliveryAttempt(Generic[A]):
         shared: Attempts,
         write: Write,
         function: Handler,
-        with_state: Callable[[Write, Handler, Send, A | None], Awaitable[None]],
+        with_state: Callable[[Write, Handler, Send, Attempt | None], Awaitable[None]],
     ) -> None:
         assert write.delivery is not None
         self._shared = shared
@@ -165,7 +155,7 @@ class DeliveryAttempt(Generic[A]):
         self._started_at: int | None = None
         self._error: BaseException | None = None
 
-    async def serve(self, with_key: Callable[[_AttemptHandler[A], Send], Awaitable[None]], send: Send) -> None:
+    async def serve(self, with_key: Callable[[AttemptHandler, Send], Awaitable[None]], send: Send) -> None:
         """Run the call through `with_key`, which acquires its key. Record a failure before the deliverer learns of it."""
         failure: list[Message] = []
 
@@ -193,9 +183,7 @@ class DeliveryAttempt(Generic[A]):
         for message in failure:
             await send(message)
 
-    async def _write_with_slot(
-        self, with_key: Callable[[_AttemptHandler[A], Send], Awaitable[None]], send: Send
-    ) -> None:
+    async def _write_with_slot(self, with_key: Callable[[AttemptHandler, Send], Awaitable[None]], send: Send) -> None:
         """Hold no slot while waiting for the key, and no key while waiting for a slot."""
         until = asyncio.get_running_loop().time() + _SLOT_WAIT_S
         while True:
@@ -204,7 +192,7 @@ class DeliveryAttempt(Generic[A]):
             except _NoSlot as full:
                 await _wait_for(full.slots, until)
 
-    async def _with_key(self, send: Send, attempt: A | None = None) -> None:
+    async def _with_key(self, send: Send, attempt: Attempt | None = None) -> None:
         run = current_run()
         try:
             if self._started_at is None:  # a restarted transaction first waits for its other keys

@@ -1,26 +1,31 @@
-"""With `atomic=True`, the keyed functions that a write awaits run in its process, on borrowed keys, and share its commit.
+"""The extension point: what one attempt of a write is, whether it belongs to tables or to the older modes of `framework.keys`.
 
-    step      module         what happens
-    --------  -------------  -------------------------------------------------------------------------------------
-    borrow    `_borrowing`   The first use of a key asks its owner for a loan, which waits in the key's queue.
-    lend      `_lending`     The owner loads the key, and returns its state with the terms that the commit checks.
-    order     `_held_keys`   A transaction waits only for keys in ascending order. Otherwise it restarts (`_restart`).
-    run       `_savepoint`   A function changes its key in memory. Its changes are discarded if it raises.
-    commit    `_transaction` One `multi` or SQL statement saves all keys, the sent calls and the response.
-
-In the cell, the commit checks the fence of the write's own key, and each lender's fence at the version that was lent. Another
-instance can write a lent key only when that fence is gone. The lender can write it only after the borrower has promised
-that no commit will follow, or after the lender has advanced the fence's version. So nothing that a successful commit has
-read was written in between. The argument needs no clock, and covers keys that are absent, recreated or only read.
-
-In PostgreSQL, the commit compares and locks every row that the transaction has used.
+`_attempt` has the protocol. Both kinds of attempt keep their phase and their restarts in a `Progress`, and every request
+passes its saves through `Saves`.
 """
 
 from __future__ import annotations
 
-from synod.framework.tables import forced_restarts
+from synod.framework.tables import Restart, forced_restarts
 
-from ._restart import Reason, Restart
+from ._attempt import CURRENT_ATTEMPT, Attempt, AttemptHandler, OwnKey
+from ._progress import Progress, Reason
+from ._saves import CURRENT_SAVES, Destination, Saves, send_call, without_saves
 from ._thread_pools import adapt_thread_pools
 
-__all__ = ["Reason", "Restart", "adapt_thread_pools", "forced_restarts"]
+__all__ = [
+    "CURRENT_ATTEMPT",
+    "CURRENT_SAVES",
+    "Attempt",
+    "AttemptHandler",
+    "Destination",
+    "OwnKey",
+    "Progress",
+    "Reason",
+    "Restart",
+    "Saves",
+    "adapt_thread_pools",
+    "forced_restarts",
+    "send_call",
+    "without_saves",
+]

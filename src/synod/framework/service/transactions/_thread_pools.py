@@ -13,11 +13,20 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
 from typing import Any, Final
 
-from synod.framework.keys.transactions import CURRENT
 from synod.framework.tables import Nesting
 
+from ._attempt import CURRENT_ATTEMPT
+
 _VARIABLES: Final = frozenset(
-    {"synod_run", "synod_state", "synod_calls", "synod_tables", "synod_sent_call", CURRENT.name}
+    {
+        "synod_run",
+        "synod_state",
+        "synod_calls",
+        "synod_tables",
+        "synod_sent_call",
+        "synod_savepoint",
+        CURRENT_ATTEMPT.name,
+    }
 )
 
 
@@ -32,7 +41,7 @@ def adapt_thread_pools() -> None:
     ) -> Future[Any]:
         values = [(variable, value) for variable, value in copy_context().items() if variable.name in _VARIABLES]
         has_table_transaction = any(isinstance(value, Nesting) for _, value in values)  # of any service
-        if CURRENT.get() is None and not has_table_transaction:
+        if CURRENT_ATTEMPT.get() is None and not has_table_transaction:
             return submit(pool, work, *args, **kwargs)
 
         def joined() -> object:
