@@ -84,6 +84,7 @@ class EditOutcome(NamedTuple):
         warning: lines for the operator.
         claims: of a check: the keys that would take unique values, by the fields' names, a colon and a digest of the value.
         same: of a comparison: the keys that would not change.
+        is_mismatch: whether an edit is invalid because a state does not fit its model. 0.6.0 omits this.
     """
 
     result: str = "done"
@@ -91,6 +92,7 @@ class EditOutcome(NamedTuple):
     warning: str = ""
     claims: Mapping[str, str] = {}
     same: Sequence[str] = ()
+    is_mismatch: bool = False
 
     def encode(self) -> bytes:
         """Return the value of the znode."""
@@ -102,4 +104,6 @@ class EditOutcome(NamedTuple):
         fields = read_object(data)
         result, error, warning = (str(fields.get(name, "")) for name in cls._fields[:3])
         claims = found if isinstance(found := fields.get("claims"), dict) else {}
-        return cls(result, error, warning, claims, [*map(str, list_of(fields, "same"))])
+        return cls(
+            result, error, warning, claims, [*map(str, list_of(fields, "same"))], fields.get("is_mismatch") is True
+        )

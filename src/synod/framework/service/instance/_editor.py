@@ -22,6 +22,7 @@ from synod.formats.state import EditOutcome, EditRequest, KeyEdit, ModelSchema, 
 from synod.framework.conversion import Mismatch, load
 from synod.framework.service.routes import Keyed, Spelling, spell_key, stored_shape
 from synod.framework.service.transactions import Borrower, HeldKeys
+from synod.framework.state import StateMismatch
 from synod.framework.state.admin import APPLY_S, EditTaker, distinct_warnings, parse_state, review_members
 from synod.framework.state.commit import Collision, Commit, StoredEntry, Versioned
 from synod.framework.state.location import LocatedStore
@@ -113,7 +114,7 @@ class Editor:
             raise
         except Exception as error:  # noqa: BLE001 -- a validator may raise anything
             cause = error if isinstance(error, Mismatch) else repr(error)
-            raise UserError(f"the state of {key} does not fit {model}: {cause}.") from None
+            raise StateMismatch(f"the state of {key} does not fit {model}: {cause}.") from None
         return state
 
     async def _attempt(self, request: EditRequest, edits: dict[str, KeyEdit], states: dict[str, bytes]) -> EditOutcome:

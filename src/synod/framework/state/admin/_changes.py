@@ -19,7 +19,7 @@ from typing import Final
 
 from synod.base import BadVersion, NoNode, NotApplied, OutcomeUnknown, UserError, counted
 from synod.formats.state import KeyEdit, StoredCall, digest_of
-from synod.framework.state import UNCHANGED
+from synod.framework.state import UNCHANGED, cause_of
 from synod.framework.state.bulk import KEYS, PAGE_ROWS, Row, Rows
 from synod.framework.state.location import pattern_of
 from synod.framework.state.models import EMPTY
@@ -154,7 +154,7 @@ def _after(done: int, total: int) -> Iterator[None]:
         if not done:
             raise
         raise type(error)(
-            f"{str(error).replace(f' {UNCHANGED}', '')} Before that, {done:,} of {counted(total, 'key')} were changed. "
+            f"{cause_of(error)} Before that, {done:,} of {counted(total, 'key')} were changed. "
             "To change the others, run the command again."
         ) from None
 

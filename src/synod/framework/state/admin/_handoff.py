@@ -16,7 +16,7 @@ from typing import Final
 from synod.base import BadVersion, NoAuth, NoNode, NotApplied, OutcomeUnknown, SynodError, UserError
 from synod.client import Cell, Unavailable
 from synod.formats.state import EDIT_PREFIX, EditOutcome, EditRequest, KeyEdit
-from synod.framework.state import UNCHANGED, cause_of
+from synod.framework.state import UNCHANGED, StateMismatch, cause_of, unsaved
 from synod.framework.state.location import Locator
 
 _log = logging.getLogger("synod.state")
@@ -56,12 +56,11 @@ async def submit_edit(
     """
     locator = Locator(cell, name, chroot=chroot)
     if not await locator.instances():
-        raise NotApplied(f"no instance of {name} is running. {UNCHANGED} Start one, or use `synod state`.")
+        cause = f"no instance of {name} is running"
+        raise unsaved(NotApplied, cause, "Start one, or use `synod state`.", outcome=UNCHANGED)
     if await locator.has_earlier_versions():
-        raise UserError(
-            f"an instance of {name} runs a version of synod before 0.6.0, which cannot take live changes. {UNCHANGED} "
-            "Upgrade all instances to 0.6.0 or later, or stop them."
-        )
+        cause = f"an instance of {name} runs a version of synod before 0.6.0, which cannot take live changes"
+        raise unsaved(UserError, cause, "Upgrade all instances to 0.6.0 or later, or stop them.", outcome=UNCHANGED)
     path = f"{locator.layout.root}/{EDIT_PREFIX}{cell.draw_name()}"
     acl, _ = await cell.get_acl(locator.layout.root)
     try:
@@ -74,14 +73,18 @@ async def submit_edit(
     finally:
         await locator.leave(path)
     if outcome is None:
-        raise NotApplied(
-            f"no instance of {name} took the edit within {TAKE_S:g} s. {UNCHANGED} If only scripts or workers are "
-            "using the state, start an instance, or stop them. A killed process counts until its session expires."
+        raise unsaved(
+            NotApplied,
+            f"no instance of {name} took the edit within {TAKE_S:g} s",
+            "If only scripts or workers are using the state, start an instance, or stop them. A killed process counts "
+            "until its session expires.",
+            outcome=UNCHANGED,
         )
     if outcome.result == "done":
         return outcome
     if outcome.result in _ERRORS or is_check or is_comparison:
-        raise _ERRORS.get(outcome.result, Unavailable)(f"{outcome.error} {UNCHANGED}")
+        kind = StateMismatch if outcome.is_mismatch else _ERRORS.get(outcome.result, Unavailable)
+        raise unsaved(kind, outcome.error.removesuffix("."), outcome=UNCHANGED)
     raise OutcomeUnknown(f"{outcome.error} {_UNKNOWN}")
 
 
@@ -149,7 +152,7 @@ class EditTaker:
                 return await self._apply(request)
         except NotApplied as error:
             result = next(result for result, kind in _ERRORS.items() if isinstance(error, kind))
-            return EditOutcome(result, cause_of(error))
+            return EditOutcome(result, cause_of(error), is_mismatch=isinstance(error, StateMismatch))
         except Exception as error:  # noqa: BLE001 -- the operator must get an outcome, and later edits a taker
             what = type(error).__name__  # its text may contain values
             _log.warning("the outcome of an edit of %s by %.100r is unknown: %s", self._root, request.by, what)

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from synod.base import UserError
 from synod.formats.state import ModelSchema
-from synod.framework.state import UNCHANGED, BadQuery
+from synod.framework.state import UNCHANGED, BadQuery, StateMismatch, cause_of, unsaved
 from synod.framework.state.bulk import KEYS, Progress, Rows
 from synod.framework.state.location import Locator, checker_of, pattern_of, read_schemas
 from synod.framework.state.models import EMPTY, decode
@@ -16,7 +16,7 @@ from synod.framework.state.queries import Claim, published_columns, unique_claim
 from ._members import distinct_warnings, review_members
 
 _IMPORT_ADVICE: Final = (
-    " Correct that line. Only if the file is a complete export for the model of a new release, run --delete first, which "
+    "Correct that line. Only if the file is a complete export for the model of a new release, run --delete first, which "
     "deletes all keys of the service."
 )
 
@@ -57,11 +57,12 @@ async def check_offline(
             async for key, _old, new, _ in progress.each("checking records", own):
                 if check and new != EMPTY and (reason := check(key, new) or _other_id(model, key, new)):
                     advice = _IMPORT_ADVICE if is_import and model.is_table else ""
-                    raise UserError(f"the state of {key} does not fit {model.model}: {reason}. {UNCHANGED}{advice}")
+                    cause = f"the state of {key} does not fit {model.model}: {reason}"
+                    raise unsaved(StateMismatch, cause, advice, outcome=UNCHANGED)
         except UserError as error:
             if model.is_table or not is_import:
                 raise
-            warn(f"lists of {model} may omit imported keys: {str(error).replace(f' {UNCHANGED}', '')}")
+            warn(f"lists of {model} may omit imported keys: {cause_of(error)}")
         if model.unique:
             await _check_unique(model, rows, own, progress, is_edit=not (is_import or is_restore))
     try:

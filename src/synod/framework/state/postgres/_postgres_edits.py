@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from synod.base import BadVersion, NotApplied
-from synod.framework.state import UNCHANGED
+from synod.framework.state import UNCHANGED, unsaved
 from synod.framework.state.bulk import Row
 from synod.framework.state.commit import guard_of
 
@@ -71,10 +71,12 @@ class PostgresEdits:
         except RejectedStatement as error:
             if error.sqlstate not in CONFLICTS:
                 raise NotApplied(str(error)) from None
-            raise BadVersion(
-                f"another process has changed the state of {self._name} while this command was running. {UNCHANGED} "
+            raise unsaved(
+                BadVersion,
+                f"another process has changed the state of {self._name} while this command was running",
                 "That may be an instance that was frozen, or is cut off from the cell. Stop it, or wait until it has "
-                "reconnected, and try again."
+                "reconnected, and try again.",
+                outcome=UNCHANGED,
             ) from None
         if versions is not None:
             versions.update({row_id: versions.get(row_id, 0) + 1 for row_id in advanced})

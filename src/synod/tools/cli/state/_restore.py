@@ -17,7 +17,7 @@ from synod.base import BadVersion, NoNode, SynodError, UserError, counted
 from synod.formats.state import digest_of
 from synod.framework.service._internal import recorded_spellings
 from synod.framework.service.routes import spell_key
-from synod.framework.state import UNCHANGED
+from synod.framework.state import UNCHANGED, StateMismatch
 from synod.framework.state.admin import KeyChange, StateAdmin
 from synod.framework.state.bulk import KEYS, Progress, Row
 from synod.framework.state.models import EMPTY
@@ -81,9 +81,7 @@ def restore(
         _confirm(operator, changes, expected, yes=yes)
     try:
         return operator.apply(changes, is_restore=True)
-    except UserError as error:
-        if " does not fit " not in str(error):
-            raise
+    except StateMismatch as error:
         export = shlex.join(("synod", "state", operator.name, "--export", "--from", file))
         raise UserError(
             f"{error} If the model has changed since the backup, run `{export}`, adapt the lines that you need, and "
