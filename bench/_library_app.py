@@ -6,46 +6,20 @@
 from __future__ import annotations
 
 import asyncio
-import datetime as dt
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
-from uuid import UUID, uuid4
 
 from fastapi import HTTPException
-from pydantic import BaseModel, Field
+from pydantic import BaseModel
 
 import synod
+
+from ._library_models import Loan, Member, Post, Records
 
 PAGE: Final = 20
 """The posts of a list."""
 
 Handler = Callable[..., Awaitable[Any]]
-
-
-class Member(BaseModel):
-    name: str
-    email: str
-    borrowed: int = 0
-
-
-class Loan(BaseModel):
-    id: UUID = Field(default_factory=uuid4)
-    book: str
-    member: str
-    due: dt.date = dt.date(2030, 1, 1)
-
-
-class Post(BaseModel):
-    id: int
-    topic: str
-    created: int
-    title: str = "A post with a title of the usual length"
-
-
-class Records(BaseModel):
-    members: list[Member] = []
-    loans: list[Loan] = []
-    posts: list[Post] = []
 
 
 def on_tables(app: synod.Service) -> list[Handler]:

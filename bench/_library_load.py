@@ -10,7 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 from urllib.error import HTTPError
 
-from ._library_app import PAGE, Member, Post, Records
+from ._library_app import PAGE
+from ._library_models import Member, Post, Records
 from ._state_load import Ledger
 from ._timers_systems import request
 

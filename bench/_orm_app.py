@@ -19,7 +19,8 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_asyn
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from ._bank_app import ACCOUNTS, checked
-from ._library_app import PAGE, Handler, Loan, Member, Post, Records
+from ._library_app import PAGE, Handler
+from ._library_models import Loan, Member, Post, Records
 from ._state_app import POOL_SIZE, Setup
 from ._tables_app import Account, Visit, add_routes
 

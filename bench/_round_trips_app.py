@@ -6,11 +6,12 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
-from uuid import UUID, uuid4
 
-from pydantic import BaseModel, Field
+from pydantic import BaseModel
 
 import synod
+
+from ._library_models import Loan, Member
 
 MEMBERS: Final = 100
 ACCOUNTS: Final = 4
@@ -18,18 +19,6 @@ _LOANS_MAX: Final = 1_000_000
 """Never reached. The check is the reason for the second query of a loan."""
 _SLOT: Final = 10
 """The length of a booking."""
-
-
-class Member(BaseModel):
-    name: str
-    email: str
-    borrowed: int = 0
-
-
-class Loan(BaseModel):
-    id: UUID = Field(default_factory=uuid4)
-    book: str
-    member: str
 
 
 class Account(BaseModel):

@@ -5,8 +5,8 @@ from __future__ import annotations
 import contextlib
 
 import pytest
-from bench._library_app import Loan, Member, Records
 from bench._library_load import Library
+from bench._library_models import Loan, Member, Records
 from bench.figures._pages import render
 from bench.figures._results import Part, load, store
 from bench.figures._rounds import Result
