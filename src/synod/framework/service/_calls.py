@@ -102,7 +102,7 @@ class Calls:
         path = write.path if write.kind == "call" else FUNCTIONS_PREFIX + write.path.removeprefix(SENT_PREFIX)
         rule, key, is_published = self._keys.table.find(write.method, path) or (None, "", True)
         if rule is None or not isinstance(keyed := rule.mark, Keyed):
-            what = "the call has reached an instance with another version of the application, which lacks this function"
+            what = "the receiving instance runs another version of the application, which does not have this function"
             advice = (
                 "Deploy a new function before its callers. Restore a removed or renamed one (see name=), or drop its "
                 "pending tasks."
