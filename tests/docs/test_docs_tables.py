@@ -10,7 +10,7 @@ import sqlite3
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from datetime import date
+from datetime import date, timedelta
 from pathlib import Path
 from types import ModuleType
 
@@ -26,7 +26,10 @@ FUNCTIONS = page("guide/transactions-and-tasks")
 FRAMEWORKS = page("guide/flask-and-django")
 LIBRARY = "\n".join(
     [example(TABLES, name) for name in ("library", "library-taken", "library-sessions")]
-    + [example(FUNCTIONS, name) for name in ("library-transaction", "library-task", "library-timer")]
+    + [
+        example(FUNCTIONS, name)
+        for name in ("library-transaction", "library-task", "library-timer", "library-postpone")
+    ]
     + [example(page("guide/changes"), name) for name in ("sse", "websocket")]
     + [example(FRAMEWORKS, "cors")]
 )
@@ -230,6 +233,22 @@ def test_a_retried_request_sends_one_mail(client, library):
         assert client.post("/members/ann/greet", headers={"Idempotency-Key": "greeting"}).is_success
     asyncio.run(library.app.run_calls())
     assert library.OUTBOX == [("ann@example.com", "Welcome!")]
+
+
+def test_a_reminder_waits_for_a_loan_that_was_extended(client, library):
+    @library.app.transaction
+    def set_timer_and_extend():
+        loan = library.loans.blocking.first(book="emma")
+        library.remind_when_due.send_after(0, loan.id, loan.due)
+        loan.due += timedelta(days=7)
+
+    join(client, "ann")
+    client.post("/books/emma/borrow?name=ann")
+    set_timer_and_extend()
+    asyncio.run(library.app.run_calls(within_s=6 * 86400))
+    assert library.OUTBOX == []
+    asyncio.run(library.app.run_calls(within_s=8 * 86400))
+    assert library.OUTBOX == [("ann@example.com", "Please return emma.")]
 
 
 def test_the_migration_changes_an_address_once(client, library, capsys):
