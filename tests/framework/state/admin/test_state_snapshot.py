@@ -104,7 +104,7 @@ def test_the_total_of_a_bank_is_exact_while_money_moves(store, cell, request, mo
         lines = list(map(json.loads, export.stdout.splitlines()))
         assert sum((line.get("state") or line["arguments"])["cents"] for line in lines) == ACCOUNTS
         assert (export.stderr, len(pauses) >= 2) == ("", True)
-        assert rows(example(page("guide/sql"), "total"), *where, name="bank") == [{"total": ACCOUNTS}]
+        assert rows(example(page("guide/state"), "total"), *where, name="bank") == [{"total": ACCOUNTS}]
 
 
 @pytest.mark.parametrize("store", STORES)

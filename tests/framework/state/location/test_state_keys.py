@@ -85,7 +85,7 @@ def test_a_rename_is_refused_if_it_returns_after_its_rollback_or_undoes_an_impor
 def test_the_guide_renames_keys(synod_cell, tmp_path, caplog):
     posted(release(ITEMS), "/items/a")
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    steps = example(page("operations/records"), "rename")
+    steps = "".join(example(page("operations/records"), name) for name in ("rename-edit", "rename-import"))
     environment = {**os.environ, "PATH": path, "SYNOD_CELL": synod_cell.hosts}
     subprocess.run(["sh", "-ec", steps], cwd=tmp_path, env=environment, check=True, timeout=120)
     assert posted(release(PRODUCTS), "/products/a") == 2
