@@ -8,6 +8,8 @@ import pytest
 from django.conf import settings
 from django.test import override_settings
 
+from synod.framework.service.adapters import table_services
+
 
 @contextlib.contextmanager
 def urlconf(**overrides):
@@ -15,9 +17,13 @@ def urlconf(**overrides):
     if not settings.configured:
         settings.configure(LOGGING_CONFIG=None)
         django.setup()
-    module = ModuleType("urls")
+    module, before = ModuleType("urls"), set(table_services)
     with override_settings(ROOT_URLCONF=module, **overrides):
         yield module
+    for name in (
+        set(table_services) - before
+    ):  # until it is collected, such a service takes the requests of test clients
+        table_services.pop(name, None)
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""A shop with state, as people write FastAPI applications."""
+"""A shop with keyed state or a table, as people write FastAPI applications."""
 
 import asyncio
 import datetime as dt
@@ -7,16 +7,20 @@ from fastapi import BackgroundTasks, FastAPI, HTTPException
 from fastapi.responses import StreamingResponse
 
 import synod
+from framework.service_kinds import WithKeys
 
 
-def shop(*, middleware=False, **options):
+def shop(kind=WithKeys, *, middleware=False, **options):
     api = FastAPI()
     api.state.calls = []
+
+    def item_of(sku):
+        return asyncio.run(items.item(sku))
 
     @api.post("/items/{sku}")
     def change(sku: str, count: int):
         api.state.calls.append(sku)
-        item = synod.state()
+        item = item_of(sku)
         item["stock"] = item.get("stock", 0) + count
         if item["stock"] < 0:
             raise HTTPException(409, "sold out")
@@ -24,29 +28,29 @@ def shop(*, middleware=False, **options):
 
     @api.delete("/items/{sku}", status_code=204)
     async def delete(sku: str):
-        synod.state().clear()
+        (await items.item(sku)).clear()
 
     @api.get("/items/{sku}")
     def show(sku: str):
-        return synod.state()
+        return asyncio.run(items.read(sku))
 
     @api.get("/items/{sku}/touched")
     def touch(sku: str):
-        synod.state()["seen"] = True
+        asyncio.run(items.read(sku))["seen"] = True
 
     @api.post("/items/{sku}/store/{kind}")
     def store(sku: str, kind: str, tasks: BackgroundTasks):
         values = {"date": dt.date(2027, 1, 1), "large": "x" * 70_000, "key": {1: 2}, "nan": float("nan")}
-        synod.state().update(stock=99, bad=[values[kind]])
+        item_of(sku).update(stock=99, bad=[values[kind]])
         tasks.add_task(api.state.calls.append, "mail")
 
     @api.post("/items/{sku}/later")
     def later(sku: str, tasks: BackgroundTasks):
-        tasks.add_task(synod.state().update, stock=99)
+        tasks.add_task(item_of(sku).update, stock=99)
 
     @api.post("/items/{sku}/login")
     def login(sku: str):
-        item = synod.state()
+        item = item_of(sku)
         item["failures"] = item.get("failures", 0) + 1
         asyncio.run(synod.current_run().save())
         item["unsaved"] = True
@@ -55,8 +59,8 @@ def shop(*, middleware=False, **options):
     @api.post("/items/{sku}/stream")
     async def stream(sku: str):
         async def parts():
-            for number in range(3):
-                synod.state()["parts"] = number + 1
+            for _ in range(3):
+                await items.bump_in_stream(sku)
                 yield "part\n"
 
         return StreamingResponse(parts())
@@ -67,4 +71,5 @@ def shop(*, middleware=False, **options):
         async def passes_on(request, call_next):
             return await call_next(request)
 
-    return synod.Service("shop", api, key="/items/{sku}", state=True, **options)
+    items = kind(api, **options)
+    return items.service

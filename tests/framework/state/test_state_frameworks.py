@@ -25,49 +25,60 @@ from starlette.routing import Mount, Route
 
 import synod
 from framework.django_urls import urls
+from framework.service_kinds import both_kinds
 from framework.state.saving.pipeline_world import Shop, outcomes
 from framework.state.state_world import once, problem, serving, shop, shop_api
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 
 
-def change(method, count):
+def change(item, method, count):
     """The handler of every framework: return a body and a status."""
-    item = synod.state()
     if method == "POST":
         item["stock"] = {"no JSON"} if count == "bad" else item.get("stock", 0) + int(count)
     return {"stock": str(item.get("stock"))}, 409 if count.startswith("-") else 200
 
 
-def with_starlette():
+async def state_of_key(method):
+    return synod.state()
+
+
+def with_starlette(load=state_of_key):
     def view(request):
-        return JSONResponse(*change(request.method, request.query_params.get("count", "")))
+        return JSONResponse(
+            *change(asyncio.run(load(request.method)), request.method, request.query_params.get("count", ""))
+        )
 
     return Starlette(routes=[Mount("/items", routes=[Route("/{sku}", view, methods=["GET", "POST"])])])
 
 
-def with_litestar():
+def with_litestar(load=state_of_key):
     @litestar.route("/items/{sku:str}", http_method=["GET", "POST"], sync_to_thread=True)
     def view(request: litestar.Request) -> litestar.Response:
-        body, status = change(request.method, request.query_params.get("count", ""))
+        body, status = change(asyncio.run(load(request.method)), request.method, request.query_params.get("count", ""))
         return litestar.Response(body, status_code=status)
 
     return litestar.Litestar([view], logging_config=None)
 
 
-def django_view(request, sku):
-    body, status = change(request.method, request.GET.get("count", ""))
+def django_view(request, sku, load=state_of_key):
+    return asyncio.run(async_django_view(request, sku, load))
+
+
+async def async_django_view(request, sku, load=state_of_key):
+    body, status = change(await load(request.method), request.method, request.GET.get("count", ""))
     return JsonResponse(body, status=status)
 
 
-async def async_django_view(request, sku):
-    return django_view(request, sku)
-
-
 @pytest.mark.parametrize("framework", [with_starlette, with_litestar, django_view, async_django_view])
-async def test_each_framework_saves_rejects_and_replays(framework, urls):
-    urls.urlpatterns = [path("items/<sku>", framework)]
-    async with serving(shop(ASGIHandler() if "django" in framework.__name__ else framework())) as client:
+@both_kinds
+async def test_each_framework_saves_rejects_and_replays(kind, framework, urls):
+    async def load(method):
+        return await (items.item() if method == "POST" else items.read())
+
+    urls.urlpatterns = [path("items/<sku>", framework, {"load": load})]
+    items = kind(ASGIHandler() if "django" in framework.__name__ else framework(load))
+    async with serving(items.service) as client:
         for _ in range(2):
             assert (await client.post("/items/a?count=5", headers=once())).json() == {"stock": "5"}
         assert (await client.post("/items/a?count=1")).json() == {"stock": "6"}
@@ -87,8 +98,10 @@ def test_djangos_test_client_is_told_what_to_use_instead(urls, monkeypatch):
         Client().post("/items/a?count=1")
 
 
-async def test_dependencies_response_models_and_exception_handlers():
-    api = shop_api()
+@both_kinds
+async def test_dependencies_response_models_and_exception_handlers(kind):
+    api = FastAPI()
+    items = kind(api)
 
     class Stock(BaseModel):
         stock: int
@@ -98,58 +111,63 @@ async def test_dependencies_response_models_and_exception_handlers():
         return JSONResponse("missing", 404)
 
     @api.post("/items/{sku}/set/{value}", response_model=Stock)
-    def set_stock(value: str, item: Annotated[dict[str, Any], Depends(synod.state)]):
+    def set_stock(value: str, item: Annotated[dict[str, Any], Depends(items.item)]):
         item.update(stock=value, secret="kept")
         if value == "raise":
             raise KeyError(value)
         return item
 
-    async with serving(shop(api), raise_app_exceptions=False) as client:
+    async with serving(items.service, raise_app_exceptions=False) as client:
         assert (await client.post("/items/a/set/7")).json() == {"stock": 7}
         assert (await client.post("/items/a/set/raise")).status_code == 404
         assert (await client.post("/items/a/set/not-a-number")).status_code == 500
-        assert (await client.get("/items/a")).json() == {"stock": "7", "secret": "kept"}
+        assert await items.stored() == {"stock": "7", "secret": "kept"}
 
 
-async def test_compressed_responses_files_and_head():
-    api = shop_api()
+@both_kinds
+async def test_compressed_responses_files_and_head(kind):
+    api = FastAPI()
+    items = kind(api)
     api.add_middleware(GZipMiddleware)
 
     @api.post("/items/{sku}/text")
     def text():
-        synod.state()["texts"] = synod.state().get("texts", 0) + 1
+        items.bump_blocking()
         return "x" * 10_000
 
     @api.api_route("/items/{sku}/file", methods=["POST", "HEAD"])
-    def file(mark: bool = False):
+    async def file(mark: bool = False):
         if mark:
-            synod.state()["file"] = True
-        return FileResponse(synod.client._cell.__file__, headers={"texts": str(synod.state()["texts"])})
+            (await items.item())["file"] = True
+        return FileResponse(synod.client._cell.__file__, headers={"texts": str((await items.read())["n"])})
 
-    async with serving(shop(api)) as client:
+    async with serving(items.service) as client:
         for _ in range(2):  # it is stored compressed
             assert (await client.post("/items/a/text", headers=once())).json() == "x" * 10_000
         response = await client.post("/items/a/file?mark=1", headers=once("file"))
         assert response.content == await asyncio.to_thread(Path(synod.client._cell.__file__).read_bytes)
         assert problem(await client.post("/items/a/file?mark=1", headers=once("file"))) == (409, "yes")
         assert (await client.head("/items/a/file")).headers["texts"] == "1"
-        assert (await client.get("/items/a")).json() == {"texts": 1, "file": True}
+        assert await items.stored() == {"n": 1, "file": True}
 
 
-async def test_a_redirect_does_not_use_up_the_idempotency_key_unless_it_changes_state():
-    api = shop_api()
+@both_kinds
+async def test_a_redirect_does_not_use_up_the_idempotency_key_unless_it_changes_state(kind):
+    api = FastAPI()
+    items = kind(api)
+    api.post("/items/{sku}")(lambda sku: items.bump_blocking(sku))
 
     @api.post("/items/{sku}/form")
     def form(sku: str):
-        synod.state()["stock"] += 10
+        items.bump_blocking(sku, 10)
         return RedirectResponse(f"/items/{sku}")
 
-    async with serving(shop(api)) as client:
+    async with serving(items.service) as client:
         for _ in range(2):
-            assert (await client.post("/items/a/", headers=once(), follow_redirects=True)).json() == {"stock": 1}
+            assert (await client.post("/items/a/", headers=once(), follow_redirects=True)).json() == 1
         for _ in range(2):
             assert (await client.post("/items/a/form", headers=once("form"))).status_code == 307
-        assert (await client.get("/items/a")).json() == {"stock": 11}
+        assert await items.stored() == {"n": 11}
 
 
 @pytest.mark.parametrize("place", ["mounted", "mounts", "root_path", "own root_path"])

@@ -1,4 +1,4 @@
-"""`synod.state()` in a FastAPI application, as people write them, with state in the cell and in PostgreSQL."""
+"""`synod.state()` and tables in a FastAPI application, as people write them, with state in the cell and in PostgreSQL."""
 
 # ruff: noqa: F401, F811 -- imported fixtures
 
@@ -15,6 +15,7 @@ from fastapi import APIRouter, FastAPI
 from starlette.testclient import TestClient
 
 import synod
+from framework.service_kinds import WithKeys, both_kinds
 from framework.state.fastapi_shop import shop
 from framework.state.state_databases import server, sql, url
 from framework.state.state_stores import needing
@@ -35,14 +36,21 @@ def each_store(request, synod_cell):
         request.getfixturevalue("postgres")
 
 
+@pytest.fixture
+def kind():
+    """The kind of service for a test that has no such parameter."""
+    return WithKeys
+
+
 @pytest.fixture(params=["plain", "middleware", needing("postgres")])
-def client(request, synod_cell):
+def client(request, kind, synod_cell):
     if request.param == "postgres":
         request.getfixturevalue("postgres")
-    with TestClient(shop(middleware=request.param == "middleware")) as client:
+    with TestClient(shop(kind, middleware=request.param == "middleware")) as client:
         yield client
 
 
+@both_kinds
 def test_a_write_is_saved_and_a_rejected_one_is_not(client):
     assert client.get("/items/a").json() == {}
     assert client.post("/items/a?count=5").json() == {"stock": 5}
@@ -62,6 +70,7 @@ def test_an_empty_dict_deletes_the_key(client):
     assert asyncio.run(keys()) == {f"/items/{sku}": {"stock": 1} for sku in ("b", "...", "苹果 %2")}
 
 
+@both_kinds
 def test_a_retry_gets_the_stored_response_and_does_not_run(client):
     headers = {"Idempotency-Key": "one", "Authorization": "Bearer ann"}
     first, again = (client.post("/items/a?count=5", headers=headers) for _ in range(2))
@@ -74,7 +83,7 @@ def test_a_retry_gets_the_stored_response_and_does_not_run(client):
 
 
 @pytest.mark.parametrize(
-    ("kind", "why"),
+    ("value", "why"),
     [
         ("date", '["bad"][0] is of type date'),
         ("large", "and the limit is 65,536"),
@@ -82,45 +91,59 @@ def test_a_retry_gets_the_stored_response_and_does_not_run(client):
         ("nan", '["bad"][0] is nan'),
     ],
 )
-def test_invalid_state_is_rejected_whole(client, kind, why):
+@both_kinds
+def test_invalid_state_is_rejected_whole(kind, client, value, why):
     client.post("/items/a?count=1")
-    response = client.post(f"/items/a/store/{kind}")
+    response = client.post(f"/items/a/store/{value}")
     assert (response.status_code, response.json()["applied"]) == (500, "no")
-    assert why in response.json()["detail"]
+    assert ("/items/a" if kind.has_tables else why) in response.json()["detail"]
     assert client.get("/items/a").json() == {"stock": 1}
 
 
 @pytest.mark.usefixtures("synod_cell")
-def test_background_tasks_do_not_run_after_a_failed_save():
-    with TestClient(shop()) as client:
+@both_kinds
+def test_background_tasks_do_not_run_after_a_failed_save(kind):
+    with TestClient(shop(kind)) as client:
         assert client.post("/items/a/store/date").status_code == 500
         assert client.app.state.calls == []
 
 
-def test_a_read_that_changes_its_copy_fails(client):
-    response = client.get("/items/a/touched")
+@both_kinds
+@pytest.mark.usefixtures("each_store")
+@pytest.mark.parametrize("middleware", [False, True])
+def test_a_read_that_changes_its_copy_fails(kind, middleware):
+    with TestClient(shop(kind, middleware=middleware), raise_server_exceptions=False) as client:
+        client.post("/items/a?count=1")
+        response = client.get("/items/a/touched")
     assert response.status_code == 500
-    assert "a read changed the state of /items/a" in response.json()["detail"]
+    why = (
+        "a read request changed a record of /items/{sku}" if kind.has_tables else "a read changed the state of /items/a"
+    )
+    assert why in response.json()["detail"]
 
 
 @pytest.mark.usefixtures("each_store")
-def test_changes_of_background_tasks_are_dropped_with_one_warning(caplog):
-    with TestClient(shop()) as client, caplog.at_level(logging.WARNING):
+@both_kinds
+def test_changes_of_background_tasks_are_dropped_with_one_warning(kind, caplog):
+    with TestClient(shop(kind)) as client, caplog.at_level(logging.WARNING):
         for _ in range(2):
             assert client.post("/items/a/later").status_code == 200
         assert client.get("/items/a").json() == {}
-    assert caplog.text.count("was changed after the response") == 1
+    warning = "was changed outside its transaction" if kind.has_tables else "was changed after the response"
+    assert caplog.text.count(warning) == 1
 
 
+@both_kinds
 def test_an_early_save_survives_an_error_and_is_applied_once(client):
     for _ in range(2):
         assert client.post("/items/a/login", headers={"Idempotency-Key": "one"}).status_code == 401
     assert client.get("/items/a").json() == {"failures": 1}
 
 
+@both_kinds
 def test_a_stream_is_saved_at_its_end_and_applied_once(client):
     assert client.post("/items/a/stream", headers={"Idempotency-Key": "one"}).text == 3 * "part\n"
-    assert client.get("/items/a").json() == {"parts": 3}
+    assert client.get("/items/a").json() == {"n": 3}
     again = client.post("/items/a/stream", headers={"Idempotency-Key": "one"})
     assert (again.status_code, again.json()["applied"]) == (409, "yes")
 
@@ -128,7 +151,7 @@ def test_a_stream_is_saved_at_its_end_and_applied_once(client):
 WITHOUT_LIFESPAN = """
 from starlette.testclient import TestClient
 from synod.client import _in_process
-from fastapi_shop import shop
+from framework.state.fastapi_shop import shop
 
 client = TestClient(shop())
 stocks = [client.post("/items/a?count=1").json()["stock"] for _ in range(3)]
@@ -148,7 +171,7 @@ def test_a_test_client_without_a_lifespan_keeps_the_state(is_named, synod_cell):
         del environment["SYNOD_CELL"]
     command = [sys.executable, "-c", WITHOUT_LIFESPAN]
     done = subprocess.run(
-        command, cwd=Path(__file__).parent, env=environment, capture_output=True, text=True, timeout=60
+        command, cwd=Path(__file__).parents[2], env=environment, capture_output=True, text=True, timeout=60
     )
     assert done.stdout == "[1, 2, 3] {'stock': 3}\n", done.stderr
     assert ("the state is lost when the service stops" in done.stderr) != is_named

@@ -30,7 +30,6 @@ from starlette.testclient import TestClient
 
 import synod
 from framework.django_urls import urlconf
-from synod.framework.service.adapters import table_services
 
 
 @dataclass
@@ -131,15 +130,6 @@ def with_django(handler, *, is_async=False):
         return handler(), Http404
 
     return make
-
-
-@pytest.fixture(autouse=True)
-def _without_leftovers():
-    """A service that is not collected yet would take the requests of Django's test client in later tests."""
-    before = set(table_services)
-    yield
-    for name in set(table_services) - before:
-        table_services.pop(name, None)
 
 
 @pytest.fixture

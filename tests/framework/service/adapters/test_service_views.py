@@ -24,6 +24,7 @@ from werkzeug.middleware.proxy_fix import ProxyFix
 
 import synod
 from framework.django_urls import urls
+from framework.service_kinds import WithAtomicKeys, WithKeys, WithTables, both_kinds
 from synod.framework.service.asgi import is_wsgi
 
 
@@ -132,25 +133,31 @@ def until_exit(coroutine):
         pytest.fail("SystemExit stopped the event loop")
 
 
-async def put_then_read(service, path):
+async def put_then_read(items, path):
+    service = items.service
     transport = httpx2.ASGITransport(service, raise_app_exceptions=False)
     async with service, httpx2.AsyncClient(transport=transport, base_url="http://localhost") as client:
-        return [(await client.put(path)).status_code for _ in range(2)], await service.state_of("/items/a")
+        return [(await client.put(path)).status_code for _ in range(2)], await items.stored()
 
 
-@pytest.mark.parametrize("options", [{}, {"atomic": True, "pipelined": True}])
-def test_an_exit_in_a_view_saves_nothing_and_frees_the_key(build, local_hosts, unique, options):
+@pytest.mark.parametrize(
+    ("kind", "options"),
+    [(WithKeys, {}), (WithAtomicKeys, {"pipelined": True}), (WithTables, {})],
+    ids=["keys", "pipelined", "tables"],
+)
+def test_an_exit_in_a_view_saves_nothing_and_frees_the_key(kind, build, local_hosts, unique, options):
     def work():
-        synod.state()["sold"] = True
+        items.bump_blocking()
         sys.exit(0)
 
-    service = synod.Service(unique, build(work), key="/items/{sku}", state=True, cell=local_hosts, **options)
-    assert until_exit(put_then_read(service, "/items/a")) == ([500, 500], {})
+    items = kind(build(work), unique, cell=local_hosts, **options)
+    assert until_exit(put_then_read(items, "/items/a")) == ([500, 500], {})
 
 
 @pytest.mark.parametrize("path", ["/items/a", "/unkeyed"])
 @pytest.mark.parametrize("place", ["handler", "task", "stream", "background"])
-def test_an_exit_in_any_task_of_a_request_keeps_the_event_loop_running(local_hosts, unique, path, place):
+@both_kinds
+def test_an_exit_in_any_task_of_a_request_keeps_the_event_loop_running(kind, local_hosts, unique, path, place):
     api, exits = fastapi.FastAPI(), []
     api.middleware("http")(lambda request, call_next: call_next(request))
 
@@ -168,6 +175,6 @@ def test_an_exit_in_any_task_of_a_request_keeps_the_event_loop_running(local_hos
             await (leave() if place == "handler" else asyncio.gather(leave()))
         return StreamingResponse(parts()) if place == "stream" else Response(background=BackgroundTask(leave))
 
-    service = synod.Service(unique, api, key="/items/{sku}", state=True, cell=local_hosts)
-    statuses, _ = until_exit(put_then_read(service, path))
+    items = kind(api, unique, cell=local_hosts)
+    statuses, _ = until_exit(put_then_read(items, path))
     assert (statuses, exits) == ([500 if place in ("handler", "task") else 200] * 2, [place] * 2)

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import io
+import itertools
 import logging
 import sqlite3
 import threading
@@ -21,6 +22,7 @@ from werkzeug.routing import BaseConverter
 
 import synod
 from client.client_systems import wait_until
+from framework.service_kinds import WithKeys, WithTables, both_kinds
 from synod.framework.service.hosting import _wsgi
 
 ID = str(uuid.UUID(int=0xABCDEF))
@@ -49,6 +51,12 @@ async def serve(local_hosts, unique):
             return await stack.enter_async_context(client)
 
         yield start
+
+
+@pytest.fixture
+def items(kind, api, local_hosts, unique):
+    """The application `api` in a service of either kind."""
+    return kind(api, unique, cell=local_hosts)
 
 
 def count(**_):
@@ -162,10 +170,11 @@ async def test_a_key_is_held_until_the_thread_of_its_view_ends(api, serve, how):
     assert first.cancelled() or (await first).status_code == 504
 
 
-async def test_a_request_that_gets_no_thread_is_not_applied(api, serve, monkeypatch):
+@both_kinds
+async def test_a_request_that_gets_no_thread_is_not_applied(kind, api, serve, local_hosts, unique, monkeypatch):
     entered, release = [], threading.Event()
     api.post("/items/<sku>")(lambda sku: [entered.append(sku), release.wait(30)])
-    client = await serve(api, wsgi_threads=1)
+    client = await serve(kind(api, unique, cell=local_hosts, wsgi_threads=1).service)
     first = asyncio.create_task(client.post("/items/a"))
     await wait_until(lambda: entered, "the view")
     with monkeypatch.context() as patch:
@@ -177,14 +186,19 @@ async def test_a_request_that_gets_no_thread_is_not_applied(api, serve, monkeypa
     assert entered == ["a", "c"]
 
 
-@pytest.mark.parametrize("how", ["save", "replace", "cancel", "disconnect"])
-async def test_a_stream_frees_its_thread_when_its_request_ends(api, serve, how):
+@pytest.mark.parametrize(
+    ("kind", "how"),
+    [(WithKeys, "replace"), *itertools.product([WithKeys, WithTables], ["save", "cancel", "disconnect"])],
+)
+async def test_a_stream_frees_its_thread_when_its_request_ends(kind, api, serve, local_hosts, unique, how):
     ends, sent, incoming = [], [], asyncio.Queue()
-    api.post("/items/<sku>")(synod.writes(busy="replace", wait_s=30)(lambda sku: count()))
+    items = kind(api, unique, cell=local_hosts, wsgi_threads=1)
+    mark = (lambda view: view) if kind.has_tables else synod.writes(busy="replace", wait_s=30)
+    api.post("/items/<sku>")(mark(lambda sku: {"count": items.bump_blocking()}))
 
     @api.post("/items/<sku>/stream")
     def stream(sku):
-        synod.state()["count"] = object() if how == "save" else 10
+        asyncio.run(items.item())["n"] = object() if how == "save" else 10
         try:
             while not ends:
                 yield "part" * 1000
@@ -194,7 +208,7 @@ async def test_a_stream_frees_its_thread_when_its_request_ends(api, serve, how):
     async def send(message):
         sent.append({**message, "body": b""})
 
-    client = await serve(api, wsgi_threads=1)
+    client = await serve(items.service)
     scope = {"type": "http", "http_version": "1.1", "method": "POST", "path": "/items/a/stream", "headers": []}
     incoming.put_nowait({"type": "http.request"})
     task = asyncio.create_task(client.service(scope, incoming.get, send))
@@ -215,17 +229,18 @@ async def test_a_stream_frees_its_thread_when_its_request_ends(api, serve, how):
     assert (sent[0]["status"], ends) == (500 if how == "save" else 200, ["closed"])
 
 
-async def test_a_stream_waits_for_its_saves(api, serve):
+@both_kinds
+async def test_a_stream_waits_for_its_saves(items, api, serve):
     """A save never reads state that the thread is changing, and `call_on_close` runs after the last save."""
     stored = []
 
     def read():
-        stored.append(asyncio.run(client.service.state_of("/items/a")))
+        stored.append(asyncio.run(items.stored()))
 
     def parts():
-        yield str(count()["count"])
+        yield str(items.bump_blocking())
         read()
-        yield request.method + str(count()["count"])
+        yield request.method + str(asyncio.run(items.bump_in_stream()))
 
     @api.post("/items/<sku>")
     def stream(sku):
@@ -233,9 +248,9 @@ async def test_a_stream_waits_for_its_saves(api, serve):
         response.call_on_close(read)
         return response
 
-    client = await serve(api)
+    client = await serve(items.service)
     assert (await client.post("/items/a")).text == "1POST2"
-    assert stored == [{"count": 1}, {"count": 2}]
+    assert stored == [{"n": 1}, {"n": 2}]
 
 
 @pytest.mark.parametrize("path", ["/items/a", "/uploads/a"])
@@ -285,14 +300,16 @@ async def test_views_call_keyed_functions(api, serve, unique, local_hosts):
     assert [(await client.post("/items/a")).json(), (await client.put("/items/b")).json()] == [[1, 1], [2, 1]]
 
 
-async def test_a_plain_wsgi_application_can_replace_its_status_and_be_retried(serve):
+@both_kinds
+async def test_a_plain_wsgi_application_can_replace_its_status_and_be_retried(kind, serve, local_hosts, unique):
     def app(environ, start_response):
         start_response("200 OK", [])
         if environ["QUERY_STRING"]:
             start_response("500 Error", [], (ValueError, ValueError(), None))
-        return [b"count ", b"%d" % count()["count"]]
+        return [b"count ", b"%d" % items.bump_blocking()]
 
-    client = await serve(app)
+    items = kind(app, unique, cell=local_hosts)
+    client = await serve(items.service)
     assert (await client.post("/items/a?fail")).status_code == 500
     for _ in range(2):
         assert (await client.post("/items/a", headers={"Idempotency-Key": "k"})).text == "count 1"
@@ -378,17 +395,19 @@ async def test_a_file_is_read_in_large_blocks_and_a_range_seeks(api, serve):
     assert [file.closed for file in reads] == [True] * 6
 
 
-async def test_an_error_replaces_the_status_after_an_empty_part(serve):
+@both_kinds
+async def test_an_error_replaces_the_status_after_an_empty_part(kind, serve, local_hosts, unique):
     def app(environ, start_response):
         start_response("200 OK", [])
-        count()
+        items.bump_blocking()
         yield b""
         start_response("502 Error", [], (ValueError, ValueError(), None))
         yield b"failed"
 
-    client = await serve(app)
+    items = kind(app, unique, cell=local_hosts)
+    client = await serve(items.service)
     assert (await client.post("/items/a")).status_code == 502
-    assert await client.service.state_of("/items/a") == {}
+    assert await items.stored() == {}
 
 
 @pytest.mark.parametrize("body", [b"", b"one\ntwo\nthree\nfour"])
@@ -411,12 +430,13 @@ async def test_script_name_is_a_root_path_whether_or_not_a_proxy_removes_it(api,
     assert (await client.get(paths[0])).json() == {"count": len(paths)}
 
 
-async def test_a_thread_waits_until_its_first_part_is_saved_and_sent(api, serve):
+@both_kinds
+async def test_a_thread_waits_until_its_first_part_is_saved_and_sent(items, api, serve):
     passed = []
 
     @api.post("/items/<sku>")
     def stream(sku):
-        synod.state()["count"] = 1
+        items.bump_blocking()
         yield "first"
         passed.append(sku)
 
@@ -426,5 +446,5 @@ async def test_a_thread_waits_until_its_first_part_is_saved_and_sent(api, serve)
         raise ConnectionError
 
     with pytest.raises(ConnectionError):
-        await call((await serve(api)).service, "/items/a", send, "POST")
+        await call((await serve(items.service)).service, "/items/a", send, "POST")
     assert not passed

@@ -15,6 +15,7 @@ from fastapi.responses import StreamingResponse
 from litestar.response import Stream
 
 import synod
+from framework.service_kinds import WithTables, both_kinds
 from synod.framework.service.asgi._upload import ENDING_LOOKS
 from synod.framework.shards import _cancellation, run_if_any
 
@@ -61,12 +62,15 @@ def streaming(kind: str, events: list[tuple[str, object]]) -> Any:
 
 
 @pytest.mark.parametrize("kind", ["fastapi", "slow end", "plain", "middleware", "yielding route", "litestar"])
-@pytest.mark.parametrize("cause", ["replaced", "caller leaves"])
+@pytest.mark.parametrize("cause", ["replaced", "caller leaves", "caller of tables leaves"])
 async def test_a_stream_that_breaks_off_ends_before_the_next_run(local_hosts, unique, kind, cause):
     """The garbage collector ran its `finally` beside the next run, and with the key of any request."""
     events: list[tuple[str, object]] = []
     keys = {"/chats/{chat}": synod.Keyed(busy="replace" if cause == "replaced" else "wait", wait_s=60.0)}
-    service = synod.Service(unique, streaming(kind, events), keys=keys, cell=local_hosts)
+    if has_tables := cause == "caller of tables leaves":
+        service = WithTables(streaming(kind, events), unique, cell=local_hosts).service
+    else:
+        service = synod.Service(unique, streaming(kind, events), keys=keys, cell=local_hosts)
 
     async def post(is_stalled: asyncio.Event, has_left: asyncio.Event) -> None:
         asked = iter([{"type": "http.request"}])
@@ -90,6 +94,9 @@ async def test_a_stream_that_breaks_off_ends_before_the_next_run(local_hosts, un
     async with service:
         first = asyncio.create_task(post(stalled[0], left[0]))
         await stalled[0].wait()
+        if has_tables:  # no key makes the second request wait
+            left[0].set()
+            await asyncio.wait([first])
         second = asyncio.create_task(post(stalled[1], left[1]))
         if cause == "caller leaves":
             left[0].set()
@@ -102,7 +109,8 @@ async def test_a_stream_that_breaks_off_ends_before_the_next_run(local_hosts, un
     assert seen[0][1] is seen[1][1]
 
 
-async def test_a_generator_that_a_request_keeps_for_later_stays_open(local_hosts, unique):
+@both_kinds
+async def test_a_generator_that_a_request_keeps_for_later_stays_open(kind, local_hosts, unique):
     """Such as that of a connection for the whole process."""
     app, kept, ends = FastAPI(), contextlib.AsyncExitStack(), []
 
@@ -117,7 +125,7 @@ async def test_a_generator_that_a_request_keeps_for_later_stays_open(local_hosts
     async def chat() -> None:
         await kept.enter_async_context(connection())
 
-    service = synod.Service(unique, app, key="/chats/{chat}", cell=local_hosts)
+    service = kind(app, unique, "/chats/{chat}", cell=local_hosts).service
     async with kept, service, httpx2.AsyncClient(transport=httpx2.ASGITransport(service)) as http:
         assert (await http.post("http://outside/chats/1")).is_success
         assert not ends

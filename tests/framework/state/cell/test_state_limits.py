@@ -4,10 +4,11 @@ import asyncio
 
 import httpx2
 import pytest
-from fastapi import HTTPException
+from fastapi import FastAPI, HTTPException
 
 import synod
 from client.client_systems import wait_until
+from framework.service_kinds import both_kinds
 from framework.state.state_world import intercept_next_commit, once, problem, serving, shop, shop_api
 from synod.formats.state import Layout
 from synod.framework.service.retries import _lifetime
@@ -38,33 +39,65 @@ def interrupted_shop(interrupt, **options):
     return shop(api, **options)
 
 
+def counting_shop(kind, **options):
+    """Return a shop of either kind whose POST adds one to the number of an item, and whose GET shows it."""
+    api = FastAPI()
+    items = kind(api, **options)
+
+    @api.post("/items/{sku}")
+    async def change(sku: str):
+        return {"n": await items.bump(sku)}
+
+    @api.delete("/items/{sku}")
+    async def delete(sku: str):
+        if kind.has_tables:
+            await items.items.delete(sku)
+        else:
+            synod.state().clear()
+
+    api.get("/items/{sku}")(items.read)
+    api.get("/health")(lambda: "ok")
+    return items
+
+
+def is_unavailable(response, kind):
+    """A read of a table fails in its handler, and that response has no member `applied`."""
+    if kind.has_tables and response.request.method == "GET":
+        return response.status_code == 503
+    return problem(response) == (503, "no")
+
+
 async def stored_below(cell, directory):
     buckets = [f"{directory}/{name}" for name in await cell.children(directory)]
     return sum(map(len, await asyncio.gather(*map(cell.children, buckets))))
 
 
 @pytest.mark.parametrize("fenced", [False, True])
-async def test_without_the_cell_keyed_requests_get_503_and_others_continue(synod_cell, fenced, monkeypatch, caplog):
-    async with serving(shop(fenced=fenced)) as client:
+@both_kinds
+async def test_without_the_cell_keyed_requests_get_503_and_others_continue(
+    kind, synod_cell, fenced, monkeypatch, caplog
+):
+    async with serving(counting_shop(kind, fenced=fenced).service, raise_app_exceptions=False) as client:
         await client.post("/items/a")
         synod_cell.cut(seconds=60)
         await wait_until(lambda: "Requests with a key get 503" in caplog.text, "the warning")
         with monkeypatch.context() as patch:
             patch.setattr(_batches, "REQUEST_S", 0.05)
             for response in await asyncio.gather(client.get("/items/a"), client.post("/items/a")):
-                assert problem(response) == (503, "no")
+                assert is_unavailable(response, kind)
                 assert "the state of /items/a could not be read" in response.json()["detail"]
         assert (await client.get("/health")).status_code == 200
         synod_cell.cut()
-        assert (await client.get("/items/a")).json() == {"stock": 1}
+        assert (await client.get("/items/a")).json() == {"n": 1}
 
 
-async def test_a_read_that_arrives_during_shutdown_gets_503(synod_cell):
+@both_kinds
+async def test_a_read_that_arrives_during_shutdown_gets_503(kind, synod_cell):
     """The caller can retry at another instance. Closing the client takes long if the cell is unreachable."""
-    service = shop()
-    async with serving(service) as client:
+    service = counting_shop(kind).service
+    async with serving(service, raise_app_exceptions=False) as client:
         await service.cell.close()
-        assert problem(await client.get("/items/a")) == (503, "no")
+        assert is_unavailable(await client.get("/items/a"), kind)
 
 
 async def test_a_write_whose_fence_is_gone_saves_neither_state_nor_response(synod_cell, monkeypatch):
@@ -104,7 +137,8 @@ async def test_a_write_that_is_canceled_for_its_lost_fence_saves_neither_state_n
 
 
 @pytest.mark.usefixtures("synod_cell")
-async def test_a_write_survives_a_lost_response_before_its_commit(monkeypatch):
+@both_kinds
+async def test_a_write_survives_a_lost_response_before_its_commit(kind, monkeypatch):
     """After a lost confirmation, the next commit first advances its receipt. An election can interrupt that too."""
 
     async def lose_reply(commit):
@@ -117,20 +151,22 @@ async def test_a_write_survives_a_lost_response_before_its_commit(monkeypatch):
         await lose_reply(lambda: service.cell.set(*arguments, **options))
 
     lost = []
-    async with serving(service := shop()) as client:
+    items = counting_shop(kind)
+    async with serving(service := items.service) as client:
         intercept_next_commit(service.cell, lose_reply)
         assert (await client.post("/items/a")).status_code == 200
         with monkeypatch.context() as patch:
             patch.setattr(service.cell, "set", set_and_lose_reply)
             assert (await client.post("/items/a")).status_code == 200
-        assert (len(lost), await service.state_of("/items/a")) == (1, {"stock": 2})
+        assert (len(lost), await items.stored()) == (1, {"n": 2})
 
 
 @pytest.mark.usefixtures("synod_cell")
 @pytest.mark.parametrize("is_resolved", [True, False])
 @pytest.mark.parametrize("is_applied", [True, False])
+@both_kinds
 async def test_a_lost_confirmation_is_resolved_or_gets_502_and_a_retry_is_applied_once(
-    is_resolved, is_applied, monkeypatch
+    kind, is_resolved, is_applied, monkeypatch
 ):
     async def lose(*_, **__):
         raise synod.OutcomeUnknown("the connection was lost")
@@ -142,13 +178,14 @@ async def test_a_lost_confirmation_is_resolved_or_gets_502_and_a_retry_is_applie
             patch.setattr(service.cell, "set", lose)
         await lose()
 
-    async with serving(service := shop()) as client:
+    items = counting_shop(kind)
+    async with serving(service := items.service) as client:
         intercept_next_commit(service.cell, lose_reply)
         with monkeypatch.context() as patch:
             first = await client.post("/items/a", headers=once())
-        assert first.json() == {"stock": 1} if is_resolved else problem(first) == (502, "perhaps")
-        assert (await client.post("/items/a", headers=once())).json() == {"stock": 1}
-        assert await service.state_of("/items/a") == {"stock": 1}
+        assert first.json() == {"n": 1} if is_resolved else problem(first) == (502, "perhaps")
+        assert (await client.post("/items/a", headers=once())).json() == {"n": 1}
+        assert await items.stored() == {"n": 1}
 
 
 async def test_znodes_that_someone_else_has_changed_are_reported(synod_cell):
@@ -163,8 +200,10 @@ async def test_znodes_that_someone_else_has_changed_are_reported(synod_cell):
 
 
 @pytest.mark.usefixtures("synod_cell", "hurried")
-async def test_a_full_service_gets_507_and_disturbs_nothing_else(caplog):
-    async with serving(service := shop()) as client, serving(shop(name="other")) as other:
+@both_kinds
+async def test_a_full_service_gets_507_and_disturbs_nothing_else(kind, caplog):
+    service, other_service = counting_shop(kind).service, counting_shop(kind, name="other").service
+    async with serving(service) as client, serving(other_service) as other:
         await Quotas(service.cell).change(LAYOUT.keys, entries_max=5, size_max=10_000)
         for sku in "abcd":
             await client.post(f"/items/{sku}")
@@ -174,8 +213,8 @@ async def test_a_full_service_gets_507_and_disturbs_nothing_else(caplog):
         assert problem(full) == (507, "no")
         assert "it has 5 of 5 keys. Nothing was saved. Delete keys" in full.json()["detail"]
 
-        assert (await client.post("/items/a")).json() == {"stock": 2}
-        assert (await other.post("/items/f")).json() == {"stock": 1}
+        assert (await client.post("/items/a")).json() == {"n": 2}
+        assert (await other.post("/items/f")).json() == {"n": 1}
         has_run = asyncio.Event()
 
         @synod.every(1)
@@ -186,30 +225,33 @@ async def test_a_full_service_gets_507_and_disturbs_nothing_else(caplog):
             await has_run.wait()
 
         await client.delete("/items/a")
-        assert (await client.post("/items/f", headers=once())).json() == {"stock": 1}
+        assert (await client.post("/items/f", headers=once())).json() == {"n": 1}
     assert caplog.text.count("almost full") == 1
 
 
 @pytest.mark.usefixtures("synod_cell")
-async def test_stored_responses_have_their_own_limit_which_generated_keys_do_not_use():
-    async with serving(service := shop(fenced=True)) as client:
+@both_kinds
+async def test_stored_responses_have_their_own_limit_which_generated_keys_do_not_use(kind):
+    async with serving(service := counting_shop(kind, fenced=True).service) as client:
         await Quotas(service.cell).change(LAYOUT.answers, entries_max=1, size_max=10_000)
         async with httpx2.AsyncClient(transport=synod.Transport(service.cell)) as caller:
-            assert [(await caller.post("http://shop/items/a")).json()["stock"] for _ in range(3)] == [1, 2, 3]
-        assert await stored_below(service.cell, LAYOUT.retries) == 3
-        assert (await client.post("/items/a", headers=once())).json() == {"stock": 4}
+            assert [(await caller.post("http://shop/items/a")).json()["n"] for _ in range(3)] == [1, 2, 3]
+        if not kind.has_tables:
+            assert await stored_below(service.cell, LAYOUT.retries) == 3
+        assert (await client.post("/items/a", headers=once())).json() == {"n": 4}
         full = await client.post("/items/a", headers=once("two"))
         assert problem(full) == (507, "no")
         assert "1 of 1 stored responses. Nothing was saved. Wait until" in full.json()["detail"]
-        assert (await client.post("/items/a")).json() == {"stock": 5}
+        assert (await client.post("/items/a")).json() == {"n": 5}
 
 
 @pytest.mark.usefixtures("synod_cell", "hurried")
-async def test_an_instance_deletes_the_responses_that_it_stored(monkeypatch):
+@both_kinds
+async def test_an_instance_deletes_the_responses_that_it_stored(kind, monkeypatch):
     monkeypatch.setattr(_store, "RESPONSE_KEPT_S", 0.0)
     monkeypatch.setattr(_cell_commits, "GRACE_S", 600.0)  # so that the cell does not do it
     monkeypatch.setattr(_lifetime, "RETRY_S", -139.99)
-    async with serving(service := shop()) as client:
+    async with serving(service := counting_shop(kind).service) as client:
         for key in ("one", _lifetime.GENERATED_KEY_PREFIX + "two"):
             await client.post("/items/a", headers=once(key))
 
@@ -217,7 +259,7 @@ async def test_an_instance_deletes_the_responses_that_it_stored(monkeypatch):
             return not any([await stored_below(service.cell, one) for one in (LAYOUT.answers, LAYOUT.retries)])
 
         await wait_until(are_deleted, "the deletion of the responses")
-        assert (await client.post("/items/a", headers=once())).json() == {"stock": 3}
+        assert (await client.post("/items/a", headers=once())).json() == {"n": 3}
 
 
 @pytest.mark.slow

@@ -11,7 +11,8 @@ from fastapi import FastAPI, HTTPException, Response
 from fastapi.responses import StreamingResponse
 
 import synod
-from framework.state.state_world import once, problem, serving, shop
+from framework.service_kinds import WithKeys, both_kinds
+from framework.state.state_world import once, problem, serving
 from releases import unpacked
 from synod.framework.service.asgi import Problem
 from synod.framework.service.retries import _stored_response as stored
@@ -22,16 +23,20 @@ ROUTES = ["/items/a", "/creates", "/unkeyed"]
 
 
 class Till:
-    """A service whose routes run `work`, and then respond with the status that the test has chosen."""
+    """A service whose routes run `work`, and then respond with the status that the test has chosen.
 
-    def __init__(self, name="shop"):
+    The keyed functions belong to the service `ledger`. That is the same service, unless the till has only tables.
+    """
+
+    def __init__(self, kind, name):
         api = FastAPI()
-        self.service = shop(api, name, fenced=True)
+        self.shop = kind(api, name, fenced=True)
+        self.service = self.shop.service
+        self.ledger = WithKeys(None, f"{name}-ledger", fenced=True).service if kind.has_tables else self.service
         self.work = lambda: self.add("w", 1)
 
-        for path, mark in zip(
-            ["/items/{sku}", *ROUTES[1:]], [synod.writes(wait_s=2), synod.creates(), synod.unkeyed()], strict=True
-        ):
+        writes = (lambda route: route) if kind.has_tables else synod.writes(wait_s=2)
+        for path, mark in zip(["/items/{sku}", *ROUTES[1:]], [writes, synod.creates(), synod.unkeyed()], strict=True):
 
             @api.post(path)
             @mark
@@ -41,7 +46,7 @@ class Till:
                     raise HTTPException(self.status)
                 return result
 
-        @self.service.writes(key="/items/{sku}")
+        @self.ledger.writes(key="/items/{sku}")
         async def add(sku, count, note=""):
             total = synod.state().get("total", 0) + count
             if total < 0:
@@ -49,7 +54,7 @@ class Till:
             synod.state()["total"] = total
             return note or total
 
-        @self.service.writes(key="/items/{sku}")
+        @self.ledger.writes(key="/items/{sku}")
         async def indirect(sku):
             return await self.inner()
 
@@ -60,19 +65,21 @@ class Till:
         return await self.client.post(path, headers=once(key) | headers, content=content)
 
     async def total(self, sku="w"):
-        return (await self.service.state_of(f"/items/{sku}")).get("total", 0)
+        return (await self.ledger.state_of(f"/items/{sku}")).get("total", 0)
 
 
 @contextlib.asynccontextmanager
-async def open_till(name="shop"):
-    till = Till(name)
-    async with serving(till.service, raise_app_exceptions=False) as till.client:
+async def open_till(kind=WithKeys, name="shop"):
+    till = Till(kind, name)
+    ledger = till.ledger if kind.has_tables else contextlib.nullcontext()
+    async with ledger, serving(till.service, raise_app_exceptions=False) as till.client:
         yield till
 
 
-async def test_a_retry_repeats_no_call_and_a_new_request_does(caplog):
+@both_kinds
+async def test_a_retry_repeats_no_call_and_a_new_request_does(kind, caplog):
     """Equal calls of one request are separate calls, also from a thread, a function, and to another service."""
-    async with open_till() as till, open_till("other") as other:
+    async with open_till(kind) as till, open_till(name="other") as other:
 
         async def work():
             first = await till.add("w", 1), await asyncio.to_thread(asyncio.run, till.add("w", 1))
@@ -88,8 +95,9 @@ async def test_a_retry_repeats_no_call_and_a_new_request_does(caplog):
     assert "synod.fenced" not in caplog.text
 
 
-async def test_a_retry_with_other_arguments_gets_the_first_result_even_if_it_is_large():
-    async with open_till() as till:
+@both_kinds
+async def test_a_retry_with_other_arguments_gets_the_first_result_even_if_it_is_large(kind):
+    async with open_till(kind) as till:
         notes = [uuid.uuid4().hex * 500 for _ in range(2)]
         first = notes[-1]
         till.work = lambda: till.add("w", 1, notes.pop())
@@ -102,8 +110,9 @@ async def test_a_retry_with_other_arguments_gets_the_first_result_even_if_it_is_
         assert await till.total() == 2
 
 
-async def test_calls_in_another_order_get_their_own_results_or_fail():
-    async with open_till() as till:
+@both_kinds
+async def test_calls_in_another_order_get_their_own_results_or_fail(kind):
+    async with open_till(kind) as till:
         till.work = lambda: asyncio.gather(*(till.add(sku, count, f"{sku}{count}") for sku, count in calls))
         calls = [("w", 1), ("v", 5), ("w", 10)]
         await till.post(503)
@@ -117,8 +126,9 @@ async def test_calls_in_another_order_get_their_own_results_or_fail():
         assert await till.total("u") == 1
 
 
-async def test_a_call_that_the_handler_repeats_after_a_failure_is_one_call():
-    async with open_till() as till:
+@both_kinds
+async def test_a_call_that_the_handler_repeats_after_a_failure_is_one_call(kind):
+    async with open_till(kind) as till:
         failures = [ValueError()]
 
         async def inner():
@@ -137,9 +147,10 @@ async def test_a_call_that_the_handler_repeats_after_a_failure_is_one_call():
         assert await till.total() == 1
 
 
-async def test_a_rejection_is_final_only_after_a_change():
+@both_kinds
+async def test_a_rejection_is_final_only_after_a_change(kind):
     """A retry after a refund must not take the stored debit for a payment."""
-    async with open_till() as till:
+    async with open_till(kind) as till:
         till.work = lambda: till.add("w", -1)
         await till.post(402)
         await till.add("w", 5)
@@ -152,8 +163,9 @@ async def test_a_rejection_is_final_only_after_a_change():
 @pytest.mark.parametrize("path", ROUTES)
 @pytest.mark.parametrize("is_in_except", [False, True])
 @pytest.mark.parametrize("is_same_function", [False, True])
-async def test_a_retry_after_a_refund_does_not_succeed(path, is_in_except, is_same_function, caplog):
-    async with open_till() as till:
+@both_kinds
+async def test_a_retry_after_a_refund_does_not_succeed(kind, path, is_in_except, is_same_function, caplog):
+    async with open_till(kind) as till:
         shipped = []
 
         async def put_back():
@@ -167,7 +179,7 @@ async def test_a_retry_after_a_refund_does_not_succeed(path, is_in_except, is_sa
             if till.status == 200:
                 shipped.append(path)
                 if path == ROUTES[0]:
-                    synod.state()["total"] = 1
+                    await till.shop.bump()
             elif is_in_except:
                 try:
                     int("no number")
@@ -186,13 +198,14 @@ async def test_a_retry_after_a_refund_does_not_succeed(path, is_in_except, is_sa
         else:
             assert problem(retry) == (409, "perhaps")
             assert "perhaps to undo" in caplog.text
-        assert (await till.total(), await till.total("a")) == (5, 0)
+        assert (await till.total(), await till.shop.stored()) == (5, {})
         assert (await till.post(200, path, "new")).is_success
         assert await till.total() == 4
 
 
-async def test_a_retry_may_skip_an_earlier_change_of_the_same_key():
-    async with open_till() as till:
+@both_kinds
+async def test_a_retry_may_skip_an_earlier_change_of_the_same_key(kind):
+    async with open_till(kind) as till:
 
         async def open_account():
             synod.state()["total"] = 5
@@ -207,8 +220,9 @@ async def test_a_retry_may_skip_an_earlier_change_of_the_same_key():
         assert (await till.post()).json() == await till.total() == 4
 
 
-async def test_a_refreshed_token_repeats_nothing_and_another_user_gets_no_result():
-    async with open_till() as till:
+@both_kinds
+async def test_a_refreshed_token_repeats_nothing_and_another_user_gets_no_result(kind):
+    async with open_till(kind) as till:
         await till.post(503, authorization="old")
         assert (await till.post(authorization="new")).json() == 1
         assert problem(await till.post(authorization="newer")) == (422, "perhaps")
@@ -218,7 +232,8 @@ async def test_a_refreshed_token_repeats_nothing_and_another_user_gets_no_result
         assert await till.total() == 2
 
 
-async def test_each_fenced_block_of_a_function_is_applied_once():
+@both_kinds
+async def test_each_fenced_block_of_a_function_is_applied_once(kind):
     with contextlib.closing(sqlite3.connect(":memory:")) as db:
         db.execute("CREATE TABLE rows (number)")
 
@@ -229,19 +244,20 @@ async def test_each_fenced_block_of_a_function_is_applied_once():
                 if number == 1 and till.status != 200:
                     raise ValueError
 
-        async with open_till() as till:
+        async with open_till(kind) as till:
             till.work, till.inner = lambda: till.indirect("b"), inner
             await till.post(503)
             assert (await till.post()).is_success
         assert db.execute("SELECT * FROM rows").fetchall() == [(0,), (1,), (2,)]
 
 
-async def test_a_half_finished_stream_is_perhaps_applied():
+@both_kinds
+async def test_a_half_finished_stream_is_perhaps_applied(kind):
     async def parts():
         yield b"first"
         raise ValueError
 
-    async with open_till() as till:
+    async with open_till(kind) as till:
         till.work = lambda: asyncio.sleep(0, StreamingResponse(parts()))
         await till.post()
         assert problem(await till.post()) == (409, "perhaps")
@@ -264,16 +280,17 @@ async def test_a_retry_that_finds_its_key_busy_does_not_deny_the_first_attempt()
         assert [*map(problem, responses)] == [(423, "perhaps"), (423, "no")]
 
 
-async def test_headers_may_be_an_iterator_and_a_key_cannot_forge_log_lines(caplog):
+@both_kinds
+async def test_headers_may_be_an_iterator_and_a_key_cannot_forge_log_lines(kind, caplog):
     async def with_cookie():
         response = Response()
         response.raw_headers = iter([(b"set-cookie", b"a=1")])
         return response
 
     async def too_large():
-        synod.state()["text"] = "x" * 70_000
+        (await till.shop.item("a\x1b\nforged"))["text"] = "x" * 70_000
 
-    async with open_till() as till:
+    async with open_till(kind) as till:
         till.work = with_cookie
         for _ in range(2):
             assert (await till.post(cookie="a=1")).headers["set-cookie"] == "a=1"

@@ -16,12 +16,12 @@ from pydantic import BaseModel
 from starlette.background import BackgroundTask
 
 import synod
+from framework.service_kinds import WithTables, all_kinds, atomic_kinds, both_kinds
 from framework.state.saving import raising_apps as apps
 from framework.state.saving.pipeline_world import Shop, outcomes
 from framework.state.saving.raising_apps import HIDDEN, Closed, Site
 from framework.state.state_world import once, problem, serving, shop
 from framework.state.transactions.transactions_apps import urls  # noqa: F401 -- a fixture
-from framework.state.transactions.transactions_world import bump
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 
@@ -30,14 +30,16 @@ WARNING = "so its changes were discarded"
 
 
 class Bank:
-    """A service with the function `credit`, which changes its key and then raises `self.error`, if there is one."""
+    """A service with the function `credit`, which changes its item and then raises `self.error`, if there is one."""
 
-    def __init__(self, api, **options):
-        self.service, self.error = shop(api, **options), None
+    def __init__(self, kind, api):
+        shop, self.error = kind(api), None
+        self.service, self.values = shop.service, shop.values
+        self.bump, self.bump_blocking, self.function = shop.bump, shop.bump_blocking, shop.function
 
-        @self.service.writes(key="/items/{sku}")
+        @shop.function
         async def credit(sku: str):
-            bump()
+            await shop.bump(sku)
             if self.error is not None:
                 raise self.error
 
@@ -46,25 +48,21 @@ class Bank:
     def serving(self):
         return serving(self.service, raise_app_exceptions=False)
 
-    async def values(self, keys):
-        await self.service.run_calls()
-        return [(await self.service.state_of(f"/items/{key}")).get("n", 0) for key in keys]
-
 
 def hiding_api(respond=apps.hide):
     return FastAPI(exception_handlers=dict.fromkeys([Closed, HTTPException, synod.SynodError], respond))
 
 
-@pytest.mark.parametrize("atomic", [False, True])
 @pytest.mark.parametrize(("make", "way"), APPS)
-async def test_a_view_that_raises_saves_nothing(make, way, atomic, urls, caplog):  # noqa: F811
+@all_kinds
+async def test_a_view_that_raises_saves_nothing(kind, make, way, urls, caplog):  # noqa: F811
     site = Site(urls)
     api, routes = make(site, way)
-    bank = Bank(api, atomic=atomic)
+    bank = Bank(kind, api)
 
     async def plan():
-        bump(), bank.credit.send("sent")
-        if atomic:
+        await bank.bump(sku), bank.credit.send("sent")
+        if kind.is_atomic:
             await bank.credit("joined")
         if error is not None:
             raise error
@@ -77,26 +75,28 @@ async def test_a_view_that_raises_saves_nothing(make, way, atomic, urls, caplog)
                 assert (response.status_code, response.text) == (200, HIDDEN), (route, error)
             assert await bank.values(["a", "b", "sent", "joined"]) == [0, 0, 0, 0], route
         assert caplog.text.count(WARNING) == len(routes), "once for each route"
-        error, count = None, len(routes)
+        sku, error, count = "a", None, len(routes)
         for route in routes:
             assert (await client.post(f"/items/a/{route}")).text != HIDDEN
-        assert await bank.values(["a", "sent", "joined"]) == [count, count, count * atomic]
+        assert await bank.values(["a", "sent", "joined"]) == [count, count, count * kind.is_atomic]
 
 
 @pytest.mark.parametrize(("make", "way"), [app for app in APPS if not app.id.startswith("django")])
-async def test_a_raised_redirect_saves_unless_it_comes_out_of_a_function(make, way, caplog):
+@atomic_kinds
+async def test_a_raised_redirect_saves_unless_it_comes_out_of_a_function(kind, make, way, caplog):
+    """With tables, only the changes of that function are undone, and the redirect saves those of the view."""
     site = Site()
     api, routes = make(site, way)
-    bank = Bank(api, atomic=True)
+    bank = Bank(kind, api)
 
     async def redirect():
-        bump()
+        await bank.bump(sku)
         with contextlib.suppress(Exception):
             await bank.credit("c")
         raise site.http_error(303)
 
     async def pay():
-        bump(), await bank.credit("c")
+        await bank.bump(sku), await bank.credit("c")
 
     async with bank.serving() as client:
         for sku, site.plan in [("a", redirect), ("b", pay)]:
@@ -104,7 +104,7 @@ async def test_a_raised_redirect_saves_unless_it_comes_out_of_a_function(make, w
             for route in routes:
                 bank.error = site.http_error(303)
                 assert (await client.post(f"/items/{sku}/{route}")).status_code < 400, route
-        assert await bank.values("abc") == [len(routes), 0, 0]
+        assert await bank.values("abc") == [len(routes), len(routes) if kind.has_tables else 0, 0]
 
 
 async def test_a_pipelined_write_that_raises_leaves_its_neighbors_alone(monkeypatch):
@@ -121,7 +121,6 @@ async def test_a_pipelined_write_that_raises_leaves_its_neighbors_alone(monkeypa
         assert (outcomes(await world.release(None)), await world.stock()) == ([200] * 3, 2)
 
 
-@pytest.mark.parametrize("atomic", [False, True])
 @pytest.mark.parametrize(
     ("error", "is_final"),
     [
@@ -133,15 +132,14 @@ async def test_a_pipelined_write_that_raises_leaves_its_neighbors_alone(monkeypa
     ],
     ids=repr,
 )
-async def test_a_retry_gets_a_hidden_rejection_again_and_runs_after_a_passing_error(
-    error, is_final, atomic, synod_cell
-):
+@all_kinds
+async def test_a_retry_gets_a_hidden_rejection_again_and_runs_after_a_passing_error(kind, error, is_final, synod_cell):
     api, errors = hiding_api(lambda *_: RedirectResponse("/sorry", 303)), [error]
-    bank = Bank(api, atomic=atomic)
+    bank = Bank(kind, api)
 
     @api.post("/items/{sku}")
     async def pay():
-        bump()
+        await bank.bump()
         if errors:
             raise errors.pop()
 
@@ -159,13 +157,14 @@ async def test_a_retry_gets_a_hidden_rejection_again_and_runs_after_a_passing_er
     ],
     ids=["body", "header", "stream"],
 )
-async def test_a_retry_is_not_told_that_a_discarded_write_was_applied(respond):
+@both_kinds
+async def test_a_retry_is_not_told_that_a_discarded_write_was_applied(kind, respond):
     api, errors = hiding_api(respond), [Closed()]
-    bank = Bank(api)
+    bank = Bank(kind, api)
 
     @api.post("/items/{sku}")
     async def pay():
-        bump()
+        await bank.bump()
         if errors:
             raise errors.pop()
 
@@ -175,17 +174,18 @@ async def test_a_retry_is_not_told_that_a_discarded_write_was_applied(respond):
         assert await bank.values("a") == [0]
 
 
-async def test_only_an_explicit_save_keeps_the_changes_of_a_view_or_its_exception_handler():
+@both_kinds
+async def test_only_an_explicit_save_keeps_the_changes_of_a_view_or_its_exception_handler(kind):
     async def count_failure(request, error):
-        synod.state()["n"] += 10
+        await bank.bump(count=10)
         return apps.hide()
 
     api = hiding_api(count_failure)
-    bank = Bank(api)
+    bank = Bank(kind, api)
 
     @api.post("/items/{sku}")
     async def pay():
-        bump(), await synod.current_run().save(), bump()
+        await bank.bump(), await synod.current_run().save(), await bank.bump()
         raise Closed
 
     async with bank.serving() as client:
@@ -193,9 +193,10 @@ async def test_only_an_explicit_save_keeps_the_changes_of_a_view_or_its_exceptio
         assert await bank.values("a") == [1]
 
 
-async def test_a_dependency_cannot_turn_a_failure_into_a_redirect_that_saves():
+@both_kinds
+async def test_a_dependency_cannot_turn_a_failure_into_a_redirect_that_saves(kind):
     api = FastAPI()
-    bank = Bank(api)
+    bank = Bank(kind, api)
 
     async def to_error_page():
         try:
@@ -205,27 +206,29 @@ async def test_a_dependency_cannot_turn_a_failure_into_a_redirect_that_saves():
 
     @api.post("/items/{sku}", dependencies=[Depends(to_error_page)])
     async def pay():
-        bump()
+        await bank.bump()
         raise Closed
 
     async with bank.serving() as client:
         assert ((await client.post("/items/a")).status_code, await bank.values("a")) == (303, [0])
 
 
-async def test_a_result_that_flask_cannot_send_saves_nothing():
+@both_kinds
+async def test_a_result_that_flask_cannot_send_saves_nothing(kind):
     api = flask.Flask(__name__)
     api.register_error_handler(500, lambda _: HIDDEN)
-    api.post("/items/<sku>")(lambda sku: {bump()})
-    async with (bank := Bank(api)).serving() as client:
+    api.post("/items/<sku>")(lambda sku: {bank.bump_blocking()})
+    async with (bank := Bank(kind, api)).serving() as client:
         assert ((await client.post("/items/a")).text, await bank.values("a")) == (HIDDEN, [0])
 
 
-async def test_a_view_that_middleware_cancels_saves_nothing():
+@both_kinds
+async def test_a_view_that_middleware_cancels_saves_nothing(kind):
     api, limits = FastAPI(), []
 
     @api.post("/items/{sku}")
     async def pay():
-        bump(), limits[0].reschedule(0)
+        await bank.bump(), limits[0].reschedule(0)
         await asyncio.Event().wait()
 
     def with_timeout(app):
@@ -240,18 +243,18 @@ async def test_a_view_that_middleware_cancels_saves_nothing():
         return middleware
 
     api.add_middleware(with_timeout)
-    async with (bank := Bank(api)).serving() as client:
+    async with (bank := Bank(kind, api)).serving() as client:
         assert ((await client.post("/items/a")).text, await bank.values("a")) == (HIDDEN, [0])
 
 
-@pytest.mark.parametrize("atomic", [False, True])
-async def test_a_view_that_middleware_overtakes_saves_nothing(atomic, caplog):
+@all_kinds
+async def test_a_view_that_middleware_overtakes_saves_nothing(kind, caplog):
     """After a timeout around `call_next`, the view is not canceled. It has done only half of its work."""
     api, halfway, answered = FastAPI(), asyncio.Event(), asyncio.Event()
 
     @api.post("/items/{sku}")
     async def pay():
-        bump(), halfway.set()
+        await bank.bump(), halfway.set()
         await answered.wait()
 
     @api.middleware("http")
@@ -264,34 +267,36 @@ async def test_a_view_that_middleware_overtakes_saves_nothing(atomic, caplog):
     async def finish():
         answered.set()
 
-    async with (bank := Bank(api, atomic=atomic)).serving() as client:
+    async with (bank := Bank(kind, api)).serving() as client:
         assert ((await client.post("/items/a")).text, await bank.values("a")) == ("too slow", [0])
     assert "answered by middleware while its view was running" in caplog.text
 
 
 @pytest.mark.parametrize("is_stream", [False, True])
-async def test_a_large_rejection_is_final_too(is_stream):
+@atomic_kinds
+async def test_a_large_rejection_is_final_too(kind, is_stream):
     api, statuses = FastAPI(), [200, 402]
 
     @api.post("/items/{sku}")
     async def pay():
-        bump()
+        await bank.bump()
         return (StreamingResponse if is_stream else PlainTextResponse)("x" * 5000, statuses.pop())
 
-    async with (bank := Bank(api, atomic=True)).serving() as client:
+    async with (bank := Bank(kind, api)).serving() as client:
         assert (await client.post("/items/a", headers=once())).status_code == 402
         assert problem(await client.post("/items/a", headers=once())) == (402, "no")
         assert await bank.values("a") == [0]
 
 
 @pytest.mark.parametrize(("changes_first", "saved"), [(False, 1), (True, 0)])
-async def test_middleware_can_repeat_a_view_that_has_changed_nothing(changes_first, saved):
+@both_kinds
+async def test_middleware_can_repeat_a_view_that_has_changed_nothing(kind, changes_first, saved):
     api, errors = FastAPI(), [Closed()]
 
     @api.post("/items/{sku}")
     async def pay():
         if changes_first or not errors:
-            bump()
+            await bank.bump()
         if errors:
             raise errors.pop()
 
@@ -305,11 +310,12 @@ async def test_middleware_can_repeat_a_view_that_has_changed_nothing(changes_fir
         return middleware
 
     api.add_middleware(repeating)
-    async with (bank := Bank(api)).serving() as client:
+    async with (bank := Bank(kind, api)).serving() as client:
         assert ((await client.post("/items/a")).status_code, await bank.values("a")) == (200, [saved])
 
 
-async def test_an_error_of_another_application_that_the_view_calls_is_only_a_response():
+@both_kinds
+async def test_an_error_of_another_application_that_the_view_calls_is_only_a_response(kind):
     api, asgi, wsgi = FastAPI(), FastAPI(), flask.Flask(__name__)
     wsgi.post("/charge")(lambda: flask.abort(403))
 
@@ -321,13 +327,13 @@ async def test_an_error_of_another_application_that_the_view_calls_is_only_a_res
     async def pay():
         async with httpx2.AsyncClient(transport=httpx2.ASGITransport(asgi)) as provider:
             declined = await provider.post("http://provider/charge")
-        return bump(), declined.status_code, wsgi.test_client().post("/charge").status_code
+        return await bank.bump(), declined.status_code, wsgi.test_client().post("/charge").status_code
 
-    bank = Bank(api)
+    bank = Bank(kind, api)
 
-    @bank.service.writes(key="/items/{sku}")
+    @bank.function
     async def charge(sku: str):
-        return [bump(), wsgi.test_client().post("/charge").status_code]
+        return [await bank.bump(sku), wsgi.test_client().post("/charge").status_code]
 
     async with bank.serving() as client:
         assert ((await client.post("/items/a")).json(), await charge("b")) == ([1, 403, 403], [1, 403])
@@ -335,7 +341,8 @@ async def test_an_error_of_another_application_that_the_view_calls_is_only_a_res
 
 
 @pytest.mark.parametrize("way", ["route", "asgi", "dispatch"])
-async def test_a_background_task_that_raises_discards_nothing(way):
+@both_kinds
+async def test_a_background_task_that_raises_discards_nothing(kind, way):
     """The middleware passes the response on only after the task has raised."""
 
     def holding(app):
@@ -355,14 +362,15 @@ async def test_a_background_task_that_raises_discards_nothing(way):
     @api.post("/items/{sku}")
     async def pay(tasks: BackgroundTasks):
         tasks.add_task(lambda: 1 / 0)
-        return bump()
+        return await bank.bump()
 
-    async with (bank := Bank(api)).serving() as client:
+    async with (bank := Bank(kind, api)).serving() as client:
         assert ((await client.post("/items/a")).text, await bank.values("a")) == ("1", [1])
 
 
 @pytest.mark.parametrize("has_begun", [False, True])
-async def test_a_stream_that_raises_behind_middleware_is_neither_saved_nor_complete(has_begun):
+@both_kinds
+async def test_a_stream_that_raises_behind_middleware_is_neither_saved_nor_complete(kind, has_begun):
     api, sent, is_sent = FastAPI(**apps.STARLETTE_OPTIONS["dispatch"]), [], asyncio.Event()
 
     @api.post("/items/{sku}")
@@ -371,10 +379,13 @@ async def test_a_stream_that_raises_behind_middleware_is_neither_saved_nor_compl
             if has_begun:
                 yield "first"
                 await is_sent.wait()
-            bump()
+            if kind.has_tables:  # a stream that has begun cannot change records
+                bank.credit.send("a")
+            else:
+                await bank.bump()
             raise Closed
 
-        bump()
+        await bank.bump()
         return StreamingResponse(parts())
 
     async def outer(scope, receive, send):
@@ -385,14 +396,15 @@ async def test_a_stream_that_raises_behind_middleware_is_neither_saved_nor_compl
             await bank.service(scope, receive, note)
         await apps.hide()(scope, receive, send)
 
-    async with serving((bank := Bank(api)).service, outer) as client:
+    async with serving((bank := Bank(kind, api)).service, outer) as client:
         await client.post("/items/a")
         assert [message.get("more_body") for message in sent] == [None, True] * has_begun
         assert await bank.values("a") == [int(has_begun)]
 
 
 @pytest.mark.skipif(not all(map(importlib.util.find_spec, ["ninja", "rest_framework"])), reason="make test-latest")
-async def test_django_rest_framework_and_ninja(urls):  # noqa: F811
+@both_kinds
+async def test_django_rest_framework_and_ninja(kind, urls):  # noqa: F811
     settings.REST_FRAMEWORK = {"UNAUTHENTICATED_USER": None, "DEFAULT_AUTHENTICATION_CLASSES": []}
     settings.MIDDLEWARE = [f"{apps.__name__}.HidingResponses"]
     from ninja import NinjaAPI
@@ -401,13 +413,13 @@ async def test_django_rest_framework_and_ninja(urls):  # noqa: F811
     from rest_framework.exceptions import APIException
 
     def pay(request, sku: str):
-        bump()
+        bank.bump_blocking(sku)
         raise error
 
-    api = NinjaAPI(urls_namespace="raised")
+    api = NinjaAPI(urls_namespace=f"raised-{kind.__name__}")
     api.post("/items/{sku}/ninja")(pay)
     urls.urlpatterns = [path("items/<sku>/rest", api_view(["POST"])(pay)), path("", api.urls)]
-    async with (bank := Bank(ASGIHandler())).serving() as client:
+    async with (bank := Bank(kind, ASGIHandler())).serving() as client:
         for sku, status in [("a", 402), ("b", 303)]:
             errors = {"ninja": HttpError(status, "no"), "rest": type("Error", (APIException,), {"status_code": status})}
             for route, error in errors.items():
@@ -449,5 +461,26 @@ async def test_a_rejection_is_final_after_any_read_of_state(way):
         return PlainTextResponse("", statuses.pop())
 
     async with serving(service) as client:
+        got = [(await client.post("/items/a", headers=once())).status_code for _ in range(2)]
+        assert got == [402, 200 if way == "none" else 402]
+
+
+@pytest.mark.parametrize("way", ["get", "find", "first", "count", "page", "function", "none"])
+async def test_a_rejection_is_final_after_any_read_of_a_table(way):
+    api, statuses = FastAPI(), [200, 402]
+    shop = WithTables(api)
+
+    @shop.function
+    async def balance():
+        return await shop.read()
+
+    reads = {"get": shop.read, "function": balance, "none": lambda: asyncio.sleep(0)}
+
+    @api.post("/items/{sku}")
+    async def pay():
+        await (reads.get(way) or getattr(shop.items, way))()
+        return PlainTextResponse("", statuses.pop())
+
+    async with serving(shop.service) as client:
         got = [(await client.post("/items/a", headers=once())).status_code for _ in range(2)]
         assert got == [402, 200 if way == "none" else 402]

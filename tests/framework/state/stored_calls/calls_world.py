@@ -1,11 +1,12 @@
 """Shared by the tests of stored calls: a service whose function `count` adds one to a key."""
 
+import asyncio
 import contextlib
 
 from fastapi import FastAPI, HTTPException
 
-import synod
 from _waiting import wait_until
+from framework.service_kinds import WithKeys
 from framework.state.state_world import serving
 
 LATER_S = 1000
@@ -15,23 +16,23 @@ LATER_S = 1000
 class World:
     """`POST /k/KEY?to=OTHER` sends `count(OTHER)`, which also awaits `hooks[OTHER]()`."""
 
-    def __init__(self, api=None, **options):
+    def __init__(self, api=None, kind=WithKeys, **options):
         self.api = api or FastAPI()
-        options = {"state": True, "session_timeout_ms": 20_000} | options
-        self.app = synod.Service("calls", self.api, key="/k/{k}", **options)
+        self.items = items = kind(self.api, "calls", template="/k/{k}", **options)
+        self.app = items.service
         self.runs = []
         self.hooks = {}
 
-        @self.app.writes(key="/k/{k}")
+        @items.function
         async def count(k: str, padding=""):
             self.runs.append(k)
-            synod.state()["n"] = synod.state().get("n", 0) + 1
+            await items.bump(k)
             if k in self.hooks:
                 await self.hooks[k]()
 
         def send(k: str, to: str, delay: float = LATER_S, times: int = 1, size: int = 0, status: int = 200):
             if size:
-                synod.state()["padding"] = "x" * size
+                asyncio.run(items.item(k))["padding"] = "x" * size
             for _ in range(times):
                 count.send_after(delay, to, "x" * size)
             if status != 200:
@@ -52,7 +53,7 @@ class World:
         return await self.outbox.calls.read(await self.outbox.calls.names())
 
     async def applied(self, k):
-        return (await self.app.state_of(f"/k/{k}")).get("n", 0)
+        return (await self.items.stored(k)).get("n", 0)
 
     async def wait_for(self, k, n=1):
         async def is_applied():

@@ -24,8 +24,9 @@ from starlette.testclient import TestClient
 
 import synod
 from framework.django_urls import urls
+from framework.service_kinds import WithTables, both_kinds
 from framework.state.state_stores import few_shards
-from framework.state.state_world import once
+from framework.state.state_world import once, problem
 from framework.state.stored_calls.calls_world import LATER_S, World
 from synod.formats.state import CallFields, StoredCall
 from synod.framework.service.tasks import _call_queue, _run_calls
@@ -35,7 +36,8 @@ pytestmark = pytest.mark.usefixtures("synod_cell")
 
 
 @pytest.mark.parametrize("framework", ["starlette", "litestar", "django", "flask"])
-async def test_each_framework_sends_only_with_a_successful_response(framework, urls):
+@both_kinds
+async def test_each_framework_sends_only_with_a_successful_response(kind, framework, urls):
     def send(k):
         world.count.send(k)
         return int(k)
@@ -54,7 +56,7 @@ async def test_each_framework_sends_only_with_a_successful_response(framework, u
         "django": ASGIHandler(),
         "flask": wsgi,
     }
-    world = World(apps[framework])
+    world = World(apps[framework], kind)
     async with world.running() as client:
         for status in (200, 200, 307, 307, 409):
             assert (await client.post(f"/k/{status}", headers=once())).status_code == status
@@ -62,8 +64,9 @@ async def test_each_framework_sends_only_with_a_successful_response(framework, u
         assert sorted(world.runs) == ["200", "307"]
 
 
-async def test_a_send_that_cannot_be_saved_raises():
-    world, errors, tasks, has_ended = World(), [], [], asyncio.Event()
+@both_kinds
+async def test_a_send_that_cannot_be_saved_raises(kind):
+    world, errors, tasks, has_ended = World(kind=kind), [], [], asyncio.Event()
 
     def send():
         with pytest.raises(synod.UserError, match="was not sent") as raised:
@@ -84,6 +87,8 @@ async def test_a_send_that_cannot_be_saved_raises():
 
     @world.api.post("/k/{k}/error")
     def error():
+        if kind.has_tables:  # the first part belongs to the transaction, whose calls are discarded with the 400
+            return StreamingResponse((world.count.send("never") or "" for _ in "a"), 400)
         return StreamingResponse((send() for _ in "a"), 400)
 
     other = synod.Service("other", state=True)
@@ -100,11 +105,12 @@ async def test_a_send_that_cannot_be_saved_raises():
         await client.post("/k/a/error")
         has_ended.set()
         await tasks[0]
-        assert (len(errors), await world.pending(), world.runs) == (6, [], [])
+        assert (len(errors), await world.pending(), world.runs) == (5 if kind.has_tables else 6, [], [])
 
 
-async def test_a_stream_that_breaks_off_reports_its_unsaved_calls(caplog):
-    world = World()
+@both_kinds
+async def test_a_stream_that_breaks_off_reports_its_unsaved_calls(kind, caplog):
+    world = World(kind=kind)
 
     async def parts():
         yield "first"
@@ -148,6 +154,45 @@ async def test_invalid_calls_are_refused_and_a_write_over_the_limits_saves_nothi
         await world.wait_for("b", 100)
 
 
+async def test_a_transaction_of_tables_is_limited_by_the_size_of_its_commit_instead():
+    world = World(kind=WithTables)
+
+    @world.api.post("/invalid")
+    async def send_invalid():
+        for delay in (math.nan, math.inf, 4e8, "5", None, True, timedelta.max, date.max):
+            with pytest.raises(synod.UserError, match="delay in seconds"):
+                world.count.send_after(delay, "b")
+        for arguments in (("b", object()), ("b", math.nan), ("b", "x" * 66_000)):
+            with pytest.raises(synod.UserError, match="arguments"):
+                world.count.send(*arguments)
+
+    async with world.running() as client:
+        assert (await client.post("/invalid")).status_code == 200
+        assert problem(await client.post("/k/a?to=b&times=30&size=33000")) == (500, "no")
+        assert (await world.pending(), await world.items.stored("a")) == ([], {})
+        for query in ("times=101&size=1", "times=2&size=33000"):
+            assert (await client.post(f"/k/a?to=b&{query}")).status_code == 200
+        assert len(await world.pending()) == 103
+
+
+@both_kinds
+@pytest.mark.parametrize(("padding", "most"), [(0, 100), (33_000, 1)])
+async def test_a_stream_that_has_begun_can_send_within_the_limits_of_one_write(kind, padding, most):
+    world = World(kind=kind)
+
+    async def parts():
+        yield "first"
+        for _ in range(most):
+            world.count.send_after(LATER_S, "b", "x" * padding)
+        with pytest.raises(synod.UserError, match="can send 100 calls with 65,536 bytes"):
+            world.count.send_after(LATER_S, "b", "x" * padding)
+        yield str(len(await world.pending()))
+
+    world.api.post("/k/{k}/stream")(lambda: StreamingResponse(parts()))
+    async with world.running() as client:
+        assert ((await client.post("/k/a/stream")).text, len(await world.pending())) == ("first0", most)
+
+
 async def test_a_sent_call_gets_the_same_arguments_and_key_as_an_awaited_one():
     world, seen = World(), []
 
@@ -167,10 +212,11 @@ async def test_a_sent_call_gets_the_same_arguments_and_key_as_an_awaited_one():
     assert sorted(seen[:3]) == sorted(seen[3:])
 
 
-async def test_a_retry_sends_nothing_again():
-    world = World()
+@both_kinds
+async def test_a_retry_sends_nothing_again(kind):
+    world = World(kind=kind)
 
-    @world.app.writes(key="/k/{k}")
+    @world.items.function
     async def only_send(k):
         world.count.send("function")
 
@@ -191,14 +237,16 @@ async def test_a_retry_sends_nothing_again():
 
     @world.api.post("/k/{k}/stream")
     def stream():
-        synod.renew_state()
+        if not kind.has_tables:
+            synod.renew_state()
         return StreamingResponse(world.count.send(k) or k for k in ("first", "last"))
 
     async with world.running() as client:
         for target in ("/k/a/function", "/new", "/k/a/early", "/k/a/stream") * 2:
             await client.post(target, headers=once(target))
         await world.app.run_calls()
-    assert sorted(world.runs) == ["creation", "early", "first", "function", "last"]
+    separate = [] if kind.is_atomic else ["function"]  # a function that has joined is rolled back with the 503
+    assert sorted(world.runs) == ["creation", "early", "first", *separate, "last"]
 
 
 async def test_attempts_do_not_repeat_an_awaited_function_or_a_fenced_block():

@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 import synod
+from framework.service_kinds import WithKeys, WithTables, both_kinds
 from framework.state.state_databases import server, sql, url
 from framework.state.state_stores import few_shards, in_znodes, options, zookeeper
 from framework.state.state_world import intercept_next_commit, once, problem
@@ -58,14 +59,15 @@ async def test_a_failed_attempt_saves_nothing_and_is_retried(options):
         assert records[0].fields()[2:] == (1, "ValueError: no mail server \0\ud800")
 
 
-async def test_calls_are_forwarded_and_outlive_their_instance(options):
-    first, second = World(**options), World(**options)
+@both_kinds
+async def test_calls_are_forwarded_and_outlive_their_instance(kind, options):
+    first, second = World(kind=kind, **options), World(kind=kind, **options)
     async with first.running() as client, first.outbox.paused():
         for k in "abcdefgh":
             await client.post(f"/k/{k}?to={k}{k}&delay=0")
             await client.post(f"/k/{k}?to={k}{k}")
         first.outbox.stop()
-    forwarder = World(weight=0, **options)
+    forwarder = World(kind=kind, weight=0, **options)
     async with second.running(), forwarder.running():
         for k in "abcdefgh":
             await second.wait_for(k + k)
@@ -74,8 +76,9 @@ async def test_calls_are_forwarded_and_outlive_their_instance(options):
 
 
 @in_znodes
-async def test_the_largest_calls_and_states_do_not_overflow_a_batch(options):
-    world = World(**options)
+@both_kinds
+async def test_the_largest_calls_and_states_do_not_overflow_a_batch(kind, options):
+    world = World(kind=kind, **options)
     async with world.running() as client:
         responses = await asyncio.gather(*(client.post(f"/k/{n}?to={n}&size=65000") for n in range(14)))
         assert {response.status_code for response in responses} == {200}
@@ -84,8 +87,9 @@ async def test_the_largest_calls_and_states_do_not_overflow_a_batch(options):
 
 
 @in_znodes
-async def test_stored_calls_can_send_while_requests_are_refused(options):
-    world = World(**options)
+@both_kinds
+async def test_stored_calls_can_send_while_requests_are_refused(kind, options):
+    world = World(kind=kind, **options)
 
     async def send_another():
         world.count.send("end")
@@ -96,14 +100,17 @@ async def test_stored_calls_can_send_while_requests_are_refused(options):
         await world.store.quotas.change(world.store.layout.calls, entries_max=10, size_max=1 << 20)
         assert (await client.post("/k/a?to=chain&times=8")).status_code == 200
         assert problem(await client.post("/k/a?to=chain&size=1")) == (507, "no")
-        assert await world.app.state_of("/k/a") == {}
+        assert await world.items.stored("a") == {}
         assert await world.app.run_calls(LATER_S) == 16
         assert (await client.post("/k/a?to=chain")).status_code == 200
 
 
-@pytest.mark.parametrize(("size", "ttl_s"), [(0, None), (1, None), (1, 60)])
-async def test_a_save_whose_reply_is_lost_does_not_store_its_call_again(synod_cell, size, ttl_s):
-    world = World(state_ttl_s=ttl_s)
+@pytest.mark.parametrize(
+    ("kind", "size", "ttl_s"),
+    [(WithKeys, 0, None), (WithKeys, 1, None), (WithKeys, 1, 60), (WithTables, 0, None), (WithTables, 1, None)],
+)
+async def test_a_save_whose_reply_is_lost_does_not_store_its_call_again(synod_cell, kind, size, ttl_s):
+    world = World(kind=kind, state_ttl_s=ttl_s)
     async with world.running() as client:
         is_applied, may_fail = asyncio.Event(), asyncio.Event()
 
