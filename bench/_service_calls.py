@@ -5,7 +5,7 @@ so a local write without state is one step of the event loop, and its count is e
 the instance does other work too, so the lowest count of several writes is taken. The cell runs in another thread, and is not
 counted.
 
-These counts do not depend on the machine, so a test limits those of a local write.
+These counts do not depend on the machine, so tests limit those of a transfer and of a local write.
 """
 
 from __future__ import annotations
@@ -19,6 +19,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from types import FrameType
 from typing import Any, Final, NamedTuple
+
+import pydantic
 
 import synod
 from synod.tools.runner._instance import as_served
@@ -38,11 +40,16 @@ class Write(NamedTuple):
     is_idempotent: bool = False
     has_state: bool = False
     is_forwarded: bool = False
+    is_transfer: bool = False
 
 
 LOCAL: Final = Write("Local")
 IDEMPOTENT: Final = Write("Local, with an `Idempotency-Key`", is_idempotent=True)
+TRANSFER: Final = Write("A transfer between two records of a table", is_transfer=True)
+IDEMPOTENT_TRANSFER: Final = Write("A transfer, with an `Idempotency-Key`", is_idempotent=True, is_transfer=True)
 WRITES: Final = (
+    TRANSFER,
+    IDEMPOTENT_TRANSFER,
     LOCAL,
     IDEMPOTENT,
     Write("Local, with state", has_state=True),
@@ -89,8 +96,39 @@ class _Application:
         self.last = scope["path"]
         if self._has_state:
             synod.state()["count"] = next(_NUMBERS)
-        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"2")]})
-        await send({"type": "http.response.body", "body": b"{}"})
+        await _respond(send)
+
+
+class _Account(pydantic.BaseModel):
+    name: str
+    balance: int = 0
+
+
+class _Bank:
+    """A service with only a table. Each request moves money between the same two accounts."""
+
+    def __init__(self, name: str, hosts: str) -> None:
+        self.service = synod.Service(name, self, cell=hosts)
+        self.accounts = self.service.table("/accounts/{name}", _Account)
+
+        @self.service.transaction
+        async def open_accounts() -> None:
+            await self.accounts.add(_Account(name="payer"))
+            await self.accounts.add(_Account(name="payee"))
+
+        self.open_accounts = open_accounts
+
+    async def __call__(self, _scope: Any, receive: Any, send: Any) -> None:  # noqa: ANN401 -- as ASGI has them
+        await receive()
+        payer, payee = await self.accounts.get("payer"), await self.accounts.get("payee")
+        payer.balance -= 1
+        payee.balance += 1
+        await _respond(send)
+
+
+async def _respond(send: Any) -> None:  # noqa: ANN401 -- as ASGI has it
+    await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"2")]})
+    await send({"type": "http.response.body", "body": b"{}"})
 
 
 async def _send(app: Any, write: Write, path: str) -> Counter[str] | None:  # noqa: ANN401 -- an ASGI application
@@ -129,6 +167,11 @@ async def _send(app: Any, write: Write, path: str) -> Counter[str] | None:  # no
 async def calls_of(write: Write, hosts: str) -> Calls:
     """Start a service on a cell, and count the calls of a write."""
     name = f"calls{next(_NUMBERS)}"
+    if write.is_transfer:
+        bank = _Bank(name, hosts)
+        async with bank.service:
+            await bank.open_accounts()
+            return await _fewest_calls(bank.service, write, "/transfers")
     apps = [_Application(has_state=write.has_state) for _ in range(1 + write.is_forwarded)]
     options = {"key": "/items/{sku}", "cell": hosts, "state": write.has_state, "fenced": write.has_state}
     async with contextlib.AsyncExitStack() as running:
@@ -138,9 +181,12 @@ async def calls_of(write: Write, hosts: str) -> Calls:
                 if await _send(first, write, path) and apps[-1].last == path:
                     break
                 await asyncio.sleep(0.01)  # the instances divide the keys in the background
+        return await _fewest_calls(first, write, path)
 
-        async def fewest(app: Any) -> Counter[str]:  # noqa: ANN401 -- an ASGI application
-            return min(filter(None, [await _send(app, write, path) for _ in range(REPEATS)]), key=Counter.total)
 
-        alone = await fewest(first)
-        return Calls(alone, await fewest(as_served(first, first)) - alone)
+async def _fewest_calls(service: synod.Service, write: Write, path: str) -> Calls:
+    async def fewest(app: Any) -> Counter[str]:  # noqa: ANN401 -- an ASGI application
+        return min(filter(None, [await _send(app, write, path) for _ in range(REPEATS)]), key=Counter.total)
+
+    alone = await fewest(service)
+    return Calls(alone, await fewest(as_served(service, service)) - alone)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from bench._service_calls import IDEMPOTENT, LOCAL, WRITES, calls_of
+from bench._service_calls import IDEMPOTENT, IDEMPOTENT_TRANSFER, LOCAL, TRANSFER, WRITES, calls_of
 from bench.calls import main
 
 from synod.testing import CellFixture
@@ -17,6 +17,15 @@ def test_a_local_write_makes_few_calls(synod_cell: CellFixture, write, calls_max
     calls = asyncio.run(calls_of(write, synod_cell.hosts))
     assert 0 < calls.service.total() <= calls_max, calls.service
     assert calls.run.total() <= 1, calls.run
+
+
+@pytest.mark.parametrize(
+    ("write", "calls_max"), [(TRANSFER, 600), (IDEMPOTENT_TRANSFER, 740)], ids=["plain", "idempotent"]
+)
+def test_a_transfer_between_two_records_stays_within_its_budget(synod_cell: CellFixture, write, calls_max):
+    """The count includes the commit and the cell's client. The budget allows a few calls of background work."""
+    calls = asyncio.run(calls_of(write, synod_cell.hosts))
+    assert 0 < calls.service.total() <= calls_max, calls.service
 
 
 @pytest.mark.thorough
