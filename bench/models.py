@@ -19,7 +19,7 @@ from uuid import UUID
 from pydantic import BaseModel
 
 import synod
-from synod.framework.keys.state import KeyState
+from synod.framework.keys.state import saves_of
 
 ENTRIES: Final = 200
 ROUNDS: Final = 100
@@ -65,11 +65,11 @@ class _Key:
     async def write(self, handler: Callable[[], object]) -> float:
         """Make the calls that a service makes for a write, and return their CPU seconds."""
         began = time.process_time()
-        state = KeyState("/listing", cast("Any", self))
+        state = saves_of("/listing", cast("Any", self))
         with state:
             handler()
             await state.save()
-        assert not state.is_changed
+        assert not state.has_changes
         return time.process_time() - began
 
 

@@ -14,10 +14,10 @@ from zoneinfo import ZoneInfo
 import pydantic, synod
 try:
     from synod.framework.service.tasks._call_codec import CallCodec
-    from synod.framework.keys.state import KeyState
+    from synod.framework.keys.state import saves_of
 except ImportError:  # before 0.7.0
     from synod.framework.service.owned_keys._call_codec import CallCodec
-    from synod.framework.state import KeyState
+    from synod.framework.state import KeyState as saves_of
 
 class Plan(pydantic.BaseModel):
     times: list[datetime] = []
@@ -32,7 +32,7 @@ def echo(plan: Plan) -> Plan: ...
 
 given, key, codec = json.loads(sys.argv[1]), Key(), CallCodec(echo)
 key.state = json.dumps(given.get("state", {})).encode()
-state, seen = KeyState("/k", key), []
+state, seen = saves_of("/k", key), []
 with state:
     plan = synod.state(Plan)
     if given:

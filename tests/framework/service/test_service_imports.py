@@ -15,6 +15,7 @@ UNUSED = [
     "synod.framework.balance",
     "synod.framework.distributed_system",
     "synod.framework.jobs",
+    "synod.framework.keys",
     "synod.framework.service.request_locks",
     "synod.framework.service.transport",
     "synod.framework.settings",

@@ -6,7 +6,7 @@ import enum
 import json
 
 import synod
-from synod.framework.keys.state import KeyState
+from synod.framework.keys.state import saves_of
 from synod.framework.state.models import encode
 
 
@@ -27,7 +27,7 @@ class Key:
 
     @contextlib.contextmanager
     def request(self, model=None):
-        state = KeyState("/k", self)
+        state = saves_of("/k", self)
         with state:
             yield synod.state(model)
             asyncio.run(state.save())

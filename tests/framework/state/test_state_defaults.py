@@ -10,7 +10,7 @@ import pytest
 
 import synod
 from framework.state.stored_models import Key
-from synod.framework.keys.state import KeyState
+from synod.framework.keys.state import saves_of
 from synod.framework.state.models import as_model
 
 
@@ -85,9 +85,9 @@ def test_a_default_that_cannot_be_saved_is_only_reported(define, caplog):
 
 
 def test_defaults_do_not_fail_a_read(define):
-    state = KeyState("/k", b'{"count":1}')
-    state.copy.model(define(id=(UUID, uuid4), active=(bool, True))).active = True
-    assert not state.is_changed
+    state = saves_of("/k", b'{"count":1}')
+    state.state.copy.model(define(id=(UUID, uuid4), active=(bool, True))).active = True
+    assert not state.has_changes
 
 
 def test_a_system_and_a_joined_function_save_defaults(synod_cell):

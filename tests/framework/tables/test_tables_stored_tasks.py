@@ -28,7 +28,7 @@ def shop():
 
 
 async def stored_calls(app):
-    calls = app._instance.stateful.outbox.calls
+    calls = app._instance.storage.outbox.calls
     return await calls.read(await calls.names())
 
 

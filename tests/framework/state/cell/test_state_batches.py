@@ -9,7 +9,7 @@ import pytest
 import synod
 from synod.base import NoAuth, state_znode_name
 from synod.client import ACL, PERM_ADMIN
-from synod.framework.keys.state import KeyState
+from synod.framework.keys.state import saves_of
 from synod.framework.state import RequestId
 from synod.framework.state.cell._batches import MEMBERS_MAX
 from synod.framework.state.location import StateOptions, open_store
@@ -98,10 +98,10 @@ async def test_a_canceled_save_that_waits_behind_a_commit_is_never_applied_after
 
 
 async def test_concurrent_saves_of_one_request_take_turns(store):
-    state = KeyState(KEYS[0], await store.load(KEYS[0], HOLDER, None))
+    state = saves_of(KEYS[0], await store.load(KEYS[0], HOLDER, None))
 
     async def add():
-        state.copy.data["count"] = state.copy.data.get("count", 0) + 1
+        state.state.copy.data["count"] = state.state.copy.data.get("count", 0) + 1
         await state.save()
 
     await asyncio.gather(add(), add(), add())

@@ -116,19 +116,19 @@ class Outage:
             synod.state().setdefault("numbers", []).append(number)
 
         async with service:
-            self._watch_writes(service._instance.stateful, machine)
+            self._watch_writes(service._instance, machine)
             port = InternalPort(service)  # stands for the web server
             await port.open()
             self._ports[machine], self._directory = port.peer, service._instance.ownership.directory
             await asyncio.Event().wait()
 
-    def _watch_writes(self, stateful, machine: int) -> None:
-        serve = stateful.write
+    def _watch_writes(self, instance, machine: int) -> None:
+        serve = instance.saver.write
 
         async def watched(served, handler, send, **options) -> None:
             write = self.writes[int(served.query)]
             if key := synod.current_run().idempotency_key:
-                write.kept_s = request_id(key, served, stateful._session_timeout_s).retry_window_s
+                write.kept_s = request_id(key, served, instance.storage.session_timeout_s).retry_window_s
 
             async def send_later(message) -> None:
                 await self._reach("after the commit", machine, write)
@@ -136,7 +136,7 @@ class Outage:
 
             await serve(served, handler, send_later, **options)
 
-        stateful.write = watched
+        instance.saver.write = watched
 
     async def _reach(self, moment: str, machine: int, write: Write) -> None:
         if (moment, machine) == (self.strikes, self._number) and self._world.now > self._fault_at and not self.struck:

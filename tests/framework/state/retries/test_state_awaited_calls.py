@@ -84,7 +84,7 @@ class Bank:
     async def attempt_stored_call(self, *, fails=False):
         """Run the stored call once, without scheduling a retry, and return whether it has succeeded."""
         self.is_failing = fails
-        outbox = self.service._instance.stateful.outbox
+        outbox = self.service._instance.storage.outbox
         [call] = await outbox.calls.read(await outbox.calls.names())
         try:
             outbox.attempts.claims.clear()  # the call is not postponed between these attempts

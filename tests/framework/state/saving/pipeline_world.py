@@ -72,13 +72,13 @@ class Shop(Commits):
     @contextlib.asynccontextmanager
     async def running(self):
         async with serving(self.app, raise_app_exceptions=False) as self.client:
-            self.stateful = self.app._instance.stateful
-            self.store = self.stateful.store.store
+            self.saver = self.app._instance.saver
+            self.store = self.app._instance.storage.store.store
             try:
                 yield
             finally:
                 await self.release()
-            await wait_until(lambda: not self.stateful._pipelines.active)
+            await wait_until(lambda: not self.saver._pipelines.active)
 
     def post(self, rest="", key=None):
         return self.client.post(f"/items/a{rest}", headers=None if key is None else once(str(key)))

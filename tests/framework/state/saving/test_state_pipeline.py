@@ -34,7 +34,7 @@ async def test_only_the_option_makes_writes_share_commits(synod_cell, pipelined)
     async with serving(app) as client:
         await asyncio.gather(*(client.post("/items/a") for _ in range(12)))
         assert await app.state_of("/items/a") == {"stock": 12}
-        stat = await app.cell.exists(app._instance.stateful.store.store.layout.key_path("/items/a"))
+        stat = await app.cell.exists(app._instance.storage.store.store.layout.key_path("/items/a"))
         assert stat.version < 6 if pipelined else stat.version == 11
 
 
@@ -136,7 +136,7 @@ async def test_a_write_that_awaits_its_commit_still_counts_as_a_run(world):
 async def test_a_write_with_another_token_loads_again(world):
     async with world.running():
         await world.hold(world.post())
-        world.start(world.stateful._pipelines.load(Run("/items/a", 1 << 60, lambda: 1.0), None))
+        world.start(world.saver._pipelines.load(Run("/items/a", 1 << 60, lambda: 1.0), None))
         await world.stock()
         _, stage = await world.release(synod.NotApplied("no"))
         stage.close()
@@ -205,8 +205,8 @@ async def test_a_queue_that_is_limited_by_commits_is_reported_once(
     api.post("/items/{sku}/work")(lambda: spent.append(handler_s))
     app = shop(api)
     async with serving(app) as client:
-        stateful = app._instance.stateful
-        stateful._hint.now, load = lambda: sum(spent), stateful.store.load
-        stateful.store.load = lambda *arguments: spent.append(store_s) or load(*arguments)
+        saver, store = app._instance.saver, app._instance.storage.store
+        saver._hint.now, load = lambda: sum(spent), store.load
+        store.load = lambda *arguments: spent.append(store_s) or load(*arguments)
         await asyncio.gather(*(client.post("/items/a/work") for _ in range(callers)))
     assert caplog.text.count("pipelined=True") == hints

@@ -45,8 +45,8 @@ class World:
     @contextlib.asynccontextmanager
     async def running(self):
         async with serving(self.app, raise_app_exceptions=False) as client:
-            self.outbox = self.app._instance.stateful.outbox
-            self.store = self.app._instance.stateful.store.store
+            self.outbox = self.app._instance.storage.outbox
+            self.store = self.app._instance.storage.store.store
             yield client
 
     async def pending(self):

@@ -36,7 +36,7 @@ from framework.state.simulated_service import Instances, postpone_faults, repeat
 from framework.state.stored_calls.simulated_bank import DRAIN_S, KEY, _use_one_bucket_per_shard
 from framework.state.transactions.transaction_history import Transaction, violation_in
 from synod.client import Unavailable
-from synod.framework.keys.transactions import _attempt as _transaction
+from synod.framework.keys.transactions import KeyedAttempt
 from synod.framework.service.peers import Broken, PeerClient
 from synod.framework.state.location import LocatedStore
 from synod.sim import Outcome, Plan, Simulation, run
@@ -296,7 +296,7 @@ def run_atomic_bank(
 ) -> tuple[Outcome, Counter[str]]:
     """Run one seed; return its outcome, and what has happened in it. Without a plan, the seed draws the cell's faults."""
     banks: list[AtomicBank] = []
-    revoke, next_attempt = LocatedStore.revoke, _transaction.KeyedAttempt.next_attempt
+    revoke, next_attempt = LocatedStore.revoke, KeyedAttempt.next_attempt
 
     def start(world: Simulation) -> None:
         banks.append(AtomicBank(world, **options))
@@ -309,7 +309,7 @@ def run_atomic_bank(
     with repeatable_writes(seed, banks) as patch:
         postpone_faults(patch, banks)
         patch.setattr(LocatedStore, "revoke", lambda store, loan: banks[0].network.revoke(revoke, store, loan))
-        patch.setattr(_transaction.KeyedAttempt, "next_attempt", count_restart)
+        patch.setattr(KeyedAttempt, "next_attempt", count_restart)
         _use_one_bucket_per_shard(patch)
         outcome = run(start, seed=seed, plan=plan, seconds=faults_s, patience=2 * DRAIN_S)
     return outcome, +banks[0].seen

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ._key_state import KeyState, renew_state, set_state, state, state_of_write
+from ._key_state import KeyState, renew_state, saves_of, set_state, state, state_of_write
 from ._pipeline import Pipelines, Stage
 
 __all__ = [
@@ -10,6 +10,7 @@ __all__ = [
     "Pipelines",
     "Stage",
     "renew_state",
+    "saves_of",
     "set_state",
     "state",
     "state_of_write",

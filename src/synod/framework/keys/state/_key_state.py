@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Any, TypeVar, overload
 
 from synod.base import UserError
-from synod.framework.service.transactions import CURRENT_SAVES
+from synod.framework.service.transactions import CURRENT_SAVES, Saves
 from synod.framework.shards import is_creation_key, run_if_any
 from synod.framework.state import unsaved
+from synod.framework.state.commit import Entry
 from synod.framework.state.models import EMPTY, WorkingCopy
 
 T = TypeVar("T")
@@ -75,6 +76,13 @@ class KeyState:
         encoded, data, is_written = self._saving
         self._is_renewing &= not is_written
         self.copy.note_saved(encoded, data)
+
+
+def saves_of(key: str, loaded: Entry | bytes) -> Saves:
+    """Return the saves of a request that sends no calls. `loaded` is the entry for a write, or only the state for a read."""
+    if isinstance(loaded, bytes):
+        return Saves(key, None, None, KeyState(key, loaded, is_write=False))
+    return Saves(key, loaded, None, KeyState(key, loaded.state, is_write=True))
 
 
 @overload
