@@ -1,4 +1,4 @@
-"""Follow the tutorial as written, from its first file to a deployment that loses a machine.
+"""Follow the tutorial as written, from its first file to the crash of all its instances.
 
 `test_docs_tutorial.py` runs this in a process of its own, because it enters network namespaces, as root.
 """
@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import shutil
 import sys
 from pathlib import Path
 
@@ -111,26 +110,11 @@ async def crash(reader: Reader) -> None:
     reader.laptop.kill()
 
 
-async def deploy(reader: Reader, cluster: Cluster) -> None:
-    await reader.succeed(reader.block("secret"))
-    commands = reader.block("deploy")
-    for name in "abc":
-        for file in ("bank.py", "synod-secret"):
-            shutil.copy(reader.laptop.directory / file, cluster[name].directory)
-        start(cluster[name], commands)
-    for name in "abc":
-        await reader.see_later(f"curl -fs -o /dev/null {name}:8000/.synod/ready", "")
-    await reader.see("on-a")
-    cluster["a"].kill()
-    await reader.see("on-b")
-
-
 async def main(directory: Path) -> None:
-    async with cluster_of(directory, "abc") as cluster:
+    async with cluster_of(directory, "") as cluster:
         reader = Reader(cluster)
         await develop(reader)
         await crash(reader)
-        await deploy(reader, cluster)
     assert reader.pasted == re.findall(r"^```\w+\n(.*?)^```", TUTORIAL, flags=re.DOTALL | re.MULTILINE)
 
 

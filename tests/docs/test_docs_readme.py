@@ -90,7 +90,6 @@ def test_ci_runs_every_command_of_the_readme() -> None:
 
 def test_the_home_page_has_the_programs_of_the_readme() -> None:
     assert blocks("python") == [example(HOME, "home-nodes"), example(HOME, "home-bank")]
-    assert blocks("sh", HOME) == example(README, "deploy").splitlines(keepends=True)[-1:]
 
 
 @pytest.mark.usefixtures("synod_cell")

@@ -12,5 +12,5 @@ from deploy.deploy_scenarios import output_of
 @pytest.mark.slow
 @pytest.mark.requires("namespaces")
 @pytest.mark.timeout(600)
-def test_a_reader_builds_tests_crashes_and_deploys_the_bank(tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_a_reader_builds_tests_and_crashes_the_bank(tmp_path_factory: pytest.TempPathFactory) -> None:
     output_of(Path(__file__).with_name("paste_tutorial.py"), tmp_path_factory.mktemp("bank"))
