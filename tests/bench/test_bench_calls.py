@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 from bench._service_calls import IDEMPOTENT, IDEMPOTENT_TRANSFER, LOCAL, TRANSFER, WRITES, calls_of
 from bench.calls import main
 
 from synod.testing import CellFixture
+
+ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.parametrize(("write", "calls_max"), [(LOCAL, 39), (IDEMPOTENT, 47)], ids=["plain", "idempotent"])
@@ -23,9 +28,15 @@ def test_a_local_write_makes_few_calls(synod_cell: CellFixture, write, calls_max
     ("write", "calls_max"), [(TRANSFER, 600), (IDEMPOTENT_TRANSFER, 740)], ids=["plain", "idempotent"]
 )
 def test_a_transfer_between_two_records_stays_within_its_budget(synod_cell: CellFixture, write, calls_max):
-    """The count includes the commit and the cell's client. The budget allows a few calls of background work."""
-    calls = asyncio.run(calls_of(write, synod_cell.hosts))
-    assert 0 < calls.service.total() <= calls_max, calls.service
+    """The count includes the commit and the cell's client. The budget allows a few calls of background work.
+
+    It is taken in a new process, because the client makes more calls once another test has imported OpenTelemetry.
+    """
+    script = (
+        "import asyncio; from bench._service_calls import Write, calls_of;"
+        f"print(asyncio.run(calls_of({write!r}, {synod_cell.hosts!r})).service.total())"
+    )
+    assert 0 < int(subprocess.check_output([sys.executable, "-c", script], cwd=ROOT, timeout=60)) <= calls_max
 
 
 @pytest.mark.thorough
