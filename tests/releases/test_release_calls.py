@@ -50,4 +50,4 @@ def test_a_rolling_upgrade_applies_each_call_once_and_old_commands_refuse(store,
     for words in (["--delete", "--yes", *where], move):
         with pytest.raises(AssertionError, match="in use by 1 of its instances"):
             site.run(OLD, *state, *words)
-    assert "moved 30 keys" in site.run(NEW, *state, *move)
+    assert "moved 30 records" in site.run(NEW, *state, *move)

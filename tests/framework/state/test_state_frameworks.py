@@ -277,7 +277,7 @@ async def test_functions_have_the_state_of_their_own_key_and_service():
     async with billing, plain, serving(service) as client:
         assert (await client.post("/items/a/buy")).status_code == 200
         assert [(await client.post("/items", headers=once())).json() for _ in range(2)] == ["new-2"] * 2
-        with pytest.raises(synod.NotApplied, match="the call of put was not applied: the state of /items/a is not"):
+        with pytest.raises(synod.NotApplied, match="the call of put was not applied: the record /items/a is not"):
             await put("a", 0)
         expected = {"/items/a": {"bought": True}, "/items/other": {"stock": 7}, "/items/new-2": {"stock": 1}}
         assert {key: item async for key, item in service.states()} == expected

@@ -174,7 +174,7 @@ def test_a_test_client_without_a_lifespan_keeps_the_state(is_named, synod_cell):
         command, cwd=Path(__file__).parents[2], env=environment, capture_output=True, text=True, timeout=60
     )
     assert done.stdout == "[1, 2, 3] {'stock': 3}\n", done.stderr
-    assert ("the state is lost when the service stops" in done.stderr) != is_named
+    assert ("the data is lost when the service stops" in done.stderr) != is_named
 
 
 @pytest.mark.usefixtures("each_store")

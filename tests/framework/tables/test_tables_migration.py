@@ -169,7 +169,7 @@ async def test_a_mistaken_function_is_refused_before_it_saves_anything(library):
 
     for change, message in [
         (lambda data: data.update(credit=data["credit"] * 100), "changes /members/ann again.*mark the record"),
-        (lambda data: library.mail.send("ann"), "sends a call again"),
+        (lambda data: library.mail.send("ann"), "sends a task again"),
         (lambda data: data.update(old=data.pop("old2" if "old" in data else "credit")), "fails for its own result"),
         (lambda data: data.update(credit=-1), "/members/ann still does not fit Member: .*credit"),
         (lambda data: data.update(name="bob"), "the ID of /members/ann"),

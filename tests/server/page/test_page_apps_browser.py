@@ -52,6 +52,25 @@ def test_an_operator_starts_and_pauses_a_job_and_sees_a_busy_key(browser, tmp_pa
         page.close()
 
 
+def test_an_instance_that_loads_its_tables_is_not_shown_as_draining(browser, tmp_path):
+    """Both have weight 0."""
+    znodes = {
+        "/shards/shop/instances/web1-7-0123abcd": {"address": "10.0.0.1:7200", "weight": 0},
+        "/shards/shop/instances/web2-7-0123abcd": {"address": "10.0.0.2:7200", "weight": 0},
+        "/shards/shop/loading-web2-7-0123abcd": {"table": "/items/{sku}", "loaded": 1, "total": 2},
+    }
+    with RealCell(tmp_path, settings=STEADY) as cell, synod.BlockingCell(cell.hosts) as client:
+        for path, value in znodes.items():
+            client.create(path, json.dumps(value).encode(), makepath=True)
+        page = browser(f"http://127.0.0.1:{cell.http_ports[0]}/#services")
+        leaving, starting = (page.locator(".row.instance", has_text=host) for host in ("web1", "web2"))
+        leaving.get_by_text("draining").wait_for()
+        starting.get_by_text("loading its tables").wait_for()
+        client.delete("/shards/shop/loading-web2-7-0123abcd")
+        starting.get_by_text("draining").wait_for()
+        page.close()
+
+
 def test_the_requests_of_a_service_are_shown_by_route_and_in_graphs(browser, tmp_path):
     """A real instance reports them, because the Overview asks for its reports."""
     api = FastAPI()

@@ -270,6 +270,6 @@ def test_a_tab_says_that_it_is_loading_until_its_data_arrives(cell, browser):
     page.get_by_role("link", name="Overview").wait_for()
     assert page.get_by_text("Loading…").is_visible()
     page.unroute("**/page/now*")  # lets the waiting request through
-    page.get_by_text("No calls are pending.").wait_for()
+    page.get_by_text("No tasks are pending.").wait_for()
     assert page.get_by_text("Loading…").count() == 0
     page.close()

@@ -119,7 +119,7 @@ async def test_doctor_names_the_calls_that_the_latest_release_cannot_run(tmp_pat
             pass
         doctor = await asyncio.to_thread(typed, "doctor", "--cell", running.hosts, "--json")
         findings = {finding["id"]: finding["details"] for finding in json.loads(doctor.stdout)["findings"]}
-        assert "Calls of charge" in findings["state-calls-incompatible"]
+        assert "Tasks of charge" in findings["state-calls-incompatible"]
 
 
 async def test_many_timers_become_overdue_after_the_last_instance_has_stopped(tmp_path, state):

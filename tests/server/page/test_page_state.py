@@ -190,11 +190,11 @@ def test_a_warning_leads_to_the_state_and_a_key_is_shown_as_text(tmp_path, brows
     ):  # Playwright runs a loop in this one
         thread.submit(asyncio.run, fill(cell.hosts)).result()
         page = browser(f"http://127.0.0.1:{cell.http_ports[0]}/", viewport={"width": 390, "height": 800})
-        page.get_by_text("The state of shop is at 90% of its limit").wait_for()
+        page.get_by_text("The data of shop is at 90% of its limit").wait_for()
         page.get_by_role("link", name="Show").click()
         page.get_by_text("9 of 10").wait_for()
         page.get_by_role("searchbox").fill("/items/5")
-        page.get_by_text("No key that you may read matches.").wait_for()
+        page.get_by_text("No record that you may read matches.").wait_for()
         page.get_by_role("combobox").select_option("/state/shop")
         assert page.locator("pre").inner_text() == f'{{\n  "{markup}": {2**70}\n}}'
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), "nothing is wider than the screen"

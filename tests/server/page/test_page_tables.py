@@ -1,4 +1,4 @@
-"""The State tab shows records in columns, filters them with bounded work, and has a running instance change them."""
+"""The Records tab shows records in columns, filters them with bounded work, and has a running instance change them."""
 
 from __future__ import annotations
 
@@ -229,7 +229,7 @@ def test_an_operator_filters_edits_and_deletes_in_a_browser(tmp_path, browser):
 
         client.create("/state/shop/location", Location("postgresql", "db1:5432/shop").encode(), makepath=True)
         page = browser(f"http://127.0.0.1:{cell.http_ports[0]}/#state", viewport={"width": 390, "height": 800})
-        page.get_by_text("The state is in PostgreSQL at db1:5432/shop").wait_for()
+        page.get_by_text("The data is in PostgreSQL at db1:5432/shop").wait_for()
         assert page.get_by_text("synod state shop KEY --edit --database URL").is_visible()
         page.get_by_role("button", name="Next").click()
         page.get_by_role("button", name="/members/m24").wait_for()
@@ -274,7 +274,7 @@ def test_an_operator_filters_edits_and_deletes_in_a_browser(tmp_path, browser):
         page.get_by_role("button", name=key).click()
         page.get_by_role("button", name="Delete…").click()
         dialog.get_by_role("button", name="Delete").click()
-        page.get_by_text("No key that you may read matches.").wait_for()
+        page.get_by_text("No record that you may read matches.").wait_for()
         assert client.exists(Layout("club").key_path(key)) is None
 
         page.get_by_label("table or view").select_option(label="All keys")

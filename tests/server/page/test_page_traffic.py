@@ -253,7 +253,7 @@ async def test_a_key_that_keeps_refusing_gives_one_warning_and_a_finding(tmp_pat
     assert (key["refusals"], found["traffic"]["busy"]) == (12 * is_overloaded,) * 2
     assert "/items/best?seller" in services_text({"services": [found]}, "")
     assert [english(one.problem) for one in findings] == [
-        "The key /items/best?seller of shop is overloaded"
+        "The record /items/best?seller of shop is overloaded"
     ] * is_overloaded
     assert sum("best\\x1bseller" in message for message in caplog.messages) == is_overloaded
     assert ('id="service-key-overloaded"' in text, "seller" in text) == (is_overloaded, False)

@@ -69,7 +69,7 @@ def state(seen: Observations) -> Iterator[Finding]:
             factor = 4 if part == "responses" else 2  # enough to end the finding
             command = shlex.join(("synod", "state", one["name"], flag, str(factor * max(used, limit, 1))))
             advice: list[Sentence] = [
-                ["Delete keys that you no longer need, or raise the limit with `{0}`.", command]
+                ["Delete records that you no longer need, or raise the limit with `{0}`.", command]
                 if part == "keys"
                 else ["Send fewer requests with an Idempotency-Key, or raise the limit with `{0}`.", command]
             ]
@@ -79,7 +79,7 @@ def state(seen: Observations) -> Iterator[Finding]:
                 "critical" if percent >= FULL_PERCENT else "warning",
                 "state-limit",
                 f"{one['path']}:{part}:{unit}",
-                ["The state of {0} is at {1}% of its limit", one["name"], percent],
+                ["The data of {0} is at {1}% of its limit", one["name"], percent],
                 [[*sentence, f"{used:,}", f"{limit:,}"]],
                 advice,
                 {"state": one["path"]},
@@ -87,8 +87,8 @@ def state(seen: Observations) -> Iterator[Finding]:
 
 
 _LIMITS: Final = (
-    ("keys", "count", ["It has {0} of {1} keys. At the limit, writes to new keys fail."], "--limit-keys"),
-    ("keys", "bytes", ["Its keys use {0} of {1} bytes. At the limit, writes that add data fail."], "--limit-bytes"),
+    ("keys", "count", ["It has {0} of {1} records. At the limit, writes that add a record fail."], "--limit-keys"),
+    ("keys", "bytes", ["Its records use {0} of {1} bytes. At the limit, writes that add data fail."], "--limit-bytes"),
     (
         "responses",
         "count",

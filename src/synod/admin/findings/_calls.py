@@ -29,9 +29,9 @@ def _stuck(row: Document) -> Iterator[Finding]:
             "warning",
             "state-calls-incompatible",
             name,
-            ["The latest release of {0} cannot run some pending calls", name],
-            [["Calls of {0}, such as {1}: {2}", each["function"], each["id"], each["reason"]] for each in misfits],
-            [["Keep the old function until its calls have run, or list them with `{0}` and drop them.", command]],
+            ["The latest release of {0} cannot run some pending tasks", name],
+            [["Tasks of {0}, such as {1}: {2}", each["function"], each["id"], each["reason"]] for each in misfits],
+            [["Keep the old function until its tasks have run, or list them with `{0}` and drop them.", command]],
             _TAB,
         )
     if set_aside := row.get("set_aside", 0):  # a replica of 0.4.0 counts them only as failing
@@ -40,8 +40,8 @@ def _stuck(row: Document) -> Iterator[Finding]:
             "warning",
             "state-calls-set-aside",
             name,
-            ["Stored calls of {0} are set aside", name],
-            [["No longer retried: {0} of {1} pending calls.", f"{set_aside:,}", pending], *errors[:1]],
+            ["Tasks of {0} are set aside", name],
+            [["No longer retried: {0} of {1} pending tasks.", f"{set_aside:,}", pending], *errors[:1]],
             [["List them with `{0}`. Fix the cause, then use --retry or --drop.", command]],
             _TAB,
         )
@@ -51,8 +51,8 @@ def _stuck(row: Document) -> Iterator[Finding]:
             "warning",
             "state-calls-failing",
             name,
-            ["Stored calls of {0} are failing", name],
-            [["Failing: {0} of {1} pending calls.", f"{failing:,}", pending], *errors[:1]],
+            ["Tasks of {0} are failing", name],
+            [["Failing: {0} of {1} pending tasks.", f"{failing:,}", pending], *errors[:1]],
             [["List them with `{0}`. They are retried until you fix the cause or drop them.", command]],
             _TAB,
         )
@@ -61,11 +61,11 @@ def _stuck(row: Document) -> Iterator[Finding]:
             "warning",
             "state-calls-overdue",
             name,
-            ["Stored calls of {0} are overdue", name],
-            [["More than a minute late: {0} of {1} pending calls.", f"{row['overdue']:,}", pending]],
+            ["Tasks of {0} are overdue", name],
+            [["More than a minute late: {0} of {1} pending tasks.", f"{row['overdue']:,}", pending]],
             [
-                ["Check that the service is running, and that it can reach its state."],
-                ["Then look for a slow function or a busy key with `{0}`.", command],
+                ["Check that the service is running, and that it can reach its data."],
+                ["Then look for a slow function or a busy record with `{0}`.", command],
             ],
             _TAB,
         )
@@ -73,7 +73,7 @@ def _stuck(row: Document) -> Iterator[Finding]:
 
 def _errors(row: Document, *, is_set_aside: bool) -> list[Sentence]:
     calls = [call for call in row["calls"] if call["failures"] and call.get("is_set_aside", False) == is_set_aside]
-    return [["The call to {0} failed with: {1}", call["to"], call["error"]] for call in calls]
+    return [["The task {0} failed with: {1}", call["to"], call["error"]] for call in calls]
 
 
 def _near_limit(row: Document) -> Iterator[Finding]:
@@ -88,8 +88,8 @@ def _near_limit(row: Document) -> Iterator[Finding]:
             "critical" if percent >= FULL_PERCENT else "warning",
             "state-limit",
             f"{row['name']}:calls:{unit}",
-            ["The stored calls of {0} are at {1}% of their limit", row["name"], 100 * used // limit],
-            [["From {0}%, requests that send a call fail.", SENDS_PERCENT]],
-            [["Send fewer calls, or raise the limit with `{0}`.", command]],
+            ["The pending tasks of {0} are at {1}% of their limit", row["name"], 100 * used // limit],
+            [["From {0}%, requests that send a task fail.", SENDS_PERCENT]],
+            [["Send fewer tasks, or raise the limit with `{0}`.", command]],
             _TAB,
         )

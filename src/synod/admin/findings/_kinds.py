@@ -158,7 +158,7 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
         ),
         "service-store-failing": Kind(
             ("warning", "critical"),
-            "Instances cannot read their state from PostgreSQL, or their saves hang, are rejected, or wait for a lock "
+            "Instances cannot read their data from PostgreSQL, or their saves hang, are rejected, or wait for a lock "
             "or a connection. It is critical if no other instance can own the keys.",
         ),
         "service-store-unsafe": Kind(
@@ -171,7 +171,7 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
         ),
         "service-key-overloaded": Kind(
             ("warning",),
-            "Within a minute, five writes in one instance were refused because of one key, or kept losing seconds to restarts. "
+            "Within a minute, five writes in one instance were refused because of one record or key, or kept losing seconds to restarts. "
             "The finding lasts for 10 more minutes, or until that instance exits.",
         ),
         "service-draining": Kind(("warning",), "All of its instances are draining."),
@@ -195,18 +195,18 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
         "job-more": Kind(("note", "warning"), "There are more than ten findings about jobs."),
     },
     "state": {
-        "state-calls-failing": Kind(("warning",), "The last attempt of a stored call failed."),
+        "state-calls-failing": Kind(("warning",), "The last attempt of a task failed."),
         "state-calls-incompatible": Kind(
             ("warning",),
-            "A pending call does not fit the name, parameters or key of its function in the latest release.",
+            "A pending task does not fit the name, parameters or key of its function in the latest release.",
         ),
         "state-calls-set-aside": Kind(
-            ("warning",), "A stored call has used its attempts, or has repeatedly ended or blocked its process."
+            ("warning",), "A task has used its attempts, or has repeatedly ended or blocked its process."
         ),
-        "state-calls-overdue": Kind(("warning",), "A stored call was due more than a minute ago."),
+        "state-calls-overdue": Kind(("warning",), "A task was due more than a minute ago."),
         "state-not-backed-up": Kind(
             ("note",),
-            "The cell is backed up, but a service keeps its state in PostgreSQL, which those backups do not contain.",
+            "The cell is backed up, but a service keeps its data in PostgreSQL, which those backups do not contain.",
         ),
         "state-model-changes-values": Kind(
             ("warning",),
@@ -221,8 +221,8 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
         ),
         "state-limit": Kind(
             ("warning", "critical"),
-            "A service's state is at 80% of a limit, or its stored responses are at 50%. It is critical from 99%. "
-            "Stored calls are measured against the part of their limit that requests may fill.",
+            "A service's data is at 80% of a limit, or its stored responses are at 50%. It is critical from 99%. "
+            "Pending tasks are measured against the part of their limit that requests may fill.",
         ),
     },
 }

@@ -53,7 +53,7 @@ def _of_health(name: str, instances: Sequence[Document]) -> Iterator[Finding]:
             name,
             ["Instances of {0} cannot use their database", name],
             [
-                ["Requests that change state fail in these processes: {0}.", _processes(failing)],
+                ["Requests that change data fail in these processes: {0}.", _processes(failing)],
                 quoted(failing[0]["store_failure"]),
             ],
             [["Check the database and its standbys, and the network and the credentials on those machines."]],
@@ -92,10 +92,12 @@ def _overloaded(name: str, overloads: Sequence[Document]) -> Finding:
         "warning",
         "service-key-overloaded",
         name,
-        ["The key {0} of {1} is overloaded", keys[0], name] if len(keys) == 1 else ["Keys of {0} are overloaded", name],
+        ["The record {0} of {1} is overloaded", keys[0], name]
+        if len(keys) == 1
+        else ["Records of {0} are overloaded", name],
         [["Writes kept being refused or restarted within the last 10 minutes, because of {0}.", _listed(keys)]],
         [
-            ["Move slow work out of the handlers that use such a key, or spread its data over several keys."],
+            ["Move slow work out of the handlers that use such a record, or spread its data over several records."],
             ["`{0}` shows the counts.", shlex.join(("synod", "services", name))],
         ],
         {**_TAB, "at_ms": min(overload["since_ms"] for overload in overloads)},

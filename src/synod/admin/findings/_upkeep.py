@@ -143,7 +143,7 @@ def backup(cell: CellView, seen: Observations) -> Iterator[Finding]:
         schedule = ["Add `--backups DIRECTORY` to the command of each machine, and restart one machine at a time."]
     if not any(times):
         level: Level = "note" if seen.backup_age_max_s is None else "warning"
-        details: list[Sentence] = [["Locks need no backup, but settings, state and users do."]]
+        details: list[Sentence] = [["Locks need no backup, but settings, records and users do."]]
         yield Finding(level, "backup-missing", "", ["The cell has never been backed up"], details, [schedule])
         return
     last_s = max(filter(None, times))
@@ -178,8 +178,8 @@ def state_outside_backups(cell: CellView, seen: Observations) -> Iterator[Findin
     if any(status.get("last_backup") for status in cell.statuses):
         for row in seen.calls:
             if row["store"] != "cell":
-                problem: Sentence = ["The cell's backups do not contain the state of {0}", row["name"]]
-                advice: Sentence = ["That state is in PostgreSQL, so back up the database too."]
+                problem: Sentence = ["The cell's backups do not contain the data of {0}", row["name"]]
+                advice: Sentence = ["That data is in PostgreSQL, so back up the database too."]
                 yield located(Finding("note", "state-not-backed-up", row["name"], problem, advice=[advice]), row)
 
 

@@ -138,7 +138,7 @@ async def deliver(
     except Broken as broken:
         raise OutcomeUnknown(f"{fields.function} may have run, but its response was lost: {broken}") from broken
     if outcome.status == 423:
-        raise KeyBusy(f"the task call to {fields.to} has to wait for other calls or writes", None)
+        raise KeyBusy(f"the task {fields.to} has to wait for other calls or writes", None)
     if outcome.status != 200:
         outcome.result(fields.function, doubt="was interrupted")
 

@@ -87,8 +87,8 @@ class ContendedKeys:
         elif len(self._overloads) < WARNINGS_MAX:
             self._overloads[key] = Overload(key, clock_here().wall_ms()), now
             _log.warning(
-                "%s: the key %r is overloaded, so its writes keep being refused or restarted. Move slow work out of the "
-                "handlers that use it, or spread its data over several keys. `synod services` shows the counts. This is "
+                "%s: the record or key %r is overloaded, so its writes keep being refused or restarted. Move slow work out of the "
+                "handlers that use it, or spread its data over several records. `synod services` shows the counts. This is "
                 "not logged again while it lasts.",
                 self._service,
                 key,

@@ -165,7 +165,7 @@ class Migration:
                     ) from error
                 if len(transaction.calls) > calls:
                     raise UserError(
-                        f"the function sends a call again for its own result in {record.key}. {_REPEATABLE}"
+                        f"the function sends a task again for its own result in {record.key}. {_REPEATABLE}"
                     )
         for key, state in transaction.changes().items():
             if key not in changes or not is_same_state(state, changes[key]):

@@ -260,8 +260,8 @@ class Transaction:
         )  # any instance may find it
         if len(call.value) > CALL_BYTES_MAX:
             raise UserError(
-                f"the arguments of a call may have {CALL_BYTES_MAX:,} bytes, and those of {to.partition('/')[0]} have "
-                f"{len(call.value):,}. The call was not sent. Pass IDs instead of large values."
+                f"the arguments of a task may have {CALL_BYTES_MAX:,} bytes, and those of {to.partition('/')[0]} have "
+                f"{len(call.value):,}. The task was not sent. Pass IDs instead of large values."
             )
         self.calls.append(call)  # before the check, which a commit on the event loop may overtake
         if not self.is_open:

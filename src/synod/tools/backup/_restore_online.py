@@ -213,7 +213,7 @@ def read_selection(file: str, *, below: str = "/", skipped: Sequence[str] = (), 
         tree = Tree.restore(reader.chunks())
         states = saved_states(tree)
         if (root := state_root(below, states)) and below == f"{root}/keys":
-            warn(f"restoring all of {root}, because its stored responses must match its keys")
+            warn(f"restoring all of {root}, because its stored responses must match its records")
             below = root
         wanted = persistent_znodes(tree, below, reader.header.taken_ms)
         counters = {  # state has no sequential znodes, but every stored response has raised a counter
@@ -228,7 +228,7 @@ def read_selection(file: str, *, below: str = "/", skipped: Sequence[str] = (), 
     if len(_expired(wanted, _now_ms())) == len(wanted):
         raise UserError(
             f"all that {name_of(file)} holds at {below} has expired since the backup. Nothing was changed. To bring back "
-            "an expired key of a service, name it in `synod state --restore`."
+            "an expired record of a service, name it in `synod state --restore`."
         )
     return Selection(below=below, slot=slot, zxid=zxid, znodes=wanted, counters=counters, states=states, users=users)
 

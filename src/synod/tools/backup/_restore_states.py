@@ -87,7 +87,7 @@ class RestoredStates:
                 continue
             if unreadable := [path for path in hidden if _is_within(path, {root})]:
                 raise RefusedByCell(
-                    f"your credentials cannot read {min(unreadable)}, so only a part of the state at {root} would be "
+                    f"your credentials cannot read {min(unreadable)}, so only a part of the data at {root} would be "
                     "restored. Nothing was changed. Use other credentials."
                 )
             state = StateRestore(self._cell, root=root, below=self._below, saved=self._saved)
@@ -152,14 +152,14 @@ class RestoredStates:
                 await state.rows.remove_root()
             elif state.result.unfinished:
                 self._warn(
-                    f"the backup was made during `{state.result.command(state.locator.name)}`, so the state at {root} "
+                    f"the backup was made during `{state.result.command(state.locator.name)}`, so the data at {root} "
                     "may be incomplete. No instance starts until you repeat that command."
                 )
             elif state.result.store != "cell":
                 in_database.add(root)
         for root in sorted(in_database):
             self._warn(
-                f"the keys of {root} are in PostgreSQL, and were not restored. Use the database's backup for them."
+                f"the records of {root} are in PostgreSQL, and were not restored. Use the database's backup for them."
             )
 
     async def aclose(self) -> None:

@@ -128,7 +128,7 @@ def services_text(found: dict[str, Any], name: str) -> str:
         for one in service.get("contended", ())
     ]
     if contended:
-        lines += ["", *escaped_table([("service", "contended key", "waited", "restarted", "refused"), *contended])]
+        lines += ["", *escaped_table([("service", "contended record", "waited", "restarted", "refused"), *contended])]
     requests = [
         (
             service["name"],

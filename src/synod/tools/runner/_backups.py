@@ -58,7 +58,7 @@ class Backups:
             logger.info("this machine takes no backups, because it is not listed")
             return
         position, http = own
-        logger.info("hourly backups of the cell go to %s; they do not include state in PostgreSQL", self._directory)
+        logger.info("hourly backups of the cell go to %s; they do not include data in PostgreSQL", self._directory)
         pause_s = position * APART_S
         while not self._stopping.wait(pause_s):
             began = time.monotonic()

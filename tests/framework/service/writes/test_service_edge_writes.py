@@ -317,7 +317,7 @@ def test_the_cell_decides_the_key_if_the_site_runs_another_release(caplog: pytes
 
 def test_what_cannot_work_at_a_site_names_its_cure() -> None:
     async def test(edge: EdgeWorld) -> None:
-        with pytest.raises(synod.UserError, match=r"no copy of state in PostgreSQL.*state=True"):
+        with pytest.raises(synod.UserError, match=r"no copy of data in PostgreSQL.*state=True"):
             await edge.at_site(state="postgresql://127.0.0.1/shop").service.start()
         unknown = synod.Service("unknown", edge.shop._handle, key="/items/{sku}", cell="replica-2:2181")
         with pytest.raises(synod.UserError, match="Start it on the cell's machines first"):

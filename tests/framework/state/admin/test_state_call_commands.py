@@ -73,16 +73,16 @@ def shop(request, synod_cell, monkeypatch):
 
 
 def test_a_repeated_import_applies_no_call_twice(shop):
-    assert "calls: 2 created" in shop.load(EXPORT).stdout
+    assert "tasks: 2 created" in shop.load(EXPORT).stdout
     assert shop("--export").stdout == EXPORT
     shop("--retry", FIRST)
-    assert "calls: 0 created, 2 unchanged" in shop.load(EXPORT, "--overwrite").stdout
+    assert "tasks: 0 created, 2 unchanged" in shop.load(EXPORT, "--overwrite").stdout
     assert shop.deliver() == 2
     for words in ((), ("--overwrite",)):
         assert "applied twice" in shop.load(EXPORT, *words, code=2).stderr
     assert "2 skipped" in shop.load(EXPORT, "--missing-calls", "skip").stdout
     shop.load(call(3), "--missing-calls", "add")
-    assert "keeps 1 pending call" in shop.load(ITEM.replace("1", "5"), "--overwrite").stderr
+    assert "keeps 1 pending task" in shop.load(ITEM.replace("1", "5"), "--overwrite").stderr
     assert shop.deliver() == 3
 
 
@@ -97,12 +97,12 @@ def test_an_interrupted_import_adds_the_remaining_calls(shop, monkeypatch):
     interrupt(monkeypatch, 2)
     shop.load(EXPORT, code=3)
     assert "was interrupted" in shop("--drop", FIRST, code=2).stderr
-    assert "calls: 1 created, 1 unchanged" in shop.load(EXPORT).stdout
+    assert "tasks: 1 created, 1 unchanged" in shop.load(EXPORT).stdout
 
 
 def test_calls_are_deleted_with_the_state_and_follow_renamed_keys(shop):
     shop.load(EXPORT + call(3))
-    assert "1 key and 3 pending calls" in shop("--delete", code=2).stderr
+    assert "1 record and 3 pending tasks" in shop("--delete", code=2).stderr
     shop("--delete", "--yes")
     with BlockingCell(os.environ["SYNOD_CELL"]) as client:
         assert client.children("/state") == []
@@ -186,7 +186,7 @@ def test_a_damaged_call_is_named_and_can_be_dropped(synod_cell):
         ({"call": "../keys"}, "32 lowercase hex digits"),
         ({"due_at": None}, "due_at must be a time"),
         ({"due_at": "9999-01-01T00:00:00Z"}, "1970 to 2285"),
-        ({"to": ""}, "a call needs"),
+        ({"to": ""}, "a task needs"),
         ({"arguments": {"a": float("nan")}}, "contains NaN"),
         ({"arguments": {"a": "x" * 66_000}}, "the limit is"),
         ({"delay": 5}, "unknown field"),
@@ -202,12 +202,12 @@ def test_an_invalid_call_is_reported_with_its_line(fields, why):
 def test_calls_move_in_both_directions_within_their_limits(shop, url):
     in_database = Shop(url)
     shop.load(EXPORT)
-    assert "stored calls" in shop("--limit-calls", "2").stdout
+    assert "tasks" in shop("--limit-calls", "2").stdout
     assert "--limit-calls" in shop.load(call(3), "--missing-calls", "add", code=1).stderr
     with pytest.MonkeyPatch.context() as patch:
         interrupt(patch, 3)
         in_database("--move-to", "postgresql", code=3)
-    assert "moved 1 key and 2 pending calls" in in_database("--move-to", "postgresql").stdout
+    assert "moved 1 record and 2 pending tasks" in in_database("--move-to", "postgresql").stdout
     assert in_database("--export").stdout == EXPORT
     in_database("--drop", FIRST)
     shop("--limit-call-bytes", "10")
@@ -223,7 +223,7 @@ def test_a_move_does_not_delete_the_calls_that_a_database_already_has(synod_cell
     Shop(url).load(call(1))
     Shop()("--forget-database", "--yes")
     Shop().load(ITEM)
-    assert "already has 1 call" in Shop(url)("--move-to", "postgresql", code=2).stderr
+    assert "already has 1 task" in Shop(url)("--move-to", "postgresql", code=2).stderr
 
 
 def test_a_restore_replaces_calls_together_with_the_keys(back_up, cell):
@@ -238,7 +238,7 @@ def test_a_restore_replaces_calls_together_with_the_keys(back_up, cell):
     assert "sent or applied since" in without_calls(KEY, code=2).stderr
     assert shop.deliver() == 2
     assert "sent or applied since" in restore(KEY, code=2).stderr
-    assert "must match the keys" in restore(f"{ROOT}/calls", code=2).stderr
+    assert "must match the records" in restore(f"{ROOT}/calls", code=2).stderr
     restore()
     assert shop("--export").stdout == EXPORT
     without_calls()

@@ -29,14 +29,14 @@ pytestmark = pytest.mark.slow
 
 
 def test_it_lists_shows_and_reads_state(run, synod_cell):
-    assert run().stdout == "no service has state\n"
+    assert run().stdout == "no service has data\n"
     with shop() as client:
         client.post("/items/a", headers={"Idempotency-Key": "one"})
         assert run("shop").stdout == example(page("operations/grow"), "show").partition("\n")[2]
         assert "not as a snapshot" in run("shop", "--export").stderr
     assert run("shop", "/items/a").stdout == '{"stock":1}\n'
-    assert "no state for the key" in run("shop", "/items/b", code=1).stderr
-    assert "The names with state are: shop" in run("shpo", "--delete", "--yes", code=1).stderr
+    assert "no record with the key" in run("shop", "/items/b", code=1).stderr
+    assert "The names with data are: shop" in run("shpo", "--delete", "--yes", code=1).stderr
     synod_cell.connect_blocking().create("/staging")
     staging = ("--cell", f"{synod_cell.hosts}/staging")
     run("system:orders", "--import", "-", *staging, stdin=LINES)
@@ -80,7 +80,7 @@ def test_an_import_keeps_expiry(run):
 
 def test_deleting_needs_a_confirmation_and_leaves_nothing(run, synod_cell):
     run("shop", "--import", "-", stdin=LINES)
-    assert "would delete 2 keys" in run("shop", "--delete", code=2).stderr
+    assert "would delete 2 records" in run("shop", "--delete", code=2).stderr
     run("shop", "--delete", "--yes")
     cell = synod_cell.connect_blocking()
     assert cell.children("/state") == cell.children("/zookeeper/quota/state") == []
@@ -122,7 +122,7 @@ def test_an_invalid_line_is_named(line, why):
         ("shop --database postgresql:///db?host=/missing&password=hunter2", "must not contain a password"),
         ("shop --database env:postgresql://ann:hunter2@/db", "the name of a variable"),
         ("shop --export --delete", "cannot be combined"),
-        ("shop --import -", "contains no keys"),
+        ("shop --import -", "contains no records"),
         ("shop --move-to cell", "needs --database"),
         ("shop --limit-bytes 1X", "not a positive size"),
         ("/state/shop", "NAME must be"),
@@ -146,7 +146,7 @@ def test_the_procedure_of_the_guide_moves_a_service_and_back(run, url, monkeypat
         client.post("/items/a", headers=retry)
         assert "in use" in run("shop", "--move-to", "postgresql", "--database", url, code=2).stderr
     before = follow("copy").stdout
-    assert "moved 1 key to PostgreSQL" in follow("move").stdout
+    assert "moved 1 record to PostgreSQL" in follow("move").stdout
     assert run("shop", "--export", "--database", url).stdout == before
     assert "Add --database" in run("shop", "--export", code=2).stderr
     with pytest.raises(synod.UserError, match="has state=True"):
@@ -159,7 +159,7 @@ def test_the_procedure_of_the_guide_moves_a_service_and_back(run, url, monkeypat
     run("shop", "--limit-keys", "1")
     assert "--limit-keys" in run("shop", "--move-to", "cell", "--database", url, code=1).stderr
     run("shop", "--limit-keys", "2")
-    assert "moved 2 keys to the cell" in follow("back").stdout
+    assert "moved 2 records to the cell" in follow("back").stdout
     assert sql(url, "SELECT name FROM synod_state UNION SELECT name FROM synod_state_names") == []
     with shop() as client:
         assert client.post("/items/a", headers=retry).json() == {"stock": 1}
@@ -219,7 +219,7 @@ def test_the_service_runs_while_a_move_deletes_the_original(run, url, monkeypatc
     assert found == [b'{"stock":2}']
     assert "you can start it now. Deleting the original" in said
     assert "repeat this command" in said
-    assert "still holds 2 keys" in run("shop").stderr
+    assert "still holds 2 records" in run("shop").stderr
     with shop(url) as client:
         assert client.post("/items/b").json() == {"stock": 3}
         assert json.loads(run(*move, "--json").stdout) == {"store": "postgresql", "moved": None}
@@ -268,7 +268,7 @@ def test_long_commands_report_their_progress_only_on_stderr(run, url, monkeypatc
     assert json.loads(moved.stdout) == {"store": "postgresql", "moved": 450}
     assert "reading lines: 200\n" in imported.stderr
     assert "checking keys: 200 of 450\n" in imported.stderr
-    for step in ("importing keys", "exporting keys", "copying keys", "deleting keys from the cell"):
+    for step in ("importing records", "exporting records", "copying records", "deleting records from the cell"):
         for count in (200, 450):
             assert f"synod: {step}: {count} of 450\n" in imported.stderr + export.stderr + moved.stderr
 
@@ -351,7 +351,7 @@ def test_a_database_can_be_filled_forgotten_and_emptied(run, url):
     assert run("shop", "/items/b", "--database", url).stdout == '{"stock":2}\n'
     run("shop", "--forget-database", "--yes")
     run("shop", "--import", "-", stdin='{"key":"/items/c","state":{"a":1}}')
-    assert "already has 2 keys" in run("shop", "--move-to", "postgresql", "--database", url, code=2).stderr
+    assert "already has 2 records" in run("shop", "--move-to", "postgresql", "--database", url, code=2).stderr
     run("shop", "--delete", "--yes")
     assert asyncio.run(start(url)) == b'{"stock":2}'
     run("shop", "--delete", "--yes", "--database", url)
@@ -367,7 +367,7 @@ def test_the_commands_work_on_zookeeper(run, url, tmp_path, monkeypatch):
         keys = json.loads(run("shop", "--limit-keys", "5", "--json").stdout)["keys"]
         assert (keys["count"], keys["count_max"]) == (2, 5)
         for store in ("postgresql", "cell"):
-            assert "moved 2 keys" in run("shop", "--move-to", store, "--database", url).stdout
+            assert "moved 2 records" in run("shop", "--move-to", store, "--database", url).stdout
         assert asyncio.run(start(True)) == b'{"stock":2}'
         run("shop", "--delete", "--yes")
-        assert run().stdout == "no service has state\n"
+        assert run().stdout == "no service has data\n"

@@ -139,8 +139,8 @@ async def test_an_edit_reaches_lists_watches_and_feeds_and_is_logged_without_val
         ):
             with pytest.raises(synod.UserError, match=why):
                 await submit_edit(cell, "counters", [edit(key, {}, state)], by="ann")
-    assert "counters: ann set 1 key: /c/1" in caplog.text
-    assert "counters: ann deleted 1 key: /c/1" in caplog.text
+    assert "counters: ann set 1 record: /c/1" in caplog.text
+    assert "counters: ann deleted 1 record: /c/1" in caplog.text
     assert "4711" not in caplog.text
 
 

@@ -114,7 +114,7 @@ def test_a_record_is_set_and_deleted_with_the_checks_of_its_table(options, is_li
         (file := tmp_path / "3.json").write_text(json.dumps(user(2, id=3)), "utf-16")
         deleted = json.loads(state("/users/2", "--delete", "--yes", "--json").stdout)
         assert deleted["changes"] == [{"key": "/users/2", "before": user(2), "after": None}]
-        assert "no state for the key" in state("/users/2", "--delete", "--yes", code=1).stderr
+        assert "no record with the key" in state("/users/2", "--delete", "--yes", code=1).stderr
         assert "1 created" in state("/users/3", "--set", f"@{file}", "--expect", "{}").stdout
         assert "nothing to change" in state("/users/3", "--set", "-", stdin=file.read_bytes()).stdout
         assert state.users() == [user(1, plan="pro"), user(2, id=3)]
@@ -124,10 +124,10 @@ def test_a_record_is_set_and_deleted_with_the_checks_of_its_table(options, is_li
     ("words", "why"),
     [
         ("'' --delete --yes", "KEY that is not empty"),
-        ("/ --delete --yes", "no state for the key"),
-        ("/items --delete --yes", "no state for the key"),
+        ("/ --delete --yes", "no record with the key"),
+        ("/items --delete --yes", "no record with the key"),
         ("--set {}", "specify a KEY"),
-        ("/items/a --set {}", "Delete the key instead"),
+        ("/items/a --set {}", "Delete the record instead"),
         ("/items/a --set ''", "not valid JSON"),
         ("/items/a --set null", "must be a JSON object"),
         ("""/items/a --set '{"a":1,"a":2}'""", "occurs twice"),
@@ -245,7 +245,7 @@ def test_an_import_that_meets_a_newer_write_says_how_far_it_came(run, monkeypatc
     monkeypatch.setattr(_changes, "submit_edit", submit_after_a_request)
     with shop() as client:
         said = run("shop", "--import", "-", "--overwrite", stdin=LINES, code=1).stderr
-        assert "/items/b has changed since it was read. Before that, 1 of 2 keys were changed" in said
+        assert "/items/b has changed since it was read. Before that, 1 of 2 records were changed" in said
         assert "Nothing was changed" not in said
         assert client.post("/items/b").json() == {"stock": 3}
 
@@ -293,7 +293,7 @@ def test_a_key_or_a_prefix_is_restored_after_its_difference_was_shown(hosts, tmp
         assert [line for line in refused.stdout.splitlines() if line[0] != " "] == [
             *("replace /users/1", "replace /users/10", "create /users/2", "delete /users/3")
         ]
-        assert "change 2 keys, recreate 1, and delete 1 that did not exist" in refused.stderr
+        assert "change 2 records, recreate 1, and delete 1 that did not exist" in refused.stderr
         assert state.users() == before
 
         assert "shop: 1 replaced" in state("/users/1", "--restore", "--from", file, "--yes").stdout
@@ -336,9 +336,9 @@ def test_a_backup_is_chosen_by_time_and_a_bad_one_changes_nothing(hosts, tmp_pat
             ("/users/1", (directory, "--at", "2020-01-01 11:59 UTC"), 2, "the first backup"),
             ("/users/1", (first, "--at", "2h"), 2, "needs a directory"),
             ("/users/1", (cut,), 1, str(cut)),
-            ("/users/1", (without_service,), 1, "has no state at /state/shop. It was taken at 20"),
+            ("/users/1", (without_service,), 1, "has no data at /state/shop. It was taken at 20"),
             ("/users/1", (foreign,), 2, "is a backup of the cell"),
-            ("/user", (first,), 1, "has no key at or below"),
+            ("/user", (first,), 1, "has no record at or below"),
         ):
             assert why in state(key, "--restore", "--yes", "--from", *words, code=code).stderr
         assert state.users() == []

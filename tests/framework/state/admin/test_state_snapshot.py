@@ -207,7 +207,7 @@ def test_a_backup_is_read_without_its_cell_unless_it_lacks_the_keys(cell, replic
         ("mvoing", 1, f"/{tmp_path.name}/state/moving"),
     ):
         assert message in run("state", name, "--export", "--from", "monday.synod", code=code).stderr
-    assert "no state named moving" in run("state", "moving", "--sql", "FROM state", code=1).stderr
+    assert "no data for moving" in run("state", "moving", "--sql", "FROM state", code=1).stderr
 
 
 def test_parquet_has_each_value_exactly(cell):

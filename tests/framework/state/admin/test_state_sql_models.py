@@ -153,7 +153,7 @@ def test_a_renamed_column_or_table_is_a_warning(cell):
             ("key", "key_2"),
             ("Name", "Name_2"),
         ]
-    assert "the keys /calls/{} are in the table calls_2" in warnings("FROM calls")
+    assert "the records /calls/{} are in the table calls_2" in warnings("FROM calls")
     assert warnings("FROM calls_2") == ""
 
 

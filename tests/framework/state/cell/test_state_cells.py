@@ -125,7 +125,7 @@ async def test_the_fixture_gives_each_test_empty_state_without_a_warning(_test, 
 
 async def test_the_cell_named_local_is_reported_as_temporary(caplog):
     async with shop(cell="local"):
-        assert "the state is lost when the service stops" in caplog.text
+        assert "the data is lost when the service stops" in caplog.text
 
 
 RELOADED = """
@@ -173,7 +173,7 @@ async def test_the_private_cell_of_synod_run_is_reported_as_temporary_and_outliv
                 assert (await client.post("/items/a")).json() == {"stock": 2}
         finally:
             running.send_signal(signal.SIGTERM)
-    assert "the state is lost when `synod run` exits" in (tmp_path / "output.log").read_text()
+    assert "the data is lost when `synod run` exits" in (tmp_path / "output.log").read_text()
 
 
 async def test_a_cell_below_its_feature_level_is_not_taken_for_zookeeper(caplog):

@@ -298,7 +298,7 @@ def test_a_read_is_one_request_and_still_notices_a_move():
                     await app.state_of(TEA)
 
             await cell.create(locator.command_path)
-            await fails("is changing the state")
+            await fails("is changing the data")
             await cell.delete(locator.command_path)
             await observer.sync()
             assert await app.state_of(TEA) == {"number": 1}
@@ -322,7 +322,7 @@ def test_a_command_that_begins_during_a_read_fails_the_read():
                 return await read(key)
 
             store.read = read_during_a_move
-            with pytest.raises(synod.UserError, match="is changing the state"):
+            with pytest.raises(synod.UserError, match="is changing the data"):
                 await app.state_of(TEA)
 
     simulate(script)

@@ -80,12 +80,12 @@ async def test_without_the_cell_keyed_requests_get_503_and_others_continue(
     async with serving(counting_shop(kind, fenced=fenced).service, raise_app_exceptions=False) as client:
         await client.post("/items/a")
         synod_cell.cut(seconds=60)
-        await wait_until(lambda: "Requests with a key get 503" in caplog.text, "the warning")
+        await wait_until(lambda: "Requests that use a table or a key get 503" in caplog.text, "the warning")
         with monkeypatch.context() as patch:
             patch.setattr(_batches, "REQUEST_S", 0.05)
             for response in await asyncio.gather(client.get("/items/a"), client.post("/items/a")):
                 assert is_unavailable(response, kind)
-                assert "the state of /items/a could not be read" in response.json()["detail"]
+                assert "the record /items/a could not be read" in response.json()["detail"]
         assert (await client.get("/health")).status_code == 200
         synod_cell.cut()
         assert (await client.get("/items/a")).json() == {"n": 1}
@@ -207,11 +207,11 @@ async def test_a_full_service_gets_507_and_disturbs_nothing_else(kind, caplog):
         await Quotas(service.cell).change(LAYOUT.keys, entries_max=5, size_max=10_000)
         for sku in "abcd":
             await client.post(f"/items/{sku}")
-        await wait_until(lambda: "almost full: it has 4 of 5 keys" in caplog.text, "the warning")
+        await wait_until(lambda: "almost full: it has 4 of 5 records" in caplog.text, "the warning")
         await client.post("/items/e")
         full = await client.post("/items/f", headers=once())
         assert problem(full) == (507, "no")
-        assert "it has 5 of 5 keys. Nothing was saved. Delete keys" in full.json()["detail"]
+        assert "it has 5 of 5 records. Nothing was saved. Delete records" in full.json()["detail"]
 
         assert (await client.post("/items/a")).json() == {"n": 2}
         assert (await other.post("/items/f")).json() == {"n": 1}

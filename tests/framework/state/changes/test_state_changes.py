@@ -216,7 +216,7 @@ async def test_a_move_raises_instead_of_deleting_and_keeps_the_etags(url):
                 assert batch == []
                 await admin.move(target)
                 await admin.delete_original(lambda: None)
-                with pytest.raises(synod.UserError, match="the state of shop"):
+                with pytest.raises(synod.UserError, match="the data of shop"):
                     await step(changes)
 
 
@@ -276,7 +276,7 @@ async def test_a_feed_without_keys_notices_a_command(monkeypatch):
     async with synod.connect() as cell, (script := shop()[0]).connect():
         changes = (await Copy(script.changes()).catch_up()).changes
         async with StateAdmin(cell, "shop").locator.exclusive():
-            with pytest.raises(synod.UserError, match="is changing the state"):
+            with pytest.raises(synod.UserError, match="is changing the data"):
                 await step(changes)
 
 

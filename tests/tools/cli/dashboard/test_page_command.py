@@ -150,7 +150,7 @@ def test_a_viewer_sees_a_record_and_cannot_change_it(logins, browser, monkeypatc
     with ThreadPoolExecutor() as thread, dashboard("--no-browser", SYNOD_CONFIG=str(logins[1])) as url:
         thread.submit(asyncio.run, fill()).result()
         page = browser(url)
-        page.get_by_role("link", name="State").click()
+        page.get_by_role("link", name="Records").click()
         page.get_by_role("button", name="/items/1").click()
         page.locator("pre").get_by_text('"stock": 1').wait_for()
         assert page.get_by_text("you are not logged in as an operator").is_visible()
@@ -205,7 +205,7 @@ def test_a_browser_is_opened_privately_and_outlives_its_replica(tmp_path, browse
             cell.processes.kill(leader)
             page.get_by_text(re.compile(f"Data from replica [^{leader + 1}]")).wait_for()
 
-            page.get_by_role("link", name="State").click()
+            page.get_by_role("link", name="Records").click()
             page.get_by_role("button", name="Next").click()
             page.get_by_role("button", name="/items/25").click()
             page.locator("pre").get_by_text('"stock": 25').wait_for()

@@ -56,7 +56,7 @@ def check_state(service: str, state: StateOptions | None) -> None:
     """Raise `UserError` unless a site has a copy of a service's state."""
     if state is not None and state.url is not None:
         raise UserError(
-            f"{service} cannot run at an edge site, because a site has no copy of state in PostgreSQL. Keep the state "
+            f"{service} cannot run at an edge site, because a site has no copy of data in PostgreSQL. Keep the data "
             "in the cell (state=True), or send the site's requests to the service's regular instances."
         )
 

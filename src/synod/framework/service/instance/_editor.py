@@ -88,7 +88,7 @@ class Editor:
         if not request.is_check:
             for verb, is_deleted in (("set", False), ("deleted", True)):
                 if keys := [key for key, state in states.items() if (state == EMPTY) == is_deleted]:
-                    name, count = self._store.locator.name, counted(len(keys), "key")
+                    name, count = self._store.locator.name, counted(len(keys), "record")
                     _log.warning(
                         "%s: %s %s %s: %s", name, printable(request.by), verb, count, printable(" ".join(keys))
                     )
@@ -99,7 +99,7 @@ class Editor:
         key, model = edit.key, ""
         if edit.state is None:
             return EMPTY
-        state = parse_state(edit.state, f"the state of {key}")
+        state = parse_state(edit.state, f"the record {key}")
         if edit.seen == digest_of(EMPTY) and (spelled := spell_key(spellings, key)) != key:
             raise UserError(f"no request would find {key}, because the service spells that key {spelled}.")
         try:
@@ -114,7 +114,7 @@ class Editor:
             raise
         except Exception as error:  # noqa: BLE001 -- a validator may raise anything
             cause = error if isinstance(error, Mismatch) else repr(error)
-            raise StateMismatch(f"the state of {key} does not fit {model}: {cause}.") from None
+            raise StateMismatch(f"the record {key} does not fit {model}: {cause}.") from None
         return state
 
     async def _attempt(self, request: EditRequest, edits: dict[str, KeyEdit], states: dict[str, bytes]) -> EditOutcome:

@@ -89,7 +89,7 @@ class FirstLoad:
             return
         _log.log(
             logging.INFO if self._views.has_copy else logging.WARNING,
-            "this instance starts while its views are still loading. It serves writes, but lists may fail or be slow.",
+            "this instance starts while its records are still loading. It serves writes, but lists may fail or be slow.",
         )
         if self._views.has_copy:
             self._set_state(CopyState.STALLED if self._has_stalled else CopyState.LOADING)
@@ -184,7 +184,7 @@ class FirstLoad:
             await self._step()
             if self.state is CopyState.STALLED and before is not CopyState.STALLED:
                 self._warn_of_stall()
-        _log.info("this instance has loaded its views")
+        _log.info("this instance has loaded its records")
         await self._end()
 
     async def _end(self) -> None:

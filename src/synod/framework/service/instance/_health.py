@@ -110,13 +110,15 @@ class Health:
                 failure = str(error.__context__ or error)  # the database's own error, without the key
         if database.successes != self._successes:
             if self._read_failure:
-                _log.info("%s: this instance can read its state again", service)
+                _log.info("%s: this instance can read its data again", service)
             self._successes, self._failed_probes, self._read_failure = database.successes, 0, ""
             return
         self._failed_probes += 1
         if self._failed_probes == PROBES_FAILED:
             self._read_failure = failure
-            _log.warning("%s: this instance cannot read its state, so requests with a key fail: %s", service, failure)
+            _log.warning(
+                "%s: this instance cannot read its data, so requests that use the data fail: %s", service, failure
+            )
 
     def _check_rejections(self) -> None:
         if self._store is None:
@@ -142,5 +144,6 @@ class Health:
         elif now - self._alone_since >= ALONE_S and not self.has_given_up_keys:
             self.has_given_up_keys = True
             _log.warning(
-                "%s: this instance gives its keys to the others until it can read its state", directory.service
+                "%s: this instance leaves its tasks and keys to the others until it can read its data",
+                directory.service,
             )

@@ -473,7 +473,7 @@ class LocalInstance:
         is_supervisors = self._named_cell is not None and self._named_cell == os.environ.get(PRIVATE_CELL)
         if options.url is None and (cell.is_in_process or is_supervisors):
             _log.warning(
-                "%s keeps its state in a temporary cell, so the state is lost when %s. To keep it, start a cell with "
+                "%s keeps its data in a temporary cell, so the data is lost when %s. To keep it, start a cell with "
                 "`synod up`, and set SYNOD_CELL.",
                 self.service,
                 "`synod run` exits" if is_supervisors else "the service stops",
@@ -520,12 +520,15 @@ class LocalInstance:
         if state == "suspended" and (stall := stalls.explain()):
             _log.warning("%s: the connection to the cell was lost because %s", self.service, stall)
         elif state == "suspended" and self._state_options is not None and self._state_options.url is None:
-            _log.warning("%s: the cell is not responding. Requests with a key get 503 if this persists.", self.service)
+            _log.warning(
+                "%s: the cell is not responding. Requests that use a table or a key get 503 if this persists.",
+                self.service,
+            )
         elif state == "suspended":
             after = "continue too" if self._fenced else "get 503 if this persists"
             _log.warning("%s: the cell is not responding. Reads continue, and writes %s.", self.service, after)
         elif state == "expired":
-            _log.warning("%s: the session expired. This instance is acquiring its keys again.", self.service)
+            _log.warning("%s: the session expired. This instance is joining the service again.", self.service)
 
     def another_client(self) -> Cell:
         """Return a new client of this instance's cell, for long reads behind which no write should queue."""

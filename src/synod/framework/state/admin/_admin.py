@@ -24,7 +24,7 @@ from synod.base import STATE_PATH, BadVersion, NoNode, QuotaExceeded, UserError,
 from synod.client import Cell
 from synod.formats.state import CELL, POSTGRESQL, Location, StoredCall
 from synod.framework.state import cause_of
-from synod.framework.state.bulk import CALLS, KEYS, KINDS, PAGE_ROWS, RESPONSES, Kind, Progress, Row, Rows
+from synod.framework.state.bulk import CALLS, KEYS, KINDS, PAGE_ROWS, RESPONSES, TITLES, Kind, Progress, Row, Rows
 from synod.framework.state.cell import CellRows
 from synod.framework.state.commit import CallTable
 from synod.framework.state.location import Locator, forget_releases, recorded_shapes
@@ -70,7 +70,7 @@ class Imported(NamedTuple):
 def refuse_overwrite(name: str, count: int, example: str) -> NoReturn:
     """Raise the error for an import that would replace keys."""
     raise UserError(
-        f"{name} already has a different state for {counted(count, 'key')} of the input, such as {example!r}. Nothing "
+        f"{name} already has different data for {counted(count, 'record')} of the input, such as {example!r}. Nothing "
         "was imported. To replace them, add --overwrite."
     )
 
@@ -135,8 +135,8 @@ class StateAdmin:
         if location is None:
             names = ", ".join(await state_names(self._cell)) or "none"
             raise NoNode(
-                f"there is no state named {self.name}. Check the name and the chroot ({self._cell.chroot or 'none'}). "
-                f"The names with state are: {names}."
+                f"there is no data for {self.name}. Check the name and the chroot ({self._cell.chroot or 'none'}). "
+                f"The names with data are: {names}."
             )
         return location
 
@@ -160,14 +160,16 @@ class StateAdmin:
             return rows
         if self._in_database is not None:
             raise UserError(
-                f"the state of {self.name} is in the cell. Nothing was changed. Omit --database, or move the state "
+                f"the data of {self.name} is in the cell. Nothing was changed. Omit --database, or move the data "
                 "there with --move-to postgresql."
             )
         return self.in_cell
 
     async def pages(self, rows: Rows, kind: Kind, verb: str) -> AsyncIterator[list[Row]]:
         """Yield all rows of a kind, as a step of the command. PostgreSQL gives no total, which would take a scan."""
-        advance = self.progress.step(f"{verb} {kind}", await self.in_cell.count(kind) if rows is self.in_cell else None)
+        advance = self.progress.step(
+            f"{verb} {TITLES[kind]}", await self.in_cell.count(kind) if rows is self.in_cell else None
+        )
         async for page in rows.pages(kind):
             yield page
             advance(len(page))
@@ -188,7 +190,7 @@ class StateAdmin:
 
     def _database(self, location: Location) -> PostgresRows:
         if self._in_database is None:
-            raise UserError(f"the state of {self.name} is in {location}. Nothing was changed. Add --database URL.")
+            raise UserError(f"the data of {self.name} is in {location}. Nothing was changed. Add --database URL.")
         return self._in_database
 
     @contextlib.asynccontextmanager
@@ -251,7 +253,7 @@ class StateAdmin:
                         del wanted[old.key]
             if replaced and not overwrite:
                 refuse_overwrite(self.name, len(replaced), replaced[0].key)
-            old_states = {row.key: row.value async for row in self.progress.each("listing replaced keys", replaced)}
+            old_states = {row.key: row.value async for row in self.progress.each("listing replaced records", replaced)}
             await self._check_records(rows, wanted, old_states, warn)
             new_calls, call_counts = await self.choose_calls(rows, location, calls, adds_calls=adds_calls)
             if new_calls:
@@ -266,7 +268,7 @@ class StateAdmin:
             # Keys that shrink go first, so that the quota is not exceeded on the way.
             shrinking = [
                 wanted.pop(old.key)
-                async for old in self.progress.each("ordering keys", replaced)
+                async for old in self.progress.each("ordering records", replaced)
                 if len(wanted[old.key].value) <= len(old.value)
             ]
             new_keys = [*shrinking, *wanted.values()]
@@ -282,14 +284,14 @@ class StateAdmin:
         return Imported(len(new_keys) - len(replaced), len(replaced), unchanged, expired, call_counts)
 
     async def _import_keys(self, location: Location, put: PutKeys, new: list[Row], old: dict[str, bytes]) -> None:
-        advance = self.progress.step(f"importing {KEYS}", len(new))
+        advance = self.progress.step("importing records", len(new))
         for start in range(0, len(new), PAGE_ROWS):
             try:
                 await put(page := new[start : start + PAGE_ROWS], old)
             except BadVersion as error:
                 if start:
                     raise BadVersion(
-                        f"{cause_of(error)} Before that, {start:,} of {counted(len(new), 'key')} "
+                        f"{cause_of(error)} Before that, {start:,} of {counted(len(new), 'record')} "
                         "were imported. No instance can start until you have run the import again."
                     ) from None
                 await self.locator.record(location)  # the import has not begun, so instances may start
@@ -309,15 +311,15 @@ class StateAdmin:
     ) -> tuple[list[Row], ImportedCalls]:
         """Return the calls that an import must add, or raise `UserError` if they may have been applied."""
         each = self.progress.each
-        pending = {StoredCall(name).id async for name in each("listing pending calls", await rows.calls.names())}
-        missing = [call async for call in each("comparing calls", calls) if call.id not in pending]
+        pending = {StoredCall(name).id async for name in each("listing pending tasks", await rows.calls.names())}
+        missing = [call async for call in each("comparing tasks", calls) if call.id not in pending]
         if missing and adds_calls is None and await self._is_used(rows, location):
             raise UserError(
-                f"{self.name} lacks {counted(len(missing), 'call')} of the input, such as {missing[0].id}. A call that "
+                f"{self.name} lacks {counted(len(missing), 'task')} of the input, such as {missing[0].id}. A task that "
                 "has run since the export would be applied twice. Nothing was imported. Add `--missing-calls skip` if "
-                "they have run, or `--missing-calls add` if not. To return to the export, --delete the state first."
+                "they have run, or `--missing-calls add` if not. To return to the export, --delete the data first."
             )
-        new = [] if adds_calls is False else [Row(*call) async for call in each("preparing calls", missing)]
+        new = [] if adds_calls is False else [Row(*call) async for call in each("preparing tasks", missing)]
         unchanged = len(calls) - len(missing)
         return new, ImportedCalls(len(new), unchanged, len(missing) - len(new), len(pending) - unchanged)
 
@@ -341,17 +343,20 @@ class StateAdmin:
 
     async def _counted_size(self, kind: Kind, rows: Collection[Row]) -> int:
         return sum(
-            [self.in_cell.counted_size(kind, row) async for row in self.progress.each(f"measuring {kind}", rows)]
+            [
+                self.in_cell.counted_size(kind, row)
+                async for row in self.progress.each(f"measuring {TITLES[kind]}", rows)
+            ]
         )
 
     async def check_fits(self, kind: Kind, *, entries: int, size: int) -> None:
         """Raise `QuotaExceeded` unless the cell may hold this much of a kind."""
         usage = await self.in_cell.usage(kind)
-        both = ((entries, usage.entries_max, kind), (size, usage.size_max, f"bytes of {kind}"))
+        both = ((entries, usage.entries_max, TITLES[kind]), (size, usage.size_max, f"bytes of {TITLES[kind]}"))
         for (needed, limit, unit), option in zip(both, _LIMIT_OPTIONS[kind], strict=True):
             if limit is not None and needed > limit:
                 raise QuotaExceeded(
-                    f"{self.name} would have {needed:,} {unit}, and its limit is {limit:,}. No key was changed. Raise "
+                    f"{self.name} would have {needed:,} {unit}, and its limit is {limit:,}. No record was changed. Raise "
                     f"the limit with `synod state {self.name} {option} N`, and try again."
                 )
 
@@ -434,10 +439,10 @@ class StateAdmin:
         state_id = await database.ensure_id()
         keys, calls = (await database.usage(KEYS)).entries, (await database.usage(CALLS)).entries
         if state_id != location.state_id and (keys or calls):
-            found = counted(keys, "key") if keys else counted(calls, "call")
+            found = counted(keys, "record") if keys else counted(calls, "task")
             raise UserError(
                 f"PostgreSQL at {database.database.address} already has {found} of {database.name}, "
-                "from another cell or an earlier move. Nothing was changed. Use another database. Or, if those keys "
+                "from another cell or an earlier move. Nothing was changed. Use another database. Or, if those records "
                 f"are the current ones, delete the cell's with `synod state {self.name} --delete`."
             )
         return Location(CELL, database.database.address, state_id)
@@ -463,7 +468,7 @@ class StateAdmin:
         await self.locate()
         async with self.locator.exclusive():
             if (await self.locate()).store == CELL:
-                raise UserError(f"the state of {self.name} is in the cell, not in a database. Nothing was changed.")
+                raise UserError(f"the data of {self.name} is in the cell, not in a database. Nothing was changed.")
             await self.in_cell.drop()
             await self.locator.record(None)
         await self.in_cell.remove_root()

@@ -48,10 +48,10 @@ async def _replace(table: CallTable, call_id: str, change: Callable[[StoredCall]
             if (new := change(call)) == call or await table.replace(call.name, new):
                 return call
         if names == await _names_of(table, {call_id}):
-            raise NotApplied("the state is being moved or deleted. Nothing was changed. Try again afterward.")
+            raise NotApplied("the data is being moved or deleted. Nothing was changed. Try again afterward.")
     raise NoNode(
-        f"no call with the ID {call_id} is pending: it may have been applied or dropped. Nothing was changed. To list "
-        "the calls, use --calls."
+        f"no task with the ID {call_id} is pending: it may have been applied or dropped. Nothing was changed. To list "
+        "the tasks, use --calls."
     )
 
 

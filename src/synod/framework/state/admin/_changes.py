@@ -92,13 +92,13 @@ async def import_live(
     new_calls, call_counts = await admin.choose_calls(rows, location, calls, adds_calls=adds_calls)
     if new_calls:
         raise UserError(
-            f"stored calls can be added only while no instance runs, and the input has {len(new_calls):,} that are not "
+            f"tasks can be added only while no instance runs, and the input has {len(new_calls):,} that are not "
             "pending. Nothing was imported. Stop the instances, or pass `--missing-calls skip`."
         )
     pairs = zip(wanted, await _states_of(admin, rows, [row.key for row in wanted]), strict=True)
     changes = [
         KeyChange(row.key, old, row.value, row.expires_at)
-        async for row, old in admin.progress.each("comparing keys", [*pairs])
+        async for row, old in admin.progress.each("comparing records", [*pairs])
         if old == EMPTY or digest_of(row.value) != digest_of(old) or (overwrite and row.expires_at)
     ]
     # An instance completes and normalizes a record, which must not keep an import from being repeated.
@@ -133,7 +133,7 @@ async def _change_live(
                         f"the {fields} must be unique. {holder} and {key} would have the same value. {UNCHANGED}"
                     )
             advance(len(batch))
-    done, warnings, advance = 0, list[str](), admin.progress.step("changing keys", len(changes))
+    done, warnings, advance = 0, list[str](), admin.progress.step("changing records", len(changes))
     try:
         for batch in batches:
             with _after(done, len(changes)):
@@ -154,7 +154,7 @@ def _after(done: int, total: int) -> Iterator[None]:
         if not done:
             raise
         raise type(error)(
-            f"{cause_of(error)} Before that, {done:,} of {counted(total, 'key')} were changed. "
+            f"{cause_of(error)} Before that, {done:,} of {counted(total, 'record')} were changed. "
             "To change the others, run the command again."
         ) from None
 
@@ -178,7 +178,7 @@ def _row_of(change: KeyChange, ttl_s: float | None) -> Row:
 
 
 async def _states_of(admin: StateAdmin, rows: Rows, keys: Sequence[str]) -> list[bytes]:
-    found, advance = list[bytes | None](), admin.progress.step("reading keys", len(keys))
+    found, advance = list[bytes | None](), admin.progress.step("reading records", len(keys))
     for start in range(0, len(keys), PAGE_ROWS):
         found += await asyncio.gather(*map(rows.get, page := keys[start : start + PAGE_ROWS]))
         advance(len(page))

@@ -32,7 +32,7 @@ _RETRY_S: Final = 1.0
 _TAKEN: Final = 1
 
 _ERRORS: Final[dict[str, type[SynodError]]] = {"changed": BadVersion, "invalid": UserError, "failed": NotApplied}
-_UNKNOWN: Final = "It is not known whether the change was saved. Read the keys to find out."
+_UNKNOWN: Final = "It is not known whether the change was saved. Read the records to find out."
 
 
 async def submit_edit(
@@ -76,7 +76,7 @@ async def submit_edit(
         raise unsaved(
             NotApplied,
             f"no instance of {name} took the edit within {TAKE_S:g} s",
-            "If only scripts or workers are using the state, start an instance, or stop them. A killed process counts "
+            "If only scripts or workers are using the data, start an instance, or stop them. A killed process counts "
             "until its session expires.",
             outcome=UNCHANGED,
         )

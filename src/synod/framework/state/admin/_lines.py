@@ -58,7 +58,7 @@ def line_of_call(call: StoredCall) -> bytes:
     """Return the line for a call, or raise `UserError` if something else has written the call."""
     if (fields := call.fields()) is None:
         raise UserError(
-            f"a stored call was not written by synod, so the export is incomplete. Remove it with --drop {call.id}."
+            f"a task was not written by synod, so the export is incomplete. Remove it with --drop {call.id}."
         )
     return b'{"call":"%s","due_at":"%s",%s\n' % (call.id.encode(), _moment(call.due_ms / 1000), fields.encoded()[1:])
 
@@ -113,9 +113,9 @@ def parse_lines(
             continue
         if isinstance(row, StoredCall):
             if not has_paths:
-                problems.append(f"line {number}: only a service has stored calls")
+                problems.append(f"line {number}: only a service has tasks")
             elif (first := numbers.setdefault(row.id, number)) != number:
-                problems.append(f"line {number}: the call {row.id} is also in line {first}")
+                problems.append(f"line {number}: the task {row.id} is also in line {first}")
         elif has_paths and not _PATH.fullmatch(row.key):
             problems.append(
                 f"line {number}: no request can have the key {row.key!r:.100}; write it like /items/5, with a leading "
@@ -146,7 +146,7 @@ def parse_state(text: str | bytes, called: str, *, may_be_empty: bool = False) -
     if not isinstance(state, dict):
         raise UserError(f'{called} must be a JSON object such as {{"stock": 3}}, got {json.dumps(state):.60}.')
     if not state and not may_be_empty:
-        raise UserError(f"{called} is empty, which means that the key does not exist. Delete the key instead.")
+        raise UserError(f"{called} is empty, which means that the record does not exist. Delete the record instead.")
     try:
         return encode("the key", state)
     except UserError as error:
@@ -198,11 +198,11 @@ def _row_of(line: str, default_expiry: float | None, rounded: list[str]) -> Row 
     if not isinstance(state, dict):
         raise UserError(f"the state must be an object, got {json.dumps(state):.60}")
     if (value := encode(f"{key!r:.100}", state)) == EMPTY:
-        raise ValueError("the state is empty, which means that the key does not exist; remove the line")
+        raise ValueError("the state is empty, which means that the record does not exist; remove the line")
     if fields.get("expires_at") is None:
         return Row(key, value, default_expiry)
     if (expires_at := _seconds_of(fields, "expires_at")) > time.time() + TTL_S_MAX:
-        raise ValueError("expires_at is more than 10 years from now; omit it to keep the key forever")
+        raise ValueError("expires_at is more than 10 years from now; omit it to keep the record forever")
     return Row(key, value, expires_at)
 
 
@@ -215,14 +215,14 @@ def _call_of(fields: dict[str, Any]) -> StoredCall:
     try:
         checked = StoredCall(name, json.dumps(fields, allow_nan=False).encode()).fields()
     except ValueError:
-        raise ValueError("the call contains NaN or an infinity, which JSON lacks; use null instead") from None
+        raise ValueError("the task contains NaN or an infinity, which JSON lacks; use null instead") from None
     if checked is None or not checked.function:
         raise ValueError(
-            'a call needs "to", such as "expire/5", and a JSON object as "arguments"; "failures" must be a count, and '
+            'a task needs "to", such as "expire/5", and a JSON object as "arguments"; "failures" must be a count, and '
             '"error" a string'
         )
     if len(value := checked.encoded()) > (_FAILED_CALL_BYTES_MAX if checked.failures else CALL_BYTES_MAX):
-        raise ValueError(f"the call has {len(value):,} bytes, and the limit is {CALL_BYTES_MAX:,}")
+        raise ValueError(f"the task has {len(value):,} bytes, and the limit is {CALL_BYTES_MAX:,}")
     return StoredCall(name, value)
 
 

@@ -81,7 +81,7 @@ def distinct_warnings(warnings: Iterable[str]) -> list[str]:
     for warning in warnings:
         first.setdefault(warning.partition(": ")[2], warning)
     shown = [printable(warning) for warning in [*first.values()][:_SHOWN_MAX]]
-    return shown + ["further keys have other fields that their models lack"] * (len(first) > _SHOWN_MAX)
+    return shown + ["further records have other fields that their models lack"] * (len(first) > _SHOWN_MAX)
 
 
 def _named(path: _Path) -> str:

@@ -17,7 +17,7 @@ from ._members import distinct_warnings, review_members
 
 _IMPORT_ADVICE: Final = (
     "Correct that line. Only if the file is a complete export for the model of a new release, run --delete first, which "
-    "deletes all keys of the service."
+    "deletes all records of the service."
 )
 
 
@@ -57,12 +57,12 @@ async def check_offline(
             async for key, _old, new, _ in progress.each("checking records", own):
                 if check and new != EMPTY and (reason := check(key, new) or _other_id(model, key, new)):
                     advice = _IMPORT_ADVICE if is_import and model.is_table else ""
-                    cause = f"the state of {key} does not fit {model.model}: {reason}"
+                    cause = f"the record {key} does not fit {model.model}: {reason}"
                     raise unsaved(StateMismatch, cause, advice, outcome=UNCHANGED)
         except UserError as error:
             if model.is_table or not is_import:
                 raise
-            warn(f"lists of {model} may omit imported keys: {cause_of(error)}")
+            warn(f"lists of {model} may omit imported records: {cause_of(error)}")
         if model.unique:
             await _check_unique(model, rows, own, progress, is_edit=not (is_import or is_restore))
     try:

@@ -31,7 +31,7 @@ from typing import Final
 from synod.base import STATE_PATH, NoAuth, UserError
 from synod.client import Cell
 from synod.formats.state import BUCKETS, CELL, ID_DIGITS, RESTORE, Location, StateValue, StoredCall
-from synod.framework.state.bulk import CALLS, KEYS, KINDS, RESPONSES, Kind
+from synod.framework.state.bulk import CALLS, KEYS, KINDS, RESPONSES, TITLES, Kind
 from synod.framework.state.cell import Quotas
 from synod.framework.state.commit import RESPONSE_KEPT_S
 from synod.wire import ACL
@@ -96,11 +96,11 @@ class StateRestore:
             advice = (
                 f"Run `{command} --move-to cell --database URL` first, or --forget-database if the database is lost."
                 if saved.store == CELL
-                else f"The backup has none of its keys. Use a later backup, or first run `{command} --move-to "
+                else f"The backup has none of its records. Use a later backup, or first run `{command} --move-to "
                 "postgresql --database URL`."
             )
             raise UserError(
-                f"the state at {self.root} has moved from {saved} to {now} since the backup. Nothing was changed. {advice}"
+                f"the data at {self.root} has moved from {saved} to {now} since the backup. Nothing was changed. {advice}"
             )
         if self._below != self.root:
             await self._check_part(now)
@@ -118,23 +118,23 @@ class StateRestore:
         if now is not None and now.unfinished != self._mark:
             self.locator.check_finished(now)
         if saved is None or saved.unfinished:
-            why = "the state is incomplete in the backup"
+            why = "the data is incomplete in the backup"
         elif saved.store == CELL and not await self.locator.cell.exists(self.locator.layout.keys):
-            why = "the cell lacks the rest of the state"
+            why = "the cell lacks the rest of the data"
         elif kind not in (None, KEYS):
-            why = f"the stored {kind} must match the keys"
+            why = f"the stored {TITLES[kind]} must match the records"
         elif kind == KEYS and await self._have_calls_changed():
-            why = "stored calls were sent or applied since the backup, and might not match the restored keys"
+            why = "tasks were sent or applied since the backup, and might not match the restored records"
         elif kind == KEYS and await self._has_newer_responses():
             # A response does not name its key. Keeping it could confirm an undone write, and deleting it repeat one.
             why = (
-                "the cell has stored responses that are newer than the backup, and might not match the restored keys "
+                "the cell has stored responses that are newer than the backup, and might not match the restored records "
                 f"(responses expire about {RESPONSE_KEPT_S / 60:g} minutes after the service has stopped)"
             )
         else:
             return
         raise UserError(
-            f"{self._below} cannot be restored alone, because {why}. Nothing was changed. To restore the whole state, "
+            f"{self._below} cannot be restored alone, because {why}. Nothing was changed. To restore all of the data, "
             f"pass --below {self.root}."
         )
 

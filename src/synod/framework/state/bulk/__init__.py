@@ -3,6 +3,6 @@
 from __future__ import annotations
 
 from ._progress import Progress
-from ._rows import CALLS, KEYS, KINDS, PAGE_ROWS, RESPONSES, Kind, Row, Rows, as_text
+from ._rows import CALLS, KEYS, KINDS, PAGE_ROWS, RESPONSES, TITLES, Kind, Row, Rows, as_text
 
-__all__ = ["CALLS", "KEYS", "KINDS", "PAGE_ROWS", "RESPONSES", "Kind", "Progress", "Row", "Rows", "as_text"]
+__all__ = ["CALLS", "KEYS", "KINDS", "PAGE_ROWS", "RESPONSES", "TITLES", "Kind", "Progress", "Row", "Rows", "as_text"]

@@ -15,6 +15,8 @@ KEYS: Final = "keys"
 RESPONSES: Final = "responses"
 CALLS: Final = "calls"
 KINDS: Final[tuple[Kind, ...]] = (KEYS, RESPONSES, CALLS)
+TITLES: Final[dict[Kind, str]] = {KEYS: "records", RESPONSES: "responses", CALLS: "tasks"}
+"""What messages call the rows of each kind."""
 
 PAGE_ROWS: Final = 200
 """Maximum number of rows that are read or written together: 13 MB if all states have the maximum size."""

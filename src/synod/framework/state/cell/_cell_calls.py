@@ -102,9 +102,9 @@ class CellCalls:
             if self._usage is not None and _is_full(usage):
                 raise unsaved(
                     QuotaExceeded,
-                    f"{self._layout.name} has {self._usage.fullest('pending calls')[1]}, and requests may fill only "
+                    f"{self._layout.name} has {self._usage.fullest('pending tasks')[1]}, and requests may fill only "
                     f"{REQUESTS_PERCENT}% of that limit",
-                    f"Wait until calls have run, or see `synod state {self._layout.name} --calls`.",
+                    f"Wait until tasks have run, or see `synod state {self._layout.name} --calls`.",
                 )
         self._usage = usage
 

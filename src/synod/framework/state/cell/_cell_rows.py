@@ -14,7 +14,7 @@ from typing import Final, Protocol
 from synod.base import NoAuth, NodeExists, NoNode, NotApplied, NotEmpty, Unimplemented, UserError
 from synod.client import Cell
 from synod.formats.state import ID_DIGITS, Layout, StateValue, StoredCall, Usage
-from synod.framework.state.bulk import CALLS, KEYS, PAGE_ROWS, RESPONSES, Kind, Progress, Row
+from synod.framework.state.bulk import CALLS, KEYS, PAGE_ROWS, RESPONSES, TITLES, Kind, Progress, Row
 from synod.framework.state.commit import RESPONSE_KEPT_S, CallTable
 from synod.framework.state.models import EMPTY
 from synod.wire import CREATE_TTL, Change, Check, Create, Delete
@@ -35,7 +35,7 @@ _DELETION_S: Final = 1.0
 """The interval in which a running cell deletes expired znodes."""
 
 _NO_EXPIRY: Final = (
-    "keys and responses that expire need znodes with a time to live, which the server lacks. Start ZooKeeper with "
+    "records and responses that expire need znodes with a time to live, which the server lacks. Start ZooKeeper with "
     "extendedTypesEnabled=true, and run the command again."
 )
 
@@ -182,7 +182,7 @@ class CellRows:
             fence: the znode of `shared`, for rows that are not the state's location.
         """
         for kind in self.directories:
-            advance = self._progress.step(f"deleting {kind} from the cell", await self.count(kind))
+            advance = self._progress.step(f"deleting {TITLES[kind]} from the cell", await self.count(kind))
             async for paths in self._paths(kind):
                 if chosen := [path for path in paths if f"{path}/".startswith(f"{below}/")]:
                     await self._commit([], replacing=chosen, fence=fence)

@@ -51,8 +51,8 @@ class FeedLocation:
         name, generation = self._locator.name, await self._read_generation()
         if not await self.has_state():
             raise UserError(
-                f"the cell has no state of {name}, so the keys of your copy were not reported as deleted. Check the "
-                "cell, the chroot and the service's name. If the state was deleted on purpose, start with an empty copy."
+                f"the cell has no data of {name}, so the records of your copy were not reported as deleted. Check the "
+                "cell, the chroot and the service's name. If the data was deleted on purpose, start with an empty copy."
             )
         if generation != self._generation:
             self._generation = generation

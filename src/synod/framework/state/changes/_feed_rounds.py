@@ -109,4 +109,4 @@ class Rounds(Generic[Request]):
                     await self._wakeup.wait()
 
     def _ended(self) -> Unavailable:
-        return Unavailable(f"this process has stopped following the state of {self._name}. Try again later.")
+        return Unavailable(f"this process has stopped following the data of {self._name}. Try again later.")

@@ -122,7 +122,7 @@ class Watchers:
         """Add a watcher, and request a new read of its key."""
         if key not in self._watched and len(self._watched) >= WATCHED_KEYS_MAX:
             raise QuotaExceeded(
-                f"cannot watch {key}, because this instance already watches {WATCHED_KEYS_MAX:,} different keys. Close "
+                f"cannot watch {key}, because this instance already watches {WATCHED_KEYS_MAX:,} different records. Close "
                 "the watches that you no longer need, or run more instances."
             )
         self._watched.add(key)
@@ -154,7 +154,7 @@ class Watchers:
         async with self._read_slots:
             if outages != self._outages:  # otherwise thousands of queued reads would time out one after another
                 raise Unavailable(
-                    f"the state of {key} could not be read, because its store is not responding. Try again later."
+                    f"the record {key} could not be read, because its store is not responding. Try again later."
                 )
             try:
                 return await self._store.read(key)

@@ -209,7 +209,7 @@ class Committer:
         if size > COMMIT_BYTES_MAX and commit.has_effects:  # a larger check is a group of its own, which only reads
             cause = (
                 f"a commit may have {COMMIT_BYTES_MAX:,} bytes, and this one has {size:,} for "
-                f"{len(commit.reads):,} records and {len(commit.calls):,} calls"
+                f"{len(commit.reads):,} records and {len(commit.calls):,} tasks"
             )
             raise unsaved(UserError, cause, "Split the work into several transactions, or use Table.migrate.")
         commit.size, commit.ended = min(size, COMMIT_BYTES_MAX), self._loop.create_future()

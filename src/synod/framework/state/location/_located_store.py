@@ -233,7 +233,7 @@ class LocatedStore:
         except (TimeoutError, OutcomeUnknown):
             raise unsaved(
                 Unavailable,
-                f"{self._locator.name} could not prepare for its first stored call, because the cell or the store is "
+                f"{self._locator.name} could not prepare for its first task, because the cell or the store is "
                 "not responding",
                 "Try again later.",
             ) from None
@@ -296,7 +296,7 @@ class LocatedStore:
         self._has_marker, self._can_send = HAS_CALLS in clients, False
         if COMMAND in clients:
             raise UserError(
-                f"a restore or `synod state` is changing the state of {name}. Start it when that command has finished."
+                f"a restore or `synod state` is changing the data of {name}. Start it when that command has finished."
             )
         location = await locator.read()
         if location is None and not settles:
@@ -309,7 +309,7 @@ class LocatedStore:
         elif not isinstance(store, CellStore):
             raise unsaved(
                 UserError,
-                f"the state of {name} is in the cell, but this instance has a database URL in state=",
+                f"the data of {name} is in the cell, but this instance has a database URL in state=",
                 f"Pass state=True, or stop all instances and run `synod state {name} --move-to postgresql "
                 f"--database URL`. {MAINTENANCE}",
                 outcome=UNCHANGED,
@@ -317,7 +317,7 @@ class LocatedStore:
         elif location.store != CELL:
             raise unsaved(
                 UserError,
-                f"the state of {name} is in {location}, but this instance has state=True",
+                f"the data of {name} is in {location}, but this instance has state=True",
                 f"Pass that database's URL as state=, or stop all instances and run `synod state {name} --move-to cell "
                 f"--database URL`. {MAINTENANCE}",
                 outcome=UNCHANGED,
@@ -336,5 +336,5 @@ async def _in_time(name: str) -> AsyncIterator[None]:
         async with asyncio.timeout(REQUEST_S):
             yield
     except (TimeoutError, OutcomeUnknown, SessionExpired):
-        cause = f"the state of {name} could not be read, because the cell is not responding"
+        cause = f"the data of {name} could not be read, because the cell is not responding"
         raise unsaved(Unavailable, cause, "Try again later.", outcome=UNCHANGED) from None

@@ -187,7 +187,7 @@ class Locator:
             count = await self.instances()
             who = f"{count} of its instances" if count else "another `synod state` command, or a restore"
             raise UserError(
-                f"the state of {self.name} is in use by {who}. Nothing was changed. Stop every process that uses it, "
+                f"the data of {self.name} is in use by {who}. Nothing was changed. Stop every process that uses it, "
                 "and try again. A process that was killed counts until its session expires. "
                 f"{MAINTENANCE}"
             ) from None
@@ -207,7 +207,7 @@ class Locator:
         try:
             if COMMAND in await self.clients():
                 raise UserError(
-                    f"another command is changing the state of {self.name}. Nothing was changed. Try again afterward."
+                    f"another command is changing the data of {self.name}. Nothing was changed. Try again afterward."
                 )
             yield path
         finally:
@@ -247,7 +247,7 @@ class Locator:
         if location.unfinished:
             raise unsaved(
                 UserError,
-                f"`{location.command(self.name)}` was interrupted, so the state may be incomplete",
+                f"`{location.command(self.name)}` was interrupted, so the data may be incomplete",
                 "Run that command again.",
                 outcome=UNCHANGED,
             )
@@ -257,7 +257,7 @@ class Locator:
         if await rows.find_id() != location.state_id:
             raise unsaved(
                 UserError,
-                f"the state of {self.name} is in {location}, and the database that was given, {rows.database.address}, "
+                f"the data of {self.name} is in {location}, and the database that was given, {rows.database.address}, "
                 "does not have it",
                 "Correct the URL, or restore the database from its backup. If "
                 f"the data is lost for good, run `synod state {self.name} --forget-database --yes`.",

@@ -69,12 +69,12 @@ class StateReader:
         await self.located.store.close()
 
     async def _check_for_listing(self) -> bool:
-        check_served(self.cell, f"the state of {self._locator.name}")
+        check_served(self.cell, f"the data of {self._locator.name}")
         return await self.located.check()
 
     async def _check_and_watch(self, key: str) -> bool:
         cell, events = self.cell, self._events
-        check_served(cell, f"the state of {key}")
+        check_served(cell, f"the record {key}")
         cell.remove_listener(self._on_event)
         cell.add_listener(self._on_event)
         try:
@@ -84,7 +84,7 @@ class StateReader:
         except SessionExpired:
             return await self._check_and_watch(key)  # unlike other reads, a watch ends with its session
         except Unavailable as error:
-            cause = f"the state of {key} could not be read, because {silence_of(cell)}"
+            cause = f"the record {key} could not be read, because {silence_of(cell)}"
             raise unsaved(Unavailable, cause, "Try again later.", source=error, outcome=UNCHANGED) from error
         self._checked = events if exists else None
         return exists

@@ -74,7 +74,7 @@ def _warn_of_rename(kind: type, new: str, candidates: list[str], *, is_evident: 
     if new not in warned:
         warned.add(new)
         _log.warning(
-            "%s.%s shows its default, and the stored state has the undeclared field %.200s. If you renamed a field, "
+            "%s.%s shows its default, and the stored record has the undeclared field %.200s. If you renamed a field, "
             "restore its name, or use pydantic's Field(validation_alias=AliasChoices(%.60s, %r)). The stored field is "
             "kept.",
             *(kind.__name__, new, " and ".join(map(repr, candidates))),

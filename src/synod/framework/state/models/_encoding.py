@@ -58,7 +58,7 @@ def encode_and_copy(key: str, state: dict[str, Any]) -> tuple[bytes, dict[str, A
     if fault is not None:
         raise unsaved(
             UserError,
-            f"the state of {key} is not JSON: {fault}",
+            f"the record {key} is not JSON: {fault}",
             "Use only dicts with string keys, lists, strings, finite numbers, booleans and None. For other types, pass "
             "a dataclass or a pydantic model to synod.state().",
         )
@@ -69,7 +69,7 @@ def encode_and_copy(key: str, state: dict[str, Any]) -> tuple[bytes, dict[str, A
 def check_size(key: str, size: int) -> None:
     """Raise `UserError` if a state of so many bytes cannot be stored."""
     if size > STATE_BYTES_MAX:
-        cause = f"the state of {key} has {size:,} bytes, and the limit is {STATE_BYTES_MAX:,}"
+        cause = f"the record {key} has {size:,} bytes, and the limit is {STATE_BYTES_MAX:,}"
         raise unsaved(UserError, cause, "Keep large data in a database or an object store.")
 
 

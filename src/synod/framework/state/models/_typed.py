@@ -69,7 +69,7 @@ def _load(key: str, data: dict[str, Any], model: type[T]) -> T:
             else "The key has no state yet. Give each field a default, or create the state with synod.set_state(). "
             "To respond with 404, check `if not synod.state()` first."
         )
-        raise StateMismatch(f"the state of {key} does not fit {model.__name__}: {error}. {advice}") from None
+        raise StateMismatch(f"the record {key} does not fit {model.__name__}: {error}. {advice}") from None
     return value
 
 
@@ -311,6 +311,4 @@ class ModelView:
         return form
 
     def _invalid(self, error: Mismatch) -> UserError:
-        return unsaved(
-            StateMismatch, f"the state of {self._key} cannot be saved as {type(self.value).__name__}: {error}"
-        )
+        return unsaved(StateMismatch, f"the record {self._key} cannot be saved as {type(self.value).__name__}: {error}")

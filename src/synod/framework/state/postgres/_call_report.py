@@ -102,7 +102,7 @@ class CallReport:
         except SynodError as error:
             if not self._has_failed:
                 _log.warning(
-                    "the stored calls of %s could not be counted: %s. The dashboard and the metrics keep the last "
+                    "the tasks of %s could not be counted: %s. The dashboard and the metrics keep the last "
                     "counts. Check the database and the cell.",
                     self._layout.name,
                     error,

@@ -50,7 +50,7 @@ class PostgresCalls:
         except NotApplied as error:
             raise unsaved(
                 UserError,
-                f"stored calls need the table synod_state_calls, which could not be created ({error})",
+                f"tasks need the table synod_state_calls, which could not be created ({error})",
                 f"Have an administrator run `{CREATE_CALLS}`, and grant the same privileges as on synod_state.",
             ) from None
 

@@ -73,7 +73,7 @@ class PostgresEdits:
                 raise NotApplied(str(error)) from None
             raise unsaved(
                 BadVersion,
-                f"another process has changed the state of {self._name} while this command was running",
+                f"another process has changed the data of {self._name} while this command was running",
                 "That may be an instance that was frozen, or is cut off from the cell. Stop it, or wait until it has "
                 "reconnected, and try again.",
                 outcome=UNCHANGED,

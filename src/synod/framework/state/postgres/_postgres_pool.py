@@ -106,7 +106,7 @@ class Database:
             import asyncpg
         except ImportError:
             raise UserError(
-                "state in PostgreSQL needs the package asyncpg. Install it with: pip install asyncpg"
+                "storing data in PostgreSQL needs the package asyncpg. Install it with: pip install asyncpg"
             ) from None
         self._driver = asyncpg
         self._statement_s = statement_s or STATEMENT_S

@@ -84,7 +84,7 @@ class PostgresStore:
             try:
                 await self.rows.delete_expired()
             except SynodError as error:
-                _log.warning("the expired state of %s could not be deleted yet: %s", self.layout.name, error)
+                _log.warning("the expired records of %s could not be deleted yet: %s", self.layout.name, error)
             if number % _CLEANUPS_PER_INDEX_CHECK == 0:  # here, because a release may have removed its last view
                 await drop_unused(self.rows.database, self.rows.name)
 
@@ -96,19 +96,19 @@ class PostgresStore:
     async def read_many(self, keys: list[str]) -> list[tuple[str, bytes]]:
         """Return those of some keys that have a state, each with that state."""
         by_id = {id_of(key): key for key in keys}
-        return [(by_id[id_], state) for id_, state in await self.fetch("some keys", _READ_MANY, [*by_id]) if state]
+        return [(by_id[id_], state) for id_, state in await self.fetch("some records", _READ_MANY, [*by_id]) if state]
 
     async def keys(self, prefix: str = "") -> AsyncIterator[list[str]]:
         """Yield the keys that start with a prefix, without reading their states."""
         async for page in self.rows.keys(prefix):
             yield page
-        await self.read("all keys")  # as in `pages`
+        await self.read("all records")  # as in `pages`
 
     async def pages(self, prefix: str = "") -> AsyncIterator[list[tuple[str, bytes]]]:
         """Yield the keys that start with a prefix, with their states."""
         async for page in self.rows.pages(KEYS, prefix):
             yield [(row.key, row.value) for row in page]
-        await self.read("all keys")  # fails if the list is incomplete because the state has moved
+        await self.read("all records")  # fails if the list is incomplete because the state has moved
 
     async def fetch(self, key: str, sql: str, *values: object) -> list[Any]:
         """Run a query that has `IS_HERE`, and that returns a row unless the state has moved. `key` is for errors."""
@@ -117,7 +117,7 @@ class PostgresStore:
         except UserError:
             raise
         except NotApplied as error:
-            cause = f"the state of {key} could not be read"
+            cause = f"the data of {key} could not be read"
             raise unsaved(Unavailable, cause, f"Try again later. ({error})", outcome=UNCHANGED) from None
         if not found:
             raise self.moved()
@@ -127,7 +127,7 @@ class PostgresStore:
         """Return the error for a read that has found the state closed or gone."""
         return unsaved(
             UserError,
-            f"the state of {self.layout.name} was moved or deleted while this instance was running",
+            f"the data of {self.layout.name} was moved or deleted while this instance was running",
             f"Run `synod state {self.layout.name}` to see where it is, and restart the instance.",
             outcome=UNCHANGED,
         )

@@ -72,7 +72,7 @@ async def build(database: Database, indexes: Mapping[str, str]) -> bool:
     with contextlib.closing(database.with_time_limit(_BUILD_S)) as session:
         if not await _try_lock(session):
             return False
-        _log.info("building the indexes of views in PostgreSQL at %s", database.address)
+        _log.info("building the indexes for queries in PostgreSQL at %s", database.address)
         for statement in await _repairs(session, indexes):
             await session.write(statement)
         await session.read(_UNLOCK)
@@ -88,7 +88,7 @@ async def drop_unused(database: Database, name: str, unused_s: float = UNUSED_S)
         if has_table:
             await _drop_unused(database, name, unused_s)
     except SynodError as error:
-        _log.warning("unused indexes of the views of %s, if any, could not be dropped yet: %s", name, error)
+        _log.warning("unused indexes of %s, if any, could not be dropped yet: %s", name, error)
 
 
 async def _drop_unused(database: Database, name: str, unused_s: float) -> None:

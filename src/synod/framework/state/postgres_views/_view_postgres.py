@@ -118,7 +118,7 @@ class PostgresViews:
                 if str(error) != warned:
                     effect = "are slow without their indexes" if self._is_installed else "do not work yet"
                     effect = "miss values that are not spelled as synod stores them" if self._reads_v1 else effect
-                    _log.warning("the views of %s %s: %s", self._name, effect, warned := str(error))
+                    _log.warning("the queries of %s %s: %s", self._name, effect, warned := str(error))
             self.is_loaded.set()
             await asyncio.sleep(RENEWAL_S)
         self.is_loaded.set()
@@ -151,16 +151,16 @@ class PostgresViews:
         lacks_v2, refusal = self._needs_v2 and not has_v2, None
         where = f"PostgreSQL at {self._database.address}"
         if version < _VERSION_MIN:
-            raise UserError(f"{where} has version {version}. Upgrade it: views need version {_VERSION_MIN} or later.")
+            raise UserError(f"{where} has version {version}. Upgrade it: queries need version {_VERSION_MIN} or later.")
         if encoding != "UTF8":
-            raise UserError(f"{where} has the encoding {encoding}. Views need a database with the encoding UTF8.")
+            raise UserError(f"{where} has the encoding {encoding}. Queries need a database with the encoding UTF8.")
         if not exists or (lacks_v2 and not self._is_reader):
             try:
                 await self._database.read(_INSTALL_FUNCTIONS if self._is_reader else _INSTALL)
                 lacks_v2 = False
             except UserError as error:
                 refusal = UserError(
-                    f"{error} Views need SQL functions and the table synod_state_views. Grant this role CREATE on the "
+                    f"{error} Queries need SQL functions and the table synod_state_views. Grant this role CREATE on the "
                     "schema, or start one instance as the owner of the table synod_state."
                 )
         if refusal and not exists:
@@ -207,7 +207,7 @@ class PostgresViews:
             advice = (
                 "Add an index that fits it, or wait until it is built" if error.sqlstate == _TIMEOUT else "Try again"
             )
-            raise Unavailable(f"a query of a view of {self._name} has failed. {advice}. ({error})") from None
+            raise Unavailable(f"a query of {self._name} has failed. {advice}. ({error})") from None
         query.is_slow = now() - began > _SLOW_S
         if query.proof is not None and query.proof.statement is None:
             result = [(key, state) for key, state in rows] if query.limit else rows[0][0]

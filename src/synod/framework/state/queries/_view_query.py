@@ -113,7 +113,9 @@ class ViewSpec:
     def kind(self, name: str) -> str:
         """Return the kind of a field that a query names."""
         if name not in self.columns:
-            raise BadQuery(f"{name!r:.60} is not in index= of this view, which has: {', '.join(self.columns) or '-'}")
+            raise BadQuery(
+                f"{name!r:.60} is not in index= of this table or view, which has: {', '.join(self.columns) or '-'}"
+            )
         return self.columns[name].kind
 
     def changed_by_loading(self, state: dict[str, Any], item: object) -> Iterator[str]:
@@ -319,7 +321,7 @@ def compared(column: Column, argument: str, given: object, *, is_range: bool) ->
         if column.allows_none and not is_range and column.kind != "list":
             return NONE[column.kind]
         raise BadQuery(
-            f"{argument}=None can match no key. To omit a filter, leave its argument out: "
+            f"{argument}=None can match no record. To omit a filter, leave its argument out: "
             "**{name: value for name, value in filters.items() if value is not None}"
         )
     kind, choices = "text" if column.kind == "list" else column.kind, () if is_range else column.choices
@@ -359,7 +361,7 @@ def position_of(cursor: Any, order_by: str, kinds: list[str]) -> list[object]:  
     reason = "It is not a cursor"
     with contextlib.suppress(ValueError, TypeError, RecursionError):
         order, *position = json.loads(base64.urlsafe_b64decode(cursor + "=="))
-        reason = "It is from another view, or a release has changed the type of the sort field"
+        reason = "It is from another table or view, or a release has changed the type of the sort field"
         if order != order_by:
             reason = "Its page had another order_by"
         if order == order_by and all(

@@ -120,7 +120,7 @@ class SqliteViews:
                 retry_s = min(2 * retry_s, _RETRY_S_MAX) if self._failure else _RETRY_S_MIN
                 self._failure = type(error).__name__
                 _log.warning(
-                    "the views of %s cannot read the state, so lists fail. Writes are not affected. Retrying in %g s: %s",
+                    "the records of %s cannot be read, so queries fail. Writes are not affected. Retrying in %g s: %s",
                     *(self._name, retry_s, error),
                     exc_info=not isinstance(error, SynodError),
                 )
@@ -200,8 +200,8 @@ class SqliteViews:
         if keys > KEYS_MAX and not self._has_warned:
             self._has_warned = True
             _log.warning(
-                "the views of %s have more than %s keys. Every instance loads all of them when it starts, and keeps them "
-                "in memory. Move the state to PostgreSQL, where a view needs no copy.",
+                "%s has more than %s records to query. Every instance loads all of them when it starts, and keeps them "
+                "in memory. Move the data to PostgreSQL, where queries need no copy.",
                 self._name,
                 f"{KEYS_MAX:,}",
             )
@@ -214,7 +214,7 @@ class SqliteViews:
         """Run a statement, once the copy has every write that was acknowledged before this call."""
         self.on_query(query.spec)
         if self._cell is not None:
-            check_served(self._cell, f"the views of {self._name}")
+            check_served(self._cell, f"the records of {self._name}")
         while True:
             steps = self.progress.steps if self._is_patient else 0
             try:
@@ -275,7 +275,7 @@ class SqliteViews:
                 _log.warning(
                     "%s: a query of %s may have seen only a part of a commit. For %g s, its records changed faster than "
                     "this process could read them, or the cell did not respond. If the result must be exact, query a "
-                    "table in a transaction, or move the state to PostgreSQL.",
+                    "table in a transaction, or move the data to PostgreSQL.",
                     *(self._name, spec.template, WHOLE_S),
                 )
 
@@ -301,12 +301,12 @@ class SqliteViews:
 
     def _unavailable(self, spec: ViewSpec) -> Unavailable:
         if self._failure:
-            reason = f"cannot read the state ({self._failure}; the log has the details)"
+            reason = f"cannot be read ({self._failure}; the log has the details)"
         elif self._cell is not None and not self._is_loading(spec):
             reason = f"did not become current within {WAIT_S:g} s: {silence_of(self._cell)}, or other lists are slow"
         else:
             reason = "are still loading"
-        return Unavailable(f"the views of {self._name} {reason}. Try again later.")
+        return Unavailable(f"the records of {self._name} {reason}. Try again later.")
 
 
 class _After:

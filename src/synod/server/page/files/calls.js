@@ -14,14 +14,14 @@ const actions = ({ path, id, to, failures }) => {
   const run = (action) => (why) => operate("call", { path, id, action, why });
   const retry = () =>
     ask(
-      failures ? t("Retry the call to {0} now?", code(to)) : t("Run the call to {0} now?", code(to)),
-      [t("The call becomes due now, even if it is a timer. A running instance finds it within 10 s.")],
+      failures ? t("Retry the task {0} now?", code(to)) : t("Run the task {0} now?", code(to)),
+      [t("The task becomes due now, even if it is a timer. A running instance finds it within 10 s.")],
       failures ? t("Retry") : t("Run now"),
       run("retry"),
     );
   const drop = () =>
     ask(
-      t("Drop the call to {0}?", code(to)),
+      t("Drop the task {0}?", code(to)),
       [t("Its changes are never applied, but the write that sent it stays saved. You cannot undo this.")],
       t("Drop"),
       run("drop"),
@@ -66,15 +66,15 @@ const hints = (service) =>
   h(
     "div.small.quiet.under",
     {},
-    service.hasMore && h("p", {}, t("To list more calls, run {0}", command(service, "--calls"))),
+    service.hasMore && h("p", {}, t("To list more tasks, run {0}", command(service, "--calls"))),
     service.store !== "cell" && [
-      h("p", {}, t("These calls are in PostgreSQL. To retry a call, run {0}", command(service, "--retry ID"))),
-      h("p", {}, t("To drop a call, run {0}", command(service, "--drop ID"))),
+      h("p", {}, t("These tasks are in PostgreSQL. To retry a task, run {0}", command(service, "--retry ID"))),
+      h("p", {}, t("To drop a task, run {0}", command(service, "--drop ID"))),
     ],
   );
 
 const section = () =>
-  h("section.calls", {}, h("div"), h(".sheet", {}, columns("call", "call", "status", "due", ""), h("div")), h("div"));
+  h("section.calls", {}, h("div"), h(".sheet", {}, columns("call", "task", "status", "due", ""), h("div")), h("div"));
 
 const fill = ({ children: [top, sheet, bottom] }, service) => {
   const { name, chroot, store, path, pending, overdue, failing, calls } = service;
@@ -90,14 +90,14 @@ const fill = ({ children: [top, sheet, bottom] }, service) => {
 };
 
 export const callsTab = {
-  name: "Calls",
+  name: "Tasks",
   draw(main) {
     const [list, note] = [h(".stack"), h("p.sheet.none", { hidden: true })];
-    main.append(heading(t("Calls"), t("Timers and messages that are stored and have not succeeded yet.")), list, note);
+    main.append(heading(t("Tasks"), t("Tasks and timers that are stored and have not succeeded yet.")), list, note);
     return (d) => {
       const services = d.calls.filter((service) => service.pending);
       note.hidden = services.length > 0;
-      note.textContent = nothing(d, t("No calls are pending."));
+      note.textContent = nothing(d, t("No tasks are pending."));
       keep(
         list,
         services.map((service) => service.path),

@@ -86,7 +86,7 @@ const pager = ([pages, next, searched, found_ms]) => {
 
 /** The parts of the chosen record's sheet: the data on which each depends, and the function that builds it. */
 const details = (record, service, done) => {
-  if (!record) return [[[], () => h("p.none", {}, t("This key has no state, or you do not have permission to read it."))]];
+  if (!record) return [[[], () => h("p.none", {}, t("This record does not exist, or you do not have permission to read it."))]];
   const { key, znode, bytes, changed_ms, value } = record;
   const about = () => t("{0} bytes, changed {1} ago, stored in {2}", counted(bytes), since(changed_ms), code(znode));
   const edit = (isDeletion) => () => editRecord(service.path, record, isDeletion, done);
@@ -117,7 +117,7 @@ export const records = () => {
   const label = t("A key or its prefix, such as /items/");
   const prefix = filterField({ type: "search", id: "search", placeholder: label, "aria-label": label }, (text) => (view.filter = text));
   const list = h("div", {}, h(".sheet.records", {}, h("table", {}, head, rows), empty), pages, hint);
-  const section = h("section", {}, h("h2", {}, t("Records"), outcome), h(".lookup", {}, services, models, prefix), h(".keys", {}, list, found));
+  const section = h("section", {}, h("h2", {}, t("Browse"), outcome), h(".lookup", {}, services, models, prefix), h(".keys", {}, list, found));
   const update = (d) => {
     const service = d.state.find((s) => s.path === owner);
     section.hidden = !service;
@@ -127,15 +127,15 @@ export const records = () => {
     if (gone.length) return show(owner, model); // a release has changed the model
     options(services, d.state.map((s) => [s.path, nameWithChroot(s)]), owner);
     const names = published.map((m, i) => [String(i), t(m.is_table ? "Table {0} ({1})" : "View {0} ({1})", m.template, m.name)]);
-    options(models, [...names, ["", t("All keys")]], String(number ?? ""));
+    options(models, [...names, ["", t("All records")]], String(number ?? ""));
     models.hidden = !published.length;
     keep(head, [[owner, number, columns]], () => 0, headRow);
     keep(rows, keys.map((row) => ({ ...row, isChosen: row.key === d.found?.key })), (row) => row.key, keyRow);
     empty.hidden = keys.length > 0;
-    empty.textContent = t(next || cursors.length ? "No match on this page." : "No key that you may read matches.");
+    empty.textContent = t(next || cursors.length ? "No match on this page." : "No record that you may read matches.");
     keep(pages, next || cursors.length || found_ms ? [[cursors, next, searched, found_ms]] : [], () => 0, pager);
     hint.textContent = [
-      t("Click a key to see or edit its data."),
+      t("Click a record to see or edit its data."),
       t("A filter matches a part of a value, or compares it, as in =ann, >100 or <=2026-01-31."),
       keys.some((row) => row.cells?.some(([, kind]) => kind === "default")) ? t("Values in italics are not stored. They are the model's defaults.") : "",
     ].join(" ");

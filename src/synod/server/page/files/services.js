@@ -54,15 +54,19 @@ const identity = (i) =>
     ),
   );
 
+/** An instance that loads its tables has weight 0, like one that drains. */
+const healthOf = (i, service) =>
+  ["serving", "draining"].includes(i.health) && service.loading?.some((load) => load.name === i.name) ? "loading its tables" : i.health;
+
 const health = (i, service) =>
   h(
     "span.small",
     {},
     h(
-      i.health === "serving" ? "p" : "p.look",
+      healthOf(i, service) === "serving" ? "p" : "p.look",
       {},
-      h(i.health === "serving" ? "span.dot.good" : "span.dot.look"),
-      i.drained && i.health !== "stalled" ? t("drained by {0}", i.drained.by || t("an operator")) : t(i.health),
+      h(healthOf(i, service) === "serving" ? "span.dot.good" : "span.dot.look"),
+      i.drained && i.health !== "stalled" ? t("drained by {0}", i.drained.by || t("an operator")) : t(healthOf(i, service)),
       i.drained?.why && ": " + i.drained.why,
     ),
     i.health === "unreachable" && h("p.look", {}, code(i.address)),
@@ -102,7 +106,7 @@ const share = (text, part, name) =>
 const cells = (service, i, act) => [
   [[labelOf(i), i.public_address, i.zone], () => identity(i)],
   [
-    [i.health, i.drained, i.avoided_by, i.avoided_by && service.callers, i.weight, i.started_ms],
+    [healthOf(i, service), i.drained, i.avoided_by, i.avoided_by && service.callers, i.weight, i.started_ms],
     () => health(i, service),
   ],
   [[i.version, i.synod], () => version(i)],
@@ -222,7 +226,7 @@ export const servicesTab = {
     main.append(
       heading(
         t("Services"),
-        t("The instances of each service, its requests by route, and its busiest keys."),
+        t("The instances of each service, its requests by route, and its busiest records."),
         search("Service, host or version"),
       ),
       all,

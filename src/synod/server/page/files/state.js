@@ -1,4 +1,4 @@
-/* The State tab: how full each service's state is, and where it is. records.js shows the data. */
+/* The Records tab: how full each service's state is, and where it is. records.js shows the data. */
 import { code, h, keep } from "./dom.js";
 import { counted, sized } from "./format.js";
 import { t } from "./language.js";
@@ -27,8 +27,8 @@ const usageRow = (s) =>
     ".row.usage",
     {},
     h("span", {}, h("b", {}, s.name), s.chroot && h("p.small.quiet", {}, code(s.chroot))),
-    gauge(t("keys"), s.keys.count, s.keys.count_max, counted),
-    gauge(t("size of the keys"), s.keys.bytes, s.keys.bytes_max, sized),
+    gauge(t("records"), s.keys.count, s.keys.count_max, counted),
+    gauge(t("size of the records"), s.keys.bytes, s.keys.bytes_max, sized),
     gauge(t("stored responses"), s.responses.count, s.responses.count_max, counted),
     gauge(t("size of the responses"), s.responses.bytes, s.responses.bytes_max, sized),
   );
@@ -41,21 +41,21 @@ const databaseRow = (s) =>
     h(
       "div.small",
       {},
-      h("p", {}, t("The state is in PostgreSQL at {0}, which replicas cannot read.", code(s.database))),
+      h("p", {}, t("The data is in PostgreSQL at {0}, which replicas cannot read.", code(s.database))),
       h("p.quiet", {}, t("To see a record, run {0}", stateCommand(s, "KEY --database URL"))),
       h("p.quiet", {}, t("To edit it, run {0}", stateCommand(s, "KEY --edit --database URL"))),
     ),
   );
 
 export const stateTab = {
-  name: "State",
+  name: "Records",
   ask: recordsQuery,
   draw(main) {
     const [rows, databases, note] = [h("div"), h("div"), h("p.none")];
-    const head = columns("usage", "service", "keys", "size of the keys", "stored responses", "size of the responses");
+    const head = columns("usage", "service", "records", "size of the records", "stored responses", "size of the responses");
     const [browser, updateRecords] = records();
     main.append(
-      heading(t("State"), t("The data that services keep in the cell, and its limits.")),
+      heading(t("Records"), t("The data that services keep in the cell, and its limits.")),
       h(".sheet.stores", {}, head, rows, databases, note),
       browser,
     );
@@ -63,7 +63,7 @@ export const stateTab = {
       const elsewhere = d.databases ?? []; // an older replica sends none
       head.hidden = !d.state.length;
       note.hidden = d.state.length + elsewhere.length > 0;
-      note.textContent = nothing(d, t("No service keeps its state in the cell."));
+      note.textContent = nothing(d, t("No service keeps its data in the cell."));
       keep(rows, d.state, (s) => s.path, usageRow);
       keep(databases, elsewhere, (s) => s.chroot + "/" + s.name, databaseRow);
       updateRecords(d);

@@ -1,4 +1,4 @@
-/* What instances report about their requests: a service's graphs, its routes, and its most contended keys. */
+/* What instances report about their requests: a service's graphs, its routes, and its most contended records. */
 import { code, h, keep } from "./dom.js";
 import { counted, rounded } from "./format.js";
 import { sampleTraffic, serviceGraphs } from "./graphs.js";
@@ -48,7 +48,7 @@ export const traffic = () => {
   const more = h("button.link", { type: "button", onclick: showAll });
   const period = t("Rates and latencies cover the last 30 s. The totals of the running instances are in parentheses.");
   const routeHead = columns("route", "route", "requests/s", "errors/s", "restarts/s", "median", "p99");
-  const keyHead = columns("contended", "contended key", "waits", "restarts", "refusals");
+  const keyHead = columns("contended", "contended record", "waits", "restarts", "refusals");
   const contention = h(".sheet", {}, keyHead, keys, h("p.pad.small.quiet", {}, t("The counts cover the last 5 to 10 minutes.")));
   const element = h(".traffic", {}, graphs, h(".sheet", {}, routeHead, routes, h("p.pad.small.quiet", {}, period, " ", more)), contention);
   const update = (service) => {

@@ -44,11 +44,11 @@ async def show_calls(admin: StateAdmin) -> tuple[object, str]:
         header = ("ID", "status", "due", "to", "arguments", "failures", "error")
         lines += format_table([header, *(_row(call, now_ms) for call in shown)])
     if omitted := counts["pending"] - len(shown):
-        lines.append(f"... and {omitted:,} more. --export prints all calls.")
+        lines.append(f"... and {omitted:,} more. --export prints all tasks.")
     if set_aside:
-        lines.append(f"Of the failing calls, {set_aside:,} set aside. Fix the cause, then use --retry ID or --drop ID.")
+        lines.append(f"Of the failing tasks, {set_aside:,} set aside. Fix the cause, then use --retry ID or --drop ID.")
     if shown and not await admin.locator.instances():
-        lines.append("No instance is running, so no call is delivered.")
+        lines.append("No instance is running, so no task runs.")
     return {"name": admin.name, **counts, "set_aside": set_aside, "calls": shown, "omitted": omitted}, "\n".join(lines)
 
 
@@ -58,7 +58,7 @@ async def retry(admin: StateAdmin, call_id: str) -> tuple[object, str]:
         functions, _ = await read_functions(admin.locator.cell, admin.name)
         call = _described(await retry_call(table, call_id), functions)
     when = "at the next scan, within 10 s" if await admin.locator.instances() else "when an instance starts"
-    return {"retried": call_id, "to": call["to"]}, f"the call to {_target(call)} is due now, and is found {when}"
+    return {"retried": call_id, "to": call["to"]}, f"the task {_target(call)} is due now, and is found {when}"
 
 
 async def drop(admin: StateAdmin, call_id: str) -> tuple[object, str]:
@@ -66,7 +66,7 @@ async def drop(admin: StateAdmin, call_id: str) -> tuple[object, str]:
     async with admin.changing_calls() as table:
         functions, _ = await read_functions(admin.locator.cell, admin.name)
         call = _described(await drop_call(table, call_id), functions)
-    return {"dropped": call_id, "to": call["to"]}, f"dropped the call to {_target(call)}"
+    return {"dropped": call_id, "to": call["to"]}, f"dropped the task {_target(call)}"
 
 
 def _described(call: StoredCall, functions: FunctionRecord) -> dict[str, Any]:

@@ -70,7 +70,7 @@ async def check(models: Sequence[Model] | None, admin: StateAdmin) -> tuple[dict
     if misfits:
         lines.append(
             "Give a new field a default, or keep the old name or type. Or repair the records, with Table.migrate or "
-            f"`synod state {admin.name} KEY --edit`. --json lists up to {_EXAMPLES_MAX:,} keys of each model."
+            f"`synod state {admin.name} KEY --edit`. --json lists up to {_EXAMPLES_MAX:,} records of each model."
         )
     if not uses_code:
         lines.append("This used the published schemas. To run the models' own validators too, add --app MODULE:APP.")

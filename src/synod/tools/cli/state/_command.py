@@ -57,76 +57,76 @@ class _Size(click.ParamType):  # type: ignore[type-arg]  # generic only in recen
 @click.command(
     cls=Command,
     sections={
-        "Change a key": "--set --edit --expect --restore --at --only-missing",
+        "Change a record": "--set --edit --expect --restore --at --only-missing",
         "Export and import": "--export --snapshot --import --app --overwrite --missing-calls --ttl",
         "Models": "--check --accept-release",
         "Queries": "--sql --from",
-        "Stored calls": "--calls --retry --drop",
+        "Tasks": "--calls --retry --drop",
         "Limits": "--limit-keys --limit-bytes --limit-responses --limit-response-bytes --limit-calls --limit-call-bytes",
         "Move or delete": "--move-to --delete --forget-database --yes",
     },
 )
 @argument("name", "NAME", "the service, or system:NAMESPACE; without it, all names are listed", required=False)
-@argument("key", "KEY", "print the state of this key, such as /items/5", required=False)
-@option("--set", "new", metavar="JSON", about="replace the state of KEY; @FILE reads a file, and - standard input")
-@flag("--edit", about="change the state of KEY in $VISUAL or $EDITOR")
+@argument("key", "KEY", "print the record with this key, such as /items/5", required=False)
+@option("--set", "new", metavar="JSON", about="replace the record KEY; @FILE reads a file, and - standard input")
+@flag("--edit", about="change the record KEY in $VISUAL or $EDITOR")
 @option(
     "--expect",
     metavar="VALUE",
     about="change nothing unless KEY has this JSON, or {} if absent; with --restore: the digest of a shown difference",
 )
-@flag("--restore", about="give KEY, or the keys below a prefix such as /items/, the state that they have in --from")
+@flag("--restore", about="give KEY, or the records below a prefix such as /items/, the data that they have in --from")
 @option(
     "--at", metavar="TIME", about="with a directory in --from: the last backup until '2027-01-31 14:00' or '2h ago'"
 )
-@flag("--only-missing", about="with --restore: only recreate deleted keys")
+@flag("--only-missing", about="with --restore: only recreate deleted records")
 @flag(
     "--check", about="list the records that do not fit their model or load with other values, and then exit with code 1"
 )
 @flag("--accept-release", about="let the release start that was last refused because records do not fit it")
-@flag("--calls", about="list the pending, overdue and failing stored calls")
-@option("--retry", metavar="ID", about="make a stored call due now")
-@option("--drop", metavar="ID", about="delete a stored call, so that it is never applied")
-@flag("--export", about="print all keys and stored calls as JSON Lines")
-@flag("--snapshot", about="with --export: fail unless all keys and calls can be read at one moment")
-@option("--sql", metavar="QUERY", about="query one moment of the state; the keys /items/{sku} are the table `items`")
+@flag("--calls", about="list the pending, overdue and failing tasks")
+@option("--retry", metavar="ID", about="make a task due now")
+@option("--drop", metavar="ID", about="delete a task, so that it is never applied")
+@flag("--export", about="print all records and tasks as JSON Lines")
+@flag("--snapshot", about="with --export: fail unless all records and tasks can be read at one moment")
+@option("--sql", metavar="QUERY", about="query one moment of the data; the records /items/{sku} are the table `items`")
 @option(
     "--from", "backup", metavar="BACKUP", about="with --sql, --export or --restore: a backup, or a directory of them"
 )
-@option("--import", "file", metavar="FILE", about="add the keys and calls of an export; - is standard input")
+@option("--import", "file", metavar="FILE", about="add the records and tasks of an export; - is standard input")
 @option(
     "--app",
     metavar="MODULE:APP",
     about="with --import: spell keys as this application does; with --check: use its models",
 )
-@flag("--overwrite", about="with --import: replace keys that have a different state")
+@flag("--overwrite", about="with --import: replace records that have different data")
 @option(
     "--missing-calls",
     type=click.Choice(["add", "skip"]),
     metavar="ACTION",
-    about="with --import: `add` or `skip` the calls that are not pending, and so may have run",
+    about="with --import: `add` or `skip` the tasks that are not pending, and so may have run",
 )
 @option(
     "--ttl",
     type=Seconds(min=1, is_finite=True),
     metavar="SECONDS",
-    about="with --import: keys without expires_at expire after this time, such as 1d",
+    about="with --import: records without expires_at expire after this time, such as 1d",
 )
-@option("--limit-keys", type=_COUNT, metavar="N", about="set the maximum number of keys")
-@option("--limit-bytes", type=_Size(), metavar="SIZE", about="set the maximum size of all keys, such as 1G")
+@option("--limit-keys", type=_COUNT, metavar="N", about="set the maximum number of records")
+@option("--limit-bytes", type=_Size(), metavar="SIZE", about="set the maximum size of all records, such as 1G")
 @option("--limit-responses", type=_COUNT, metavar="N", about="set the maximum number of stored responses")
 @option("--limit-response-bytes", type=_Size(), metavar="SIZE", about="set the maximum size of all stored responses")
-@option("--limit-calls", type=_COUNT, metavar="N", about="set the maximum number of stored calls")
-@option("--limit-call-bytes", type=_Size(), metavar="SIZE", about="set the maximum size of all stored calls")
+@option("--limit-calls", type=_COUNT, metavar="N", about="set the maximum number of pending tasks")
+@option("--limit-call-bytes", type=_Size(), metavar="SIZE", about="set the maximum size of all pending tasks")
 @option(
     "--move-to",
     type=click.Choice(["postgresql", "cell"]),
     metavar="STORE",
-    about="move the state to `postgresql` or to the `cell`; needs --database",
+    about="move the data to `postgresql` or to the `cell`; needs --database",
 )
-@flag("--delete", about="delete KEY; without KEY, all keys, stored responses, calls and limits")
-@flag("--forget-database", about="make the cell forget that the state is in a database, after that database was lost")
-@flag("--yes", about="confirm a change of keys, --delete or --forget-database")
+@flag("--delete", about="delete KEY; without KEY, all records, stored responses, tasks and limits")
+@flag("--forget-database", about="make the cell forget that the data is in a database, after that database was lost")
+@flag("--yes", about="confirm a change of records, --delete or --forget-database")
 @option(
     "--database",
     metavar="URL",

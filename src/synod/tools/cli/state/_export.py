@@ -63,10 +63,10 @@ async def _export_pages(admin: StateAdmin, reason: str) -> None:
     await asyncio.to_thread(_write, pending)
     await check_unchanged(admin, location)
     if was_in_use or await admin.locator.instances():
-        print_error(f"{admin.name} is running, so the keys were exported at different moments, not as a snapshot")
+        print_error(f"{admin.name} is running, so the records were exported at different moments, not as a snapshot")
         if await admin.locator.has_had_calls():
             print_error(
-                "the stored calls may not match the keys, so importing this export can lose or repeat their effects"
+                "the tasks may not match the records, so importing this export can lose or repeat their effects"
             )
         print_error(f"{reason} Or stop all instances.")
     _warn_of_nul(with_nul)
@@ -76,7 +76,7 @@ async def _lines(admin: StateAdmin, rows: Rows) -> AsyncIterator[bytes]:
     async for page in admin.pages(rows, KEYS, "exporting"):
         for row in page:
             yield line_of(row)
-    advance = admin.progress.step("exporting calls")
+    advance = admin.progress.step("exporting tasks")
     async for call in all_calls(rows.calls):
         yield line_of_call(call)
         advance(1)

@@ -38,7 +38,7 @@ def read_rows(file: str, name: str, ttl_s: float | None, progress: Progress) -> 
         data, source, ttl_s, has_paths=not name.startswith("system:"), progress=progress, warn=print_error
     )
     if not rows:
-        raise UserError(f"{source} contains no keys. Nothing was imported. Check that the export succeeded.")
+        raise UserError(f"{source} contains no records. Nothing was imported. Check that the export succeeded.")
     return rows
 
 
@@ -81,14 +81,14 @@ async def import_rows(
     of_calls = counts.pop("calls")._asdict()
     if (others := of_calls.pop("others")) and counts["replaced"] and not live:
         print_error(
-            f"{admin.name} keeps {counted(others, 'pending call')} that the input lacks, and that may not match the "
-            "replaced keys. Check --calls before you start the service"
+            f"{admin.name} keeps {counted(others, 'pending task')} that the input lacks, and that may not match the "
+            "replaced records. Check --calls before you start the service"
         )
     if is_new:
-        print_error(f"{admin.name} had no state before. If you expected some, check the name and the chroot")
+        print_error(f"{admin.name} had no data before. If you expected some, check the name and the chroot")
     elif not live and (option := await _missed_lifetime(admin, rows)):
         print_error(
-            f"{admin.name} has {option}, but imported keys without expires_at do not expire until they change. To "
+            f"{admin.name} has {option}, but imported records without expires_at do not expire until they change. To "
             "give them an expiry, repeat the import with --ttl and --overwrite"
         )
     matches = pattern_of(shapes).fullmatch
@@ -96,12 +96,12 @@ async def import_rows(
         strays := [row.key async for row in admin.progress.each("matching routes", rows) if not matches(row.key)]
     ):
         print_error(
-            f"no route or function of {admin.name} matches {len(strays):,} of the imported keys, such as "
+            f"no table, route or function of {admin.name} matches {len(strays):,} of the imported keys, such as "
             f"{strays[0]!r:.100}. At its latest start, its keys were {printable(', '.join(sorted(shapes)))}. Unless "
-            "the next release has such keys, no request will find their state"
+            "the next release has such keys, no request will find those records"
         )
     text = f"{admin.name}: {_listed(counts)}"
-    return ({**counts, "calls": of_calls}, f"{text}; calls: {_listed(of_calls)}") if calls else (counts, text)
+    return ({**counts, "calls": of_calls}, f"{text}; tasks: {_listed(of_calls)}") if calls else (counts, text)
 
 
 def _listed(counts: dict[str, int]) -> str:

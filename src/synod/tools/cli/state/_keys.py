@@ -28,7 +28,7 @@ async def find_state(admin: StateAdmin, key: str) -> tuple[str, bytes | None]:
 def no_state(admin: StateAdmin, key: str) -> NoNode:
     """Return the error for an absent key."""
     return NoNode(
-        f"{admin.name} has no state for the key {key!r}. To see all keys, use --export. A slash in a function's "
+        f"{admin.name} has no record with the key {key!r}. To see all records, use --export. A slash in a function's "
         "argument is written as %2F."
     )
 

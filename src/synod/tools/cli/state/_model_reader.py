@@ -28,7 +28,7 @@ _MISFIT: Final = "does not fit the model, and is shown as it is stored"
 _MISSING: Final = "is required but missing, and is shown as NULL"
 _GENERATED: Final = "is missing, and is shown as NULL. Give it a constant default, or set it with Table.migrate"
 _UNCERTAIN: Final = "is missing, and its default may differ between starts or be replaced by a validator"
-_DISPUTED: Final = "has different values in the models of these keys, and is shown as in the first one"
+_DISPUTED: Final = "has different values in the models of these records, and is shown as in the first one"
 
 _SCALARS: Final[dict[object, tuple[str, Callable[[Any], object], object]]] = {
     "integer": ("int", lambda form: int(str(form)), 0),
@@ -93,7 +93,7 @@ class ModelReader:
         """Yield what `read` has found, the most frequent first."""
         for (place, reason), count in self._counts.most_common(_WARNINGS_MAX):
             key = self._first_keys[place, reason]
-            yield f"in {count:,} of the records, such as {key!r:.100}, {place or 'the state'} {reason}"
+            yield f"in {count:,} of the records, such as {key!r:.100}, {place or 'the record'} {reason}"
 
 
 class _Schema:

@@ -15,7 +15,7 @@ async def move(store: str, admin: StateAdmin) -> tuple[object, str]:
     keys = await admin.move(store)
     location = await admin.locate()
     rows = admin.in_cell if store == "cell" else await admin.rows(location)
-    done = "the state is already in" if keys is None else f"moved {await _contents(rows)} to"
+    done = "the data is already in" if keys is None else f"moved {await _contents(rows)} to"
     argument = "state=True" if store == "cell" else "the database's URL as state="
     if store != "cell":
         await _delete_original(admin)
@@ -35,7 +35,7 @@ async def _delete_original(admin: StateAdmin) -> None:
 
 async def _contents(rows: Rows) -> str:
     keys, calls = (await rows.usage(KEYS)).entries, (await rows.usage(CALLS)).entries
-    return counted(keys, "key") + (f" and {counted(calls, 'pending call')}" if calls else "")
+    return counted(keys, "record") + (f" and {counted(calls, 'pending task')}" if calls else "")
 
 
 async def delete_state(admin: StateAdmin, *, yes: bool) -> tuple[object, str]:
@@ -48,7 +48,7 @@ async def delete_state(admin: StateAdmin, *, yes: bool) -> tuple[object, str]:
             "Nothing was changed. To confirm, add --yes."
         )
     await admin.delete()
-    return {"deleted": admin.name}, f"deleted the state of {admin.name}"
+    return {"deleted": admin.name}, f"deleted the data of {admin.name}"
 
 
 async def forget_database(admin: StateAdmin, *, yes: bool) -> tuple[object, str]:
@@ -58,4 +58,4 @@ async def forget_database(admin: StateAdmin, *, yes: bool) -> tuple[object, str]
             f"{admin.name} would then start on any store, even an empty one. Nothing was changed. To confirm, add --yes."
         )
     await admin.forget_database()
-    return {"forgotten": admin.name}, f"the cell has forgotten where the state of {admin.name} is"
+    return {"forgotten": admin.name}, f"the cell has forgotten where the data of {admin.name} is"

@@ -29,8 +29,8 @@ async def list_states(cell: Cell) -> tuple[object, str]:
         )
         for one in found
     ]
-    table = format_table([("name", "store", "keys", "size", "instances", ""), *rows])
-    return {"states": found}, "\n".join(table) if rows else "no service has state"
+    table = format_table([("name", "store", "records", "size", "instances", ""), *rows])
+    return {"states": found}, "\n".join(table) if rows else "no service has data"
 
 
 async def _summary(admin: StateAdmin, *, has_database: bool) -> dict[str, Any]:
@@ -55,11 +55,11 @@ async def show(admin: StateAdmin, *, has_database: bool) -> tuple[object, str]:
     summary = await _summary(admin, has_database=has_database)
     lines = [printable(f"{admin.name}: in {await admin.locate()}, used by {counted(summary['instances'], 'instance')}")]
     if summary["keys"] is None:
-        lines.append("To count its keys, add --database URL.")
+        lines.append("To count its records, add --database URL.")
     else:
-        kinds = {"keys": summary["keys"], "stored responses": summary["responses"]}
+        kinds = {"records": summary["keys"], "stored responses": summary["responses"]}
         if any(summary["calls"].values()):
-            kinds["stored calls"] = summary["calls"]
+            kinds["tasks"] = summary["calls"]
         rows = [
             (
                 title,
@@ -75,7 +75,7 @@ async def show(admin: StateAdmin, *, has_database: bool) -> tuple[object, str]:
         lines.append(f"No instance can start until `{(await admin.locate()).command(admin.name)}` has finished.")
     elif summary["store"] != "cell" and (left := await admin.in_cell.count(KEYS)):
         print_error(
-            f"the cell still holds {counted(left, 'key')} from before the move. Unless the move is still deleting them, "
+            f"the cell still holds {counted(left, 'record')} from before the move. Unless the move is still deleting them, "
             f"repeat `synod state {admin.name} --move-to postgresql --database URL`, which needs no downtime"
         )
     return summary, "\n".join(lines)

@@ -128,7 +128,7 @@ def edit_key(operator: Operator, key: str) -> tuple[object, str]:
             click.edit(filename=str(edited))
         except click.ClickException as error:
             raise UserError(f"the editor has failed ({error.message}). {UNCHANGED}") from None
-        new = old if _content(edited) == text else _state_in(f"@{edited}", "the edited state")
+        new = old if _content(edited) == text else _state_in(f"@{edited}", "the edited record")
         operator.show(changes := [KeyChange(key, old, new)] if digest_of(old) != digest_of(new) else [])
         result, is_saved = operator.apply(changes), True
         return result

@@ -66,12 +66,12 @@ def restore(
         print_error("the cell did not tell its ID, so make sure that the backup is one of this cell")
     if not saved:
         raise NoNode(
-            f"{name_of(file)} has no key at or below {key!r:.100}. {UNCHANGED} Check the key, or use an earlier backup."
+            f"{name_of(file)} has no record at or below {key!r:.100}. {UNCHANGED} Check the key, or use an earlier backup."
         )
     is_one = root in saved and not key.endswith("/")
     if is_one and len(saved) > 1:
         print_error(
-            f"the backup also has {counted(len(saved) - 1, 'key')} below {root}. To include them, write {root}/"
+            f"the backup also has {counted(len(saved) - 1, 'record')} below {root}. To include them, write {root}/"
         )
     present = operator.with_admin(partial(_present, root, is_one=is_one))
     changes = _changes({root: saved[root]} if is_one else saved, present, is_one=is_one)
@@ -128,7 +128,7 @@ def _changes(saved: dict[str, Row], present: dict[str, bytes], *, is_one: bool) 
             changes.append(KeyChange(key, old, new, None if has_expired else expires_at))
     if expired:
         print_error(
-            f"skipping {counted(expired, 'key')} of the backup whose lifetime has ended. Restore such a key by name"
+            f"skipping {counted(expired, 'record')} of the backup whose lifetime has ended. Restore such a record by name"
         )
     return changes
 
@@ -138,7 +138,7 @@ def _confirm(operator: Operator, changes: list[KeyChange], expected: str | None,
     digest = hashlib.blake2b(repr([change[:3] for change in changes]).encode(), digest_size=8).hexdigest()
     kinds = [*map(kind_of, changes)]
     summary = (
-        f"change {counted(kinds.count('replaced'), 'key')}, recreate {kinds.count('created'):,}, and delete "
+        f"change {counted(kinds.count('replaced'), 'record')}, recreate {kinds.count('created'):,}, and delete "
         f"{kinds.count('deleted'):,} that did not exist at the time of the backup"
     )
     if expected not in (None, digest):

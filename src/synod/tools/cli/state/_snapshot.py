@@ -98,7 +98,7 @@ def _temporary_space() -> Iterator[None]:
         yield
     except sqlite3.OperationalError as error:
         raise NoSnapshot(
-            f"cannot hold the state in a temporary file: {error}. Set TMPDIR to a directory with enough space."
+            f"cannot hold the data in a temporary file: {error}. Set TMPDIR to a directory with enough space."
         ) from None
 
 
@@ -114,7 +114,7 @@ def read_running(snapshot: Snapshot, with_admin: WithAdmin, hosts: str, timeout:
         if isinstance(rows := await admin.rows(location), PostgresRows):
             snapshot.shapes = await admin.shapes()
             snapshot.schemas, _ = await read_schemas(admin.locator.cell, admin.name)
-            advance = admin.progress.step("reading keys and calls")
+            advance = admin.progress.step("reading records and tasks")
             async with contextlib.aclosing(rows.snapshot()) as pages:
                 async for page in pages:
                     snapshot.add(page)
@@ -152,7 +152,7 @@ def read_backup(snapshot: Snapshot, file: str, name: str, hosts: str, progress: 
         if cell_id not in ("", found := reader.header.cell_id.hex()):
             raise UserError(
                 f"{name_of(file)} is a backup of the cell {found}, and this is the cell {cell_id}. Nothing was changed. "
-                "To copy keys from it anyway, use --export with --from, and --import the lines that you need."
+                "To copy records from it anyway, use --export with --from, and --import the lines that you need."
             )
         _read(snapshot, reader, name_of(file), Layout(name, chroot=split_chroot(hosts)[1]), progress)
 
@@ -168,7 +168,7 @@ async def locate_complete(admin: StateAdmin) -> Location:
 async def check_unchanged(admin: StateAdmin, location: Location) -> None:
     """Raise `UserError` if a command has begun to import, move or delete the state."""
     if await admin.find() not in (None, location):
-        raise UserError("another command has changed the state, so the export is incomplete. Export it again.")
+        raise UserError("another command has changed the data, so the export is incomplete. Export it again.")
 
 
 def _is_complete(location: Location) -> bool:
@@ -178,7 +178,7 @@ def _is_complete(location: Location) -> bool:
 def _read(snapshot: Snapshot, reader: BackupReader, called: str, layout: Layout, progress: Progress) -> None:
     location_path, taken_at = f"{layout.root}/location", reader.header.taken_ms / 1000
     about: dict[str, bytes] = {}
-    advance = progress.step("reading keys and calls")
+    advance = progress.step("reading records and tasks")
 
     def entries() -> Iterator[Entry]:
         for path, data, mtime_ms, left_ms in live_znodes(reader.chunks(), f"{layout.root}/"):
@@ -200,23 +200,27 @@ def _read(snapshot: Snapshot, reader: BackupReader, called: str, layout: Layout,
     if not about:
         roots = {found[1] for path, *_ in live_znodes(reader.chunks(), "/") if (found := _OF_STATE.fullmatch(path))}
         raise NoNode(
-            f"{called} has no state at {layout.root}. It was taken at "
+            f"{called} has no data at {layout.root}. It was taken at "
             f"{datetime.fromtimestamp(taken_at).astimezone():%Y-%m-%d %H:%M:%S %Z}, which may be before the service's "
             "first start. Use a later backup, or check the name, and the chroot in --cell. "
-            + (f"Its states are at: {printable(', '.join(sorted(roots)))}." if roots else "It has no other state.")
+            + (
+                f"It has data at: {printable(', '.join(sorted(roots)))}."
+                if roots
+                else "It has no data of other services."
+            )
         )
     location = Location.of(about[location_path]) if location_path in about else Location(CELL)
     if location is None:
         raise UserError(f"{called} has {layout.name} in a store that this version does not know. Upgrade synod.")
     if location.store != CELL:
         raise UserError(
-            f"{called} lacks the keys of {layout.name}, which were in {printable(str(location))}. Read the running "
-            "state with --database URL. To get old keys back, restore a backup of that database into another one, "
+            f"{called} lacks the records of {layout.name}, which were in {printable(str(location))}. Read the current "
+            "data with --database URL. To get old records back, restore a backup of that database into another one, "
             "--export from there, and --import the lines that you need."
         )
     if not _is_complete(location):
         raise UserError(
-            f"{called} was taken during `{printable(location.command(layout.name))}`, so the state in it may be "
+            f"{called} was taken during `{printable(location.command(layout.name))}`, so the data in it may be "
             "incomplete. Use one from before or after that command."
         )
     with contextlib.suppress(KeyError, ValueError):  # the keys then have no typed tables

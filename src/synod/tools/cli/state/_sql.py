@@ -240,7 +240,7 @@ def _write_tables(snapshot: Snapshot, directory: Path, sql: str) -> tuple[_Views
     names = _distinct(["state", "calls", *wanted])
     for shape, usual, name in zip(shapes, wanted, names[2:], strict=True):
         if name != usual and re.search(rf"\b{usual}\b", sql, re.IGNORECASE):
-            print_error(printable(f"the keys {shape} are in the table {name}, because the name {usual} is taken"))
+            print_error(printable(f"the records {shape} are in the table {name}, because the name {usual} is taken"))
     stored = [path for path, reader in zip(paths, readers, strict=False) if not reader.models]
     common = [_scan([*stored, paths[-2]], _STATE_COLUMNS), _scan(paths[-1:], _CALL_COLUMNS)]
     usages = [Usage(sql) for _ in shapes]
