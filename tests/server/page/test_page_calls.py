@@ -215,7 +215,7 @@ async def test_retry_keeps_the_call_and_its_acl_and_drop_deletes_it(tmp_path):
         for wrong in ({"action": "run"}, {"id": "1"}, {"path": "/shop"}):
             assert "needs" in (await running.operate("call", **{"action": "drop", **asked, **wrong}))["error"]
         assert "error" not in await running.operate("call", action="drop", **asked)
-        assert "no call" in (await running.operate("call", action="retry", **asked))["error"]
+        assert "no task" in (await running.operate("call", action="retry", **asked))["error"]
 
 
 @pytest.mark.parametrize("meanwhile", ["applied", "moving"])

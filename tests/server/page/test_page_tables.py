@@ -277,7 +277,7 @@ def test_an_operator_filters_edits_and_deletes_in_a_browser(tmp_path, browser):
         page.get_by_text("No record that you may read matches.").wait_for()
         assert client.exists(Layout("club").key_path(key)) is None
 
-        page.get_by_label("table or view").select_option(label="All keys")
+        page.get_by_label("table or view").select_option(label="All records")
         page.get_by_role("searchbox").fill("/other")
         page.get_by_role("button", name="Edit…").click()
         text.fill(text.input_value().replace("0.1", "0.3"))

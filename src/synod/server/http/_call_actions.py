@@ -47,9 +47,9 @@ async def control_call(host: Host, shared: DashboardState, asked: Document) -> D
     location = location_of(view, raw_root)
     if location.store != CELL:
         command = shlex.join(("synod", "state", state[1], f"--{action}", call_id, "--database", "URL"))
-        raise Refused(f"the call is in PostgreSQL, which replicas cannot reach. Nothing was changed. Run `{command}`")
+        raise Refused(f"the task is in PostgreSQL, which replicas cannot reach. Nothing was changed. Run `{command}`")
     if location.unfinished or raw_root + b"/clients/command" in nodes:
-        raise Refused("a restore or `synod state` has not finished with this state. Nothing was changed")
+        raise Refused("a restore or `synod state` has not finished with this service. Nothing was changed")
     try:
         if changes := _changes(view, _find(view, raw_root, call_id), action):
             # Creating the znode fails if a move has just begun, which could copy the call under both of its names.
@@ -57,7 +57,7 @@ async def control_call(host: Host, shared: DashboardState, asked: Document) -> D
             await send_as_operator(host, Multi((*changes, Create(guard), Delete(guard))))
     except QuotaExceeded:
         raise Refused(
-            "the quota of stored calls is full. Nothing was changed. Drop calls, or raise the limit with `synod state`"
+            "the quota of pending tasks is full. Nothing was changed. Drop tasks, or raise the limit with `synod state`"
         ) from None
     finally:
         shared.results.forget()
@@ -72,7 +72,7 @@ def _find(view: AuthorizedView, root: bytes, call_id: str) -> bytes:
     for path in (bucket and bucket.children) or ():
         if path.endswith(raw_id) and StoredCall.is_name(path.rpartition(b"/")[2].decode(errors="replace")):
             return path
-    raise Refused(f"there is no call {call_id}. It has succeeded or was dropped. Nothing was changed")
+    raise Refused(f"there is no task {call_id}. It has succeeded or was dropped. Nothing was changed")
 
 
 def _changes(view: AuthorizedView, path: bytes, action: str) -> list[Create | Delete]:
