@@ -25,10 +25,9 @@ from synod.framework.shards import (
     KEY_BYTES_MAX,
     KeyTooLong,
     current_gate,
-    run_if_any,
 )
 
-from .asgi import UNAPPLIED, Effects, Receive, Send, Upload
+from .asgi import UNAPPLIED, Receive, Send, Upload, separate_commit
 from .hosting import on_loop
 from .kinds import Write
 from .peers import FUNCTIONS_PREFIX, Broken, Headers, own_chain
@@ -205,16 +204,8 @@ class KeyedFunction(Generic[P, R]):
             )
         if (gate := current_gate()) is not None:
             await gate.confirm()
-        run, effects = run_if_any(), Effects.current()
-        calls = [] if run is None else run.calls
-        calls.append(self.name)  # beforehand, because the request may fail while this call is in flight
-        effects.note()
-        try:
+        with separate_commit(self.name):
             return await self._call(path, body)
-        except NotApplied:
-            calls.remove(self.name)
-            effects.retract()
-            raise
 
     async def _join(self, savepoint: Savepoint, path: str, arguments: dict[str, Any]) -> bytes | None:
         """Run the function here, as a part of the caller's transaction. Return None if that has committed."""

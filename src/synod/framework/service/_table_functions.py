@@ -8,16 +8,15 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, overload
 
-from synod.base import NotApplied, UserError
+from synod.base import UserError
 from synod.framework._must_await import must_await
-from synod.framework.shards import run_if_any
 from synod.framework.tables import Catalog, run_transaction, run_transaction_blocking
 
-from .asgi import Effects, layer_with
+from .asgi import layer_with, separate_commit
 from .tasks import StoredFunction
 
 P = ParamSpec("P")
@@ -145,20 +144,9 @@ def as_transaction(catalog: Catalog, function: Callable[..., Any]) -> Callable[.
     return must_await(call, on_call=catalog.expect) if inspect.iscoroutinefunction(function) else call_blocking
 
 
-@contextlib.contextmanager
-def _counted(catalog: Catalog, name: str) -> Iterator[None]:
-    """Count a separate commit as an effect of the calling request, which must then neither restart nor deny it."""
-    is_separate, run = catalog.transaction() is None, run_if_any()
-    effects = Effects.current() if is_separate else Effects()
-    calls = run.calls if run is not None and is_separate else []
-    calls.append(name)
-    effects.note()
-    try:
-        yield
-    except NotApplied:
-        calls.remove(name)
-        effects.retract()
-        raise
+def _counted(catalog: Catalog, name: str) -> contextlib.AbstractContextManager[None]:
+    """Count the function's commit as an effect of the calling request, unless it joins that request's transaction."""
+    return separate_commit(name) if catalog.transaction() is None else contextlib.nullcontext()
 
 
 def as_task(catalog: Catalog, function: Callable[..., Any]) -> Callable[..., Any]:

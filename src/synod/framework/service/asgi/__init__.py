@@ -11,7 +11,7 @@
 from __future__ import annotations
 
 from ._body_limit import checked_limit
-from ._effects import Effects
+from ._effects import Effects, separate_commit
 from ._fencing_token import PAUSE_S, TOKEN_HEADER, run_with_token
 from ._layers import (
     OWN_KEYS,
@@ -77,6 +77,7 @@ __all__ = [
     "no_application",
     "root_of",
     "run_with_token",
+    "separate_commit",
     "without_applied_header",
     "writes_by_method",
 ]

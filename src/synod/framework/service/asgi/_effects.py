@@ -6,9 +6,13 @@ writes that inherit the request's context count. The handler's other effects are
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+import contextlib
+from collections.abc import Awaitable, Iterator
 from contextvars import ContextVar
 from typing import Final
+
+from synod.base import NotApplied
+from synod.framework.shards import run_if_any
 
 from ._problems import Problem
 from ._types import Scope
@@ -61,3 +65,18 @@ class Effects:
             await work
         finally:
             _CURRENT.reset(before)
+
+
+@contextlib.contextmanager
+def separate_commit(name: str) -> Iterator[None]:
+    """Count the call of a function that commits by itself. The calling request must then neither restart nor deny it."""
+    run, effects = run_if_any(), Effects.current()
+    calls = [] if run is None else run.calls
+    calls.append(name)  # beforehand, because the request may fail while this call is in flight
+    effects.note()
+    try:
+        yield
+    except NotApplied:
+        calls.remove(name)
+        effects.retract()
+        raise
