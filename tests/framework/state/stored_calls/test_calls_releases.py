@@ -20,6 +20,7 @@ from framework.state.state_stores import few_shards, needing, options
 from framework.state.stored_calls.calls_world import LATER_S, World
 from synod.formats.state import CallFields, FunctionRecord, Layout, describe_call, shown_call
 from synod.framework.service.tasks import _release_check
+from synod.framework.service.tasks._call_codec import CallCodec
 from synod.framework.state.admin import StateAdmin, drop_call
 from synod.framework.state.commit import read_functions
 from synod.tools.cli.state._calls import drop, retry, show_calls
@@ -38,6 +39,15 @@ class Checked(Terms):
     @classmethod
     def small(cls, cents):
         assert cents < 5
+        return cents
+
+
+class Whole(Terms):
+    @field_validator("cents")
+    @classmethod
+    def whole(cls, cents):
+        if cents % 100:
+            raise ValueError("a part of a dollar is not supported")
         return cents
 
 
@@ -242,3 +252,11 @@ async def test_a_secret_argument_is_hidden_in_the_key_and_the_error_too(attempts
 )
 def test_only_the_secret_parts_of_a_key_are_hidden(to, arguments, shown):
     assert shown_call(CallFields(to, arguments), FunctionRecord()).to == shown
+
+
+def test_only_a_type_without_a_conversion_excuses_plain_arguments():
+    class Opaque: ...
+
+    arguments = {"lot": "1", "buyer": "ann", "terms": [{"cents": 7}], "tags": []}
+    assert CallCodec(retyped(terms=Opaque)).mismatch(arguments, ["lot"]) is None
+    assert "a part of a dollar" in CallCodec(retyped(terms=list[Whole])).mismatch(arguments, ["lot"])

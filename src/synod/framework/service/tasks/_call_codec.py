@@ -30,7 +30,7 @@ from uuid import UUID
 
 from synod.base import OutcomeUnknown, UserError
 from synod.formats.state import Signature
-from synod.framework.conversion import Argument, Mismatch, Outline, alternatives
+from synod.framework.conversion import Argument, Mismatch, Outline, UnsupportedType, alternatives
 
 _TYPED: Final = ".typed"
 
@@ -112,7 +112,7 @@ class CallCodec:
                 try:
                     argument.check_stored(form)
                 except Mismatch as error:
-                    if is_typed or "is not supported" not in str(error):  # plain JSON needs no conversion
+                    if is_typed or not isinstance(error, UnsupportedType):  # plain JSON needs no conversion
                         return str(error)
         return self._contradiction(members, key_names)
 
