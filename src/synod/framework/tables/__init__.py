@@ -12,7 +12,6 @@
     the commit of a write that holds a key                   `_entry`
     records that nothing will save                           `_read_session`, `_unsaved`
     those of a task or another sent call                     `_sent_records`
-    how a change of such a record is noticed                 `_watches`
     records that are older than their `unique=` or `ttl_s=`  `_duplicates`, `_lifetime_changes`
     changing all records                                     `_migration`
     an operator's change of records                          `_edits`

@@ -10,7 +10,7 @@ from synod.framework.conversion import class_fields, is_model
 
 from ._catalog import Catalog
 from ._schema import Schema
-from ._watches import CURRENT_CALL, SentCall, Watch
+from ._unsaved import CURRENT_CALL, SentCall, Watch
 
 
 @contextlib.contextmanager
