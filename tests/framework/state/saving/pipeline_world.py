@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import synod
 from _waiting import wait_until
 from framework.state.state_world import once, problem, serving, shop_api
+from synod.framework.keys.state._pipeline import Pipeline, Pipelines
 from synod.framework.state.commit import Committer
-from synod.framework.state.keyed._pipeline import Pipeline, Pipelines
 from synod.framework.state.location import open_store
 
 
@@ -72,13 +72,13 @@ class Shop(Commits):
     @contextlib.asynccontextmanager
     async def running(self):
         async with serving(self.app, raise_app_exceptions=False) as self.client:
-            self.stateful = self.app._instance.stateful
-            self.store = self.stateful.store.store
+            self.saver = self.app._instance.saver
+            self.store = self.app._instance.storage.store.store
             try:
                 yield
             finally:
                 await self.release()
-            await wait_until(lambda: not self.stateful._pipelines.active)
+            await wait_until(lambda: not self.saver._pipelines.active)
 
     def post(self, rest="", key=None):
         return self.client.post(f"/items/a{rest}", headers=None if key is None else once(str(key)))

@@ -21,19 +21,26 @@ from typing import Any, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from synod.base import NotApplied, OutcomeUnknown, SynodError, UserError
 from synod.framework._must_await import must_await
+from synod.framework.service.asgi import UNAPPLIED, Receive, Send, Upload, separate_commit
+from synod.framework.service.hosting import on_loop
+from synod.framework.service.kinds import Write
+from synod.framework.service.peers import FUNCTIONS_PREFIX, Broken, Headers, own_chain
+from synod.framework.service.routes import (
+    ESCAPED_SLASH,
+    PARAMETER,
+    BadKeyArgument,
+    Keyed,
+    argument_in_path,
+    argument_text,
+)
+from synod.framework.service.tasks import CallLimits, CallResult, FunctionHost, StoredFunction
 from synod.framework.shards import (
     KEY_BYTES_MAX,
     KeyTooLong,
     current_gate,
 )
 
-from .asgi import UNAPPLIED, Receive, Send, Upload, separate_commit
-from .hosting import on_loop
-from .kinds import Write
-from .peers import FUNCTIONS_PREFIX, Broken, Headers, own_chain
 from .retries import CHANGED, current_calls, note_changed_keys
-from .routes import ESCAPED_SLASH, PARAMETER, BadKeyArgument, Keyed, argument_in_path, argument_text
-from .tasks import CallLimits, CallResult, FunctionHost, StoredFunction
 from .transactions import Savepoint, current_savepoint
 
 P = ParamSpec("P")
