@@ -75,7 +75,7 @@ from synod.framework.state.changes import _feed_marks
 from synod.framework.state.commit import GUARDS, VALUE_GUARDS, guard_of
 from synod.framework.state.queries import _value_guards
 from synod.framework.tables._search import TableSearch
-from synod.framework.tables._turns import Turns
+from synod.framework.tables.contention._turns import Turns
 from synod.sim import Outcome, Plan, Simulation, run
 
 NAME = "hall"

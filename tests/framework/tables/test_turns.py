@@ -8,7 +8,7 @@ import pytest
 import synod
 from framework.service.shop_world import until
 from framework.tables.turns_world import NAME, Account, among, deposit, simulate
-from synod.framework.tables._turns import key_item
+from synod.framework.tables.contention._turns import key_item
 from synod.sim import Process
 
 pytestmark = pytest.mark.slow

@@ -15,7 +15,7 @@ from framework.tables.library_world import Library, Loan, Member, in_cell, libra
 from synod.client import Cell
 from synod.framework.service.tasks import _outbox
 from synod.framework.state.cell import CellCommits
-from synod.framework.tables import _contention, _turns
+from synod.framework.tables.contention import _contention, _turns
 
 TURNS = "/state/library/turns"
 

@@ -11,7 +11,7 @@ from framework.service.service_world import local_cell
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options
 from framework.tables.library_world import Library, Member, in_cell, library, rival
-from synod.framework.tables import _contention
+from synod.framework.tables.contention import _contention
 
 CALLERS, CALLS = 8, 5
 

@@ -31,7 +31,7 @@ from synod.formats.services import COUNTS
 from synod.framework.service.instance import _health, _instance_reports, _traffic
 from synod.framework.service.registry import _reports
 from synod.framework.shards import Ownership, _contended_keys
-from synod.framework.tables import _contention
+from synod.framework.tables.contention import _contention
 from synod.server.http import _callers
 from synod.server.page import _callers as page_callers
 from synod.tools.cli._services import services_text

@@ -16,7 +16,7 @@
     changing all records                                     `_migration`
     an operator's change of records                          `_edits`
     lifetimes under the clock of a test                      `_test_clock`
-    progress on popular keys. Safety does not depend on it   `_turns`, `_contention`
+    progress on popular keys. Safety does not depend on it   `contention`
 
 `commit._committer` has the commit, and the argument that transactions are serializable. Records are ordinary state. This package
 knows nothing of HTTP: `Service` decides which requests are transactions. Start with `Table.get`, then `Transaction.commit`.
@@ -26,7 +26,6 @@ from __future__ import annotations
 
 from ._blocking import BlockingTable
 from ._catalog import Catalog
-from ._contention import Contention
 from ._duplicates import report_duplicates
 from ._edits import commit_edit, edited_record
 from ._engine import CommitContext, Engine
@@ -47,7 +46,6 @@ __all__ = [
     "BlockingTable",
     "Catalog",
     "CommitContext",
-    "Contention",
     "Engine",
     "Fields",
     "Nesting",

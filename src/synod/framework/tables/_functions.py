@@ -14,11 +14,11 @@ from synod.framework.state.commit import Collision
 
 from ._arguments import Arguments
 from ._catalog import Catalog
-from ._contention import Contention
 from ._engine import Engine
 from ._phase import Phase
 from ._read_session import ReadSession
 from ._transaction import ENDINGS, Mark, Nesting, Transaction
+from .contention import Contention
 
 T = TypeVar("T")
 

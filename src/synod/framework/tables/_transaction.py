@@ -24,7 +24,6 @@ from synod.framework.state.commit import CALL_BYTES_MAX, Collision, Commit, Tabl
 from synod.framework.state.models import EMPTY, WorkingCopy, decode
 from synod.framework.state.queries import Selection
 
-from ._contention import Contention
 from ._phase import Phase
 from ._read_session import RECORDS_PER_TURN, ReadSession
 from ._record import Record, RecordMark
@@ -33,6 +32,7 @@ from ._search import TableSearch
 from ._snapshot import Snapshot
 from ._test_clock import fixture_lifetimes
 from ._unique import Claim, claims_of, stored_claims, taken, warn_of_duplicate
+from .contention import Contention
 
 if TYPE_CHECKING:
     from synod.framework._must_await import UnawaitedCall

@@ -11,7 +11,8 @@ from typing import Final, Literal, NoReturn
 
 from synod.base import NotApplied, measure
 from synod.framework.shards import Run
-from synod.framework.tables import Contention, Phase, Restart, Transaction
+from synod.framework.tables import Phase, Restart, Transaction
+from synod.framework.tables.contention import Contention
 
 Reason = Literal["contention", "conflict", "test"]
 
