@@ -5,7 +5,7 @@ A call is a `Write`, whose path contains the function's name and the parameters 
     await pay("o-17", 500)    /.synod/functions/pay/o-17    {"order_id": "o-17", "cents": 500}
 
 So a call waits for its key, and is forwarded or rejected, like any other write. Start with `KeyedFunction.__call__`,
-then `_calls`, then `tasks.Functions.run`.
+then `service._calls`, then `tasks.Functions.run`.
 """
 
 from __future__ import annotations
