@@ -1,14 +1,17 @@
 """`synod.Service`: an ASGI application with replicated tables, whose write requests are transactions.
 
-This module is the public API. `_dispatcher` handles the requests, `_service_keys` decides the keys, and `instance` starts and
-stops the instance.
+This module is the public API, and connects the parts that do the work:
+
+    `_service_tables`, `_service_keys`, `_service_state`   collect the declarations
+    `_instance_maker`                                      makes an instance from them
+    `_service_lifespan`                                    starts and stops that instance with the application
+    `_dispatcher`, `_calls`                                serve requests and the calls of functions
+    `_app_attributes`                                      forwards attributes to the application
 """
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-import logging
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import cached_property, partial
 from types import TracebackType
@@ -18,29 +21,26 @@ from wsgiref.types import WSGIApplication
 
 from synod.base import UserError
 from synod.client import Cell, arguments
-from synod.client._internal import is_at_edge
-from synod.framework._job_context import LIFESPAN_JOBS, StopJobs
 from synod.framework._must_await import must_await
 from synod.framework.shards import RUN_S, WAIT_S, Busy, run_if_any
-from synod.framework.state.location import StateOptions, options_of
 from synod.framework.state.queries import ViewSpec
 from synod.framework.tables import Fields, Schema, Table
 
-from ._calls import Calls, deliver
+from ._app_attributes import AppAttributes, may_forward
+from ._calls import Calls
 from ._dispatcher import Dispatcher
+from ._instance_maker import InstanceMaker
 from ._load_keys import load_keys
 from ._service_keys import RouteKey, ServiceKeys
+from ._service_lifespan import ServiceLifespan
+from ._service_state import ServiceState
 from ._service_tables import ServiceTables
 from ._table_functions import Task, TransactionFunction
-from .adapters import adapt
-from .asgi import OWN_KEYS, SAFE_METHODS, App, Receive, Scope, Send, checked_limit, layer_with, layers, no_application
+from .asgi import OWN_KEYS, App, Receive, Scope, Send, checked_limit, layer_with, layers, no_application
 from .hosting import (
-    Lifespan,
     RequestWatches,
-    StartupGate,
     as_asgi,
     escape_logged_errors,
-    has_lifespan,
     on_loop,
 )
 from .instance import (
@@ -59,15 +59,13 @@ from .registry import app_version, service_path
 from .routes import Keyed, Mark, Spelling, stored_shape
 from .steps import UnprotectedWrites, run_without_key
 from .tasks import CallLimits, run_calls
-from .transactions import adapt_thread_pools, without_saves
+from .transactions import without_saves
 
 if TYPE_CHECKING:
     from synod.framework.keys import FunctionDecorator, KeyedFunction, KeyReads, StateChanges, StateWatch, View
 
 P = ParamSpec("P")
 R = TypeVar("R")
-
-_log = logging.getLogger("synod.service")
 
 DRAIN_S: Final = 30.0
 """Maximum time that shutdown waits for requests in flight, unless a route has a longer `run_s`."""
@@ -205,27 +203,15 @@ class Service:
         wsgi_threads: int | None = None,
     ) -> None:
         service_path(name)  # checks it
-        self._owners: dict[str, object] = {}
         self.name = name
         self._app = as_asgi(app or no_application, threads=wsgi_threads, max_body_bytes=max_body_bytes)
+        self._attributes = AppAttributes(self._app)
         setattr(self, OWN_KEYS, True)
-        self._are_keys_provisional = False
-        self._skips_lifespan = False
         self._keys = ServiceKeys(name, self._app, [key] if isinstance(key, str) else key, keys or {})
-        self._state_options = options_of(state, state_ttl_s)
-        for option, value in {"atomic": atomic, "pipelined": pipelined}.items():
-            if type(value) is not bool:
-                raise UserError(f"{option} must be True or False, got {value!r}")
-            if value and self._state_options is None:
-                raise UserError(f"{option} has no effect without state. Pass state=True as well.")
-        self._is_atomic = atomic
+        self._state = ServiceState(state, state_ttl_s, is_atomic=atomic, is_pipelined=pipelined, is_strict=strict)
         self._tables: ServiceTables | None = None
-        self._keyless_kinds = () if not atomic else ("unkeyed",) if strict else ("unkeyed", "unprotected")
-        if self._state_options is not None:
-            self._state_options = self._state_options._replace(is_pipelined=pipelined, is_atomic=atomic)
         traffic = Traffic()
-        self._views: list[ViewSpec] = []
-        self._new_instance = partial(
+        new_instance = partial(
             LocalInstance,
             hosts=cell,
             host=host,
@@ -235,12 +221,13 @@ class Service:
             internal_ports=internal_ports_of(internal_ports),
             version=app_version(version, getattr(layer_with(self._app, "version"), "version", None)),
             traffic=traffic,
-            views=self._views,
         )
+        self._maker = InstanceMaker(name, self._keys, self._state, new_instance)
         self._drain_s = arguments.seconds_or_none(drain_s, "drain_s")
         self._lifecycle = InstanceLifecycle(name, self._make_instance, drain_s=DRAIN_S)
-        self._websocket_start = WebSocketStart(self._lifecycle, has_state=self._state_options is not None)
+        self._websocket_start = WebSocketStart(self._lifecycle, has_state=self._state.has_state)
         self._access = ServiceAccess(name, self._app, self._lifecycle, self._make_provisional)
+        self._lifespan = ServiceLifespan(name, self._lifecycle, self._access, self._serves_jobs)
         max_body_bytes = checked_limit(max_body_bytes)
         self._calls = Calls(name, self._keys, self._lifecycle, self._access, max_body_bytes)
         self._dispatcher = Dispatcher(
@@ -250,7 +237,7 @@ class Service:
             self._calls,
             UnprotectedWrites(name, is_strict=strict),
             traffic,
-            has_state=self._state_options is not None,
+            has_state=self._state.has_state,
             is_atomic=atomic,
             max_body_bytes=max_body_bytes,
         )
@@ -321,26 +308,17 @@ class Service:
         limits = CallLimits(concurrency, attempts).checked()
 
         def add(function: Callable[P, Any]) -> KeyedFunction[P, Any]:
-            if self._has_started:
+            if self._maker.has_started:
                 raise UserError(
                     f"cannot add {function.__name__}: the service {self.name} has already started. Decorate all "
                     "functions before the service starts."
                 )
             made: KeyedFunction[P, Any] = load_keys().KeyedFunction(self._calls, function, keyed, name, limits)
             self._keys.functions.add(made.stored)
-            self._revise_keys()
+            self._maker.revise_keys()
             return made
 
         return add
-
-    def _revise_keys(self) -> None:
-        """Include a new declaration. Without rules, they are being decided, and that has imported the declaring module."""
-        if self._are_keys_provisional and self._keys.table.rules:
-            self._keys.decide(again=True)
-
-    @property
-    def _has_started(self) -> bool:
-        return bool(self._keys.table.rules) and not self._are_keys_provisional
 
     def table(
         self, key: str, model: type[R], *, index: Fields = (), unique: Fields = (), ttl_s: float | None = None
@@ -371,14 +349,14 @@ class Service:
         Raises:
             UserError: An argument is invalid, or the service has `pipelined=True` or has already started.
         """
-        if self._has_started:
+        if self._maker.has_started:
             raise UserError(
                 f"cannot add a table: the service {self.name} has already started. Declare it at module level."
             )
         tables = self._with_tables()
         schema = tables.add_table(key, model, index=index, unique=unique, ttl_s=ttl_s)
-        self._views.append(schema.spec)
-        self._revise_keys()
+        self._state.specs.append(schema.spec)
+        self._maker.revise_keys()
         return Table(tables.catalog, schema)
 
     @overload
@@ -491,22 +469,18 @@ class Service:
         self, function: Callable[..., Any], *, is_task: bool, name: str | None, run_s: float, limits: CallLimits
     ) -> Callable[..., Any]:
         made = self._with_tables().add_function(
-            function, is_task=is_task, is_late=self._has_started, name=name, run_s=run_s, limits=limits
+            function, is_task=is_task, is_late=self._maker.has_started, name=name, run_s=run_s, limits=limits
         )
-        self._revise_keys()
+        self._maker.revise_keys()
         return made
 
     def _with_tables(self) -> ServiceTables:
         if self._tables is None:
-            options = self._state_options or StateOptions(None, None)
-            if options.is_pipelined:
+            if self._state.is_pipelined:
                 raise UserError("tables share their commits anyway, and do not work with pipelined=True. Remove it.")
             if self._keys.table.rules:
                 raise UserError(f"the service {self.name} has already started without tables. Declare them first.")
-            self._state_options = options._replace(
-                has_tables=True, narrowing=lambda: self._with_tables().catalog.value_guards()
-            )
-            self._keyless_kinds = ("unkeyed", "unprotected")
+            self._state.use_tables(lambda: self._with_tables().catalog.value_guards())
             self._websocket_start = WebSocketStart(self._lifecycle, has_state=True)
             self._tables = ServiceTables(self, self._app, self._keys, self._calls, self._lifecycle, self._access)
             self._calls.catalog = self._tables.catalog
@@ -522,17 +496,14 @@ class Service:
         Raises:
             UserError: The service has no keys, or its keys contradict each other.
         """
-        rows, warnings = self._keys.report(has_state=self._state_options is not None)
-        for number, row in enumerate(rows):
-            if row.kind in self._keyless_kinds and row.method not in SAFE_METHODS:
-                rows[number] = row._replace(kind="creates", options=Keyed())
-        return rows, warnings
+        rows, warnings = self._keys.report(has_state=self._state.has_state)
+        return [self._state.as_served(row) for row in rows], warnings
 
     # -- state ----------------------------------------------------------------------------------------
 
     @cached_property
     def _reads(self) -> KeyReads:
-        return load_keys().KeyReads(self.name, self._keys, self._access, lambda: self._state_options)
+        return load_keys().KeyReads(self.name, self._keys, self._access, lambda: self._state.options)
 
     @overload
     async def state_of(self, key: str, *, hold: bool = True) -> dict[str, Any]: ...
@@ -708,7 +679,7 @@ class Service:
             UserError: The service has no state or has already started, or a field cannot be indexed. If the service
                 has no such key, its start raises this error.
         """
-        if self._state_options is None:
+        if not self._state.has_state:
             raise UserError(f"the service {self.name} has no state to list. Pass state=True to synod.Service.")
         if self._instance is not None and not self._instance.is_stranded:
             raise UserError(
@@ -716,7 +687,7 @@ class Service:
             )
         if not isinstance(key, str) or not key.startswith("/"):
             raise UserError(f"a view needs a key template such as '/items/{{sku}}', got {key!r:.60}")
-        self._views.append(spec := ViewSpec(stored_shape(key), model, index, template=key))
+        self._state.specs.append(spec := ViewSpec(stored_shape(key), model, index, template=key))
         return self._reads.view(spec, model)
 
     async def run_calls(self, within_s: float = 0) -> int:
@@ -750,7 +721,7 @@ class Service:
                 chain has more than 1,000 calls.
         """
         seconds = arguments.seconds_or_none(within_s, "within_s") or 0.0
-        if self._state_options is None:
+        if not self._state.has_state:
             raise UserError(f"the service {self.name} has no state. Pass state=True to synod.Service.")
         (await self._access.for_reading()).check_process()
         instance = self._instance
@@ -765,29 +736,24 @@ class Service:
 
     def __getattr__(self, name: str) -> Any:  # noqa: ANN401 -- any attribute of the application
         """Return an attribute of the application, so that `app = synod.Service("shop", app)` hides nothing."""
-        owner = self._owner_of(name)
-        if owner is None:
+        if not self._forwards(name):
             raise AttributeError(f"neither synod.Service nor its application has an attribute {name!r}", name=name)
-        return getattr(owner, name)
+        return self._attributes.get(name)
 
     def __setattr__(self, name: str, value: object) -> None:
-        owner = self._owner_of(name)
-        (super().__setattr__ if owner is None else partial(setattr, owner))(name, value)
+        if self._forwards(name):
+            self._attributes.set(name, value)
+        else:
+            super().__setattr__(name, value)
 
     def __delattr__(self, name: str) -> None:
-        owner = self._owner_of(name)
-        if owner is None:
-            super().__delattr__(name)
+        if self._forwards(name):
+            self._attributes.delete(name)
         else:
-            delattr(owner, name)
-            self._owners[name] = owner  # `mock.patch.object` deletes an attribute before it restores the value
+            super().__delattr__(name)
 
-    def _owner_of(self, attribute: str) -> Any:  # noqa: ANN401 -- any application
-        """Return the application that has an attribute which is not the service's own."""
-        # With `app`, other code would take this service for middleware and look past it.
-        if attribute.startswith("_") or attribute in ("app", "name") or hasattr(type(self), attribute):
-            return None
-        return self._owners.get(attribute) or layer_with(self._app, attribute)
+    def _forwards(self, attribute: str) -> bool:
+        return may_forward(type(self), attribute) and self._attributes.has(attribute)
 
     @property
     def routes(self) -> Sequence[Any]:
@@ -832,18 +798,8 @@ class Service:
             yield self
 
     async def __aenter__(self) -> Self:
-        if self._instance is None and not LIFESPAN_JOBS.get() and has_lifespan(self._app):
-            self._skips_lifespan = True
-            _log.warning(
-                "%s: `async with app` does not run the application's lifespan, but this process takes keys and serves "
-                "their requests whenever no regular instance is running. In a script, a command or a worker, use "
-                "`async with app.connect():` instead.",
-                self.name,
-            )
-        try:
+        with self._lifespan.skipped(self._app):
             await self.start()
-        finally:
-            self._skips_lifespan = False
         return self
 
     async def __aexit__(
@@ -876,35 +832,12 @@ class Service:
             receive: yields the server's lifespan events.
             send: receives the replies.
         """
-        lifecycle = self._lifecycle
         if app is not self._app:
             self.enter_through(app, scope.get("state"))
-        startup = self._access.startup = StartupGate(self.name)
+        await self._lifespan.run(app, scope, receive, send)
 
-        async def start() -> None:
-            startup.is_joining = True
-            instance = await lifecycle.start(scope.get("state"))
-            if instance.is_standby and instance.loop is not None:  # the server runs inside `async with app`
-                instance.loop.call_soon_threadsafe(instance.end_standby)
-            startup.end()
-
-        async def close() -> None:
-            await self._stop_jobs(jobs)
-            await lifecycle.end_lifespan()
-
-        jobs: list[StopJobs] = []
-        self._access.lifespan_jobs = jobs
-        outer = LIFESPAN_JOBS.get()
-        LIFESPAN_JOBS.set((*outer, jobs))
-        try:
-            await Lifespan(scope, receive, send, start=start, close=close).run(app)
-        finally:
-            startup.end()
-            LIFESPAN_JOBS.set(outer)
-
-    async def _stop_jobs(self, jobs: list[StopJobs]) -> None:
-        if self._state_options is not None or self._keys.functions.functions:  # otherwise no job needs the instance
-            await asyncio.gather(*(stop() for stop in jobs))
+    def _serves_jobs(self) -> bool:
+        return self._state.has_state or bool(self._keys.functions.functions)
 
     def enter_through(self, app: App, state: dict[str, Any] | None = None) -> None:
         """Route forwarded requests through the outer application that wraps or mounts this service.
@@ -977,45 +910,12 @@ class Service:
         return self._lifecycle.instance
 
     def _make_instance(self) -> LocalInstance:
-        self._keys.decide(again=self._are_keys_provisional)
-        self._are_keys_provisional = False
-        self._lifecycle.drain_s = self.drain_s
-        instance = self._make_with(self._dispatcher.internal)
-        instance.is_standby = self._skips_lifespan
-        instance.call_limits = self._keys.functions.limits
-        instance.receivers = {name: each.receiver for name, each in self._keys.functions.functions.items()}
-        instance.delivers_calls = bool(self._keys.functions.functions)
+        instance = self._maker.regular(self._calls, self._dispatcher.internal, is_standby=self._lifespan.is_skipped)
+        self._lifecycle.drain_s = self.drain_s  # its default depends on the routes, which are final now
         return instance
 
     def _make_provisional(self, internal: App) -> LocalInstance:
-        """Make a client or a temporary owner. The lifespan may add routes afterward, and those need their keys too."""
-        self._are_keys_provisional |= not self._keys.table.rules
-        return self._make_with(internal)
-
-    def _make_with(self, internal: App) -> LocalInstance:
-        if self._is_atomic or self._tables is not None:
-            adapt("deferring", "atomic")
-            adapt_thread_pools()
-        if self._state_options is not None or is_at_edge():
-            adapt("errors")
-        if self._views or self._tables is not None:
-            adapt("views")
-        if self._state_options is not None and self._state_options.is_pipelined:
-            adapt("deferring")
-        table, delivering = self._keys.decide(), partial(deliver, self._calls.serve)
-        if self._state_options is not None:
-            adapt("state")  # after the routes are read, which imports Django's views and their libraries
-        return self._new_instance(
-            self.name,
-            table.published(),
-            internal,
-            state=self._state_options,
-            key_table=table,
-            deliver=delivering,
-            keys=lambda instance: load_keys().KeyedInstance(instance),
-            has_own_keys=self._keys.has_own_keys,
-            catalog=self._calls.catalog,
-        )
+        return self._maker.provisional(self._calls, internal)
 
     # -- requests -------------------------------------------------------------------------------------
 
@@ -1051,7 +951,7 @@ def all_services() -> list[Service]:
 
 async def stop_jobs(service: Service) -> None:
     """Stop the jobs of a service's lifespan, for a server that hands off the keys before the lifespan ends."""
-    await service._stop_jobs(service._access.lifespan_jobs)  # noqa: SLF001 -- its own module
+    await service._lifespan.stop_jobs()  # noqa: SLF001 -- its own module
 
 
 def spellings_of(service: Service) -> list[Spelling]:
@@ -1066,7 +966,7 @@ def tables_of(service: Service) -> Sequence[Schema]:
 
 def models_of(service: Service) -> list[Model]:
     """Return the models of a service's tables and views."""
-    return declared_models(tables_of(service), service._views)  # noqa: SLF001 -- its own module
+    return declared_models(tables_of(service), service._state.specs)  # noqa: SLF001 -- its own module
 
 
 def http_entry(service: Service) -> App:

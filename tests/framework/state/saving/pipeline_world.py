@@ -85,7 +85,7 @@ class Shop(Commits):
 
     async def intrude(self, state, response=None, request=None):
         """Write as another owner would."""
-        store = await open_store(self.app._state_options, self.app.cell, "shop")
+        store = await open_store(self.app._state.options, self.app.cell, "shop")
         try:
             await (await store.load("/items/a", SimpleNamespace(fence=lambda: "/state"), request)).save(state, response)
         finally:

@@ -63,6 +63,10 @@ class ServiceAccess:
         self._jobs: dict[JobContext, _Connection] = {}
         self.background = Background(lifecycle, lambda: make(_refuse), lambda: self._is_starting)
 
+    def begin_lifespan(self, startup: StartupGate, jobs: list[StopJobs]) -> None:
+        """Note that a lifespan begins. `jobs` will collect the jobs that it starts."""
+        self.startup, self.lifespan_jobs = startup, jobs
+
     @contextlib.asynccontextmanager
     async def connect(self) -> AsyncIterator[None]:
         """Allow calls and reads. The blocks of one event loop share a connection, which the last of them closes."""

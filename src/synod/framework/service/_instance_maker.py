@@ -1,0 +1,99 @@
+"""Makes the instances of a service from its declarations, and patches the web frameworks for them.
+
+A service has one *regular* instance, which joins the other instances. Before that, a script or a job of the lifespan may need a
+*provisional* one: a client or a temporary owner. The keys are decided for it too, but the application may still add routes and
+declarations. So those keys are provisional, and the regular instance decides them again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from synod.client._internal import is_at_edge
+
+from ._calls import Calls, deliver
+from ._load_keys import load_keys
+from ._service_keys import ServiceKeys
+from ._service_state import ServiceState
+from .adapters import adapt
+from .asgi import App
+from .instance import LocalInstance
+from .transactions import adapt_thread_pools
+
+
+class InstanceMaker:
+    """Makes each `LocalInstance` of one service, and knows whether its declarations are final.
+
+    Args:
+        service: the name of the service.
+        keys: its routes and functions.
+        state: its stored data.
+        new_instance: `LocalInstance`, with the options that no declaration changes.
+    """
+
+    def __init__(
+        self, service: str, keys: ServiceKeys, state: ServiceState, new_instance: Callable[..., LocalInstance]
+    ) -> None:
+        self._service = service
+        self._keys = keys
+        self._state = state
+        self._new_instance = new_instance
+        self._are_keys_provisional = False
+
+    @property
+    def has_started(self) -> bool:
+        """Whether the keys are final, so that it is too late for a declaration."""
+        return bool(self._keys.table.rules) and not self._are_keys_provisional
+
+    def revise_keys(self) -> None:
+        """Include a new declaration. Without rules, they are being decided, and that has imported the declaring module."""
+        if self._are_keys_provisional and self._keys.table.rules:
+            self._keys.decide(again=True)
+
+    def regular(self, calls: Calls, internal: App, *, is_standby: bool) -> LocalInstance:
+        """Make the instance that joins the service. `internal` is the application of its internal port."""
+        self._keys.decide(again=self._are_keys_provisional)
+        self._are_keys_provisional = False
+        instance, functions = self._make_with(calls, internal), self._keys.functions
+        instance.is_standby = is_standby
+        instance.call_limits = functions.limits
+        instance.receivers = {name: function.receiver for name, function in functions.functions.items()}
+        instance.delivers_calls = bool(functions.functions)
+        return instance
+
+    def provisional(self, calls: Calls, internal: App) -> LocalInstance:
+        """Make a client or a temporary owner. The lifespan may add routes afterward, and those need their keys too."""
+        self._are_keys_provisional |= not self._keys.table.rules
+        return self._make_with(calls, internal)
+
+    def _make_with(self, calls: Calls, internal: App) -> LocalInstance:
+        _adapt_frameworks(self._state)
+        table = self._keys.decide()
+        if self._state.has_state:
+            adapt("state")  # after the routes are read, which imports Django's views and their libraries
+        return self._new_instance(
+            self._service,
+            table.published(),
+            internal,
+            state=self._state.options,
+            views=self._state.specs,
+            key_table=table,
+            deliver=partial(deliver, calls.serve),
+            keys=lambda instance: load_keys().KeyedInstance(instance),
+            has_own_keys=self._keys.has_own_keys,
+            catalog=calls.catalog,
+        )
+
+
+def _adapt_frameworks(state: ServiceState) -> None:
+    """Install the patches that a service needs before its routes are read."""
+    if state.is_atomic or state.has_tables:
+        adapt("deferring", "atomic")
+        adapt_thread_pools()
+    if state.has_state or is_at_edge():
+        adapt("errors")
+    if state.specs or state.has_tables:
+        adapt("views")
+    if state.is_pipelined:
+        adapt("deferring")

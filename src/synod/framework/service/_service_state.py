@@ -1,0 +1,62 @@
+"""What a service has declared about its stored data: the store, the mode of its writes, and what it queries."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from synod.base import UserError
+from synod.framework.state.commit import Narrowing
+from synod.framework.state.location import StateOptions, options_of
+from synod.framework.state.queries import ViewSpec
+
+from ._service_keys import RouteKey
+from .asgi import SAFE_METHODS
+from .routes import Keyed
+
+
+class ServiceState:
+    """The options of one service's state. The arguments are those of `Service`, and an invalid one raises `UserError`.
+
+    Attributes:
+        options: None while the service stores nothing.
+        specs: what the service's tables and views can query.
+    """
+
+    def __init__(
+        self, state: bool | str, ttl_s: float | None, *, is_atomic: bool, is_pipelined: bool, is_strict: bool
+    ) -> None:
+        options = options_of(state, ttl_s)
+        for option, value in {"atomic": is_atomic, "pipelined": is_pipelined}.items():
+            if type(value) is not bool:
+                raise UserError(f"{option} must be True or False, got {value!r}")
+            if value and options is None:
+                raise UserError(f"{option} has no effect without state. Pass state=True as well.")
+        self.options = None if options is None else options._replace(is_pipelined=is_pipelined, is_atomic=is_atomic)
+        self.specs: list[ViewSpec] = []
+        self.is_atomic = is_atomic
+        self.is_pipelined = is_pipelined
+        self._is_strict = is_strict
+
+    @property
+    def has_state(self) -> bool:
+        return self.options is not None
+
+    @property
+    def has_tables(self) -> bool:
+        return self.options is not None and self.options.has_tables
+
+    def use_tables(self, narrowing: Callable[[], Narrowing]) -> None:
+        """Keep tables, in the cell unless the service has named a database. See `StateOptions` for `narrowing`."""
+        self.options = (self.options or StateOptions(None, None))._replace(has_tables=True, narrowing=narrowing)
+
+    def as_served(self, route: RouteKey) -> RouteKey:
+        """Return a route as `synod routes` lists it. A transaction without a key runs like a write that creates one."""
+        if route.method in SAFE_METHODS:
+            return route
+        if route.kind == "unkeyed":
+            is_transaction = self.has_tables or self.is_atomic
+        elif route.kind == "unprotected":
+            is_transaction = self.has_tables or (self.is_atomic and not self._is_strict)
+        else:
+            return route
+        return route._replace(kind="creates", options=Keyed()) if is_transaction else route
