@@ -37,8 +37,8 @@ class UnsavedWarnings:
             _log.warning(
                 "%s: %s %s %s, so its changes were discarded, although its response has a status below 400. If "
                 "the request has failed, respond with 400 or above. To keep the changes, catch the exception in the "
-                "view, or await synod.current_run().save() before it is raised. Without atomic=True, the keyed functions "
-                "that it has awaited stay committed.",
+                "view, or await synod.current_run().save() before it is raised. If the request is not a transaction, "
+                "the functions that it has awaited stay committed.",
                 *(self._service, write.method, write.path, failure.what),
             )
 

@@ -158,7 +158,7 @@ class _HeldResponse:
     async def _catch_up(self) -> None:
         if not self.is_unapplied and not await self._link.catch_up():
             what = (
-                f"the key's owner responded with status {self._status}, but {_OFFLINE} any more, so its reads may "
+                f"an instance responded with status {self._status}, but {_OFFLINE} any more, so its reads may "
                 "not include this write. The request may have been applied."
             )
             raise Problem(502, what, applied=True, retry_after_s=RETRY_AFTER_S)

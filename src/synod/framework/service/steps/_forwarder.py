@@ -160,7 +160,9 @@ class Forwarder:
         is_suspect = len({*self._lost}) >= (1 if self._is_automatic else 2)
         if is_suspect and self._instance.ownership.directory.is_last_survivor(name, self._lost):
             what = "The request was not retried, because it might crash the only instance that is left."
-            raise Problem(502, f"the owner of the key was lost: {self._maybe_applied}. {what}", applied=True)
+            raise Problem(
+                502, f"the instance that ran the request was lost: {self._maybe_applied}. {what}", applied=True
+            )
 
     async def _open(self, owner: Instance) -> Link:
         """Wait for a link until the key moves. Its new owner may then need a session timeout to get the lock."""
@@ -285,7 +287,7 @@ class Forwarder:
         if self._is_begun:
             ResponseFinalizer.of(self._write.scope).is_broken_off = True
             _log.info(
-                "%s: the response to a write to %s was cut short: %s. The log of the key's owner gives the reason.",
+                "%s: the response to a write to %s was cut short: %s. The log of the instance that ran it gives the reason.",
                 instance.service,
                 self._write.key,
                 broken,
@@ -299,7 +301,7 @@ class Forwarder:
             attempts_max = 1
         is_repeatable = instance.ownership.settings.fenced and self._has_id
         if not is_repeatable or len(self._lost) >= attempts_max:
-            raise Problem(502, f"the owner of the key was lost: {broken}", applied=True) from None
+            raise Problem(502, f"the instance that ran the request was lost: {broken}", applied=True) from None
         self._write.is_resent = True
         self._wait.restart()  # the lost attempt may have used it up
 

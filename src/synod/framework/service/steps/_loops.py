@@ -57,7 +57,9 @@ async def stored_call_write(instance: LocalInstance, write: Write, function: Han
     """Run a stored call like `keyed_write`, inside a `DeliveryAttempt`, which limits and counts it."""
     outbox, saver, loop = storage_of(instance).outbox, instance.saver, get_running_loop()
     if instance.is_standby and not all(other.standby for other in instance.ownership.directory.instances.values()):
-        raise Problem(MISDIRECTED, "this instance has not run the application's lifespan, and is giving up its keys")
+        raise Problem(
+            MISDIRECTED, "this instance has not run the application's lifespan, and is handing its work to others"
+        )
     with_key = partial(plain_write, instance, loop, write)
     if instance.has_transactions and not write.is_task:
         with_key = partial(transaction_write, instance, loop, write, saver)
@@ -132,5 +134,7 @@ async def _next_attempt(attempt: Attempt, turn: KeyTurn) -> Attempt:
 def storage_of(instance: LocalInstance) -> Storage:
     """Return the storage for a write from an instance that has state, or raise `Problem` if this one has none."""
     if instance.storage is None:
-        raise Problem(503, "the owner of the key runs a version of the application without state", retry_after_s=1)
+        raise Problem(
+            503, "an instance runs a version of the application with neither tables nor state", retry_after_s=1
+        )
     return instance.storage

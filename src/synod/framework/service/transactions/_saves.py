@@ -214,7 +214,10 @@ def send_call(service: str, delay_s: float, to: str, arguments: dict[str, Any]) 
     """Add a call of a service's function to the next save of the current request, or raise `UserError`."""
     saves, run = CURRENT_SAVES.get()
     if saves is None or run is None or run is not run_if_any():
-        raise _unsent(to, f"this code is not in a write that holds a key, or the service {service} lacks state=True")
+        reason = (
+            f"this code is not in a write that can save it, or the service {service} has neither tables nor state=True"
+        )
+        raise _unsent(to, reason)
     if run.service != service:
         raise _unsent(to, f"the function belongs to the service {service}, and this write to {run.service}")
     if run.is_key_lost:
