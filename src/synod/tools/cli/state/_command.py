@@ -178,9 +178,9 @@ def state(
     --calls lists the earliest 20 calls of each status. A call is failing if an attempt has failed, and overdue if it
       was due more than 60 seconds ago.
 
-    --import skips keys whose expires_at has passed. It spells keys by the types of the service's latest start, so add
-      --app before the first start, after --delete, or with your own validators. Write keys without percent-encoding.
-      The dashboard finds only the stored spelling.
+    --import skips keys whose expires_at has passed. It normalizes IDs as the last release did: `/items/05` becomes
+      `/items/5`. Add --app before the first start, after --delete, or with your own validators. Write keys without
+      percent-encoding. The dashboard finds only the stored spelling.
 
     Example: synod state shop --export > shop.jsonl
     """
