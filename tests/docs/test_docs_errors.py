@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from website import tables
 
 import synod
+import synod.framework.keys
 import synod.jobs
 import synod.recipes
 import synod.service
@@ -20,7 +21,7 @@ def errors_below(kind: type[Exception]) -> Iterator[type[Exception]]:
     """The subclasses that a user's program may meet; the commands and the simulator have some of their own."""
     for error in kind.__subclasses__():
         if re.match(
-            r"synod\.(base|client|formats|framework\.(balance|jobs|service|settings|stores))\b", error.__module__
+            r"synod\.(base|client|formats|framework\.(balance|jobs|keys|service|settings|stores))\b", error.__module__
         ):
             yield error
             yield from errors_below(error)
