@@ -72,7 +72,15 @@ def test_a_pickle_of_a_service_loads_in_the_other_release(writer, reader, tmp_pa
     assert site.run(reader, "-c", LOAD) == written
 
 
-@pytest.mark.parametrize("name", ["_functions.CallFailed", "transactions._savepoint.OwnKey"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "_functions.CallFailed",
+        "transactions._savepoint.OwnKey",
+        "transactions._borrowing.LenderLost",
+        "_function_body.FunctionExited",
+    ],
+)
 def test_an_error_that_has_moved_is_found_under_its_released_name(name, tmp_path):
     module, _, kind = f"synod.framework.service.owned_keys.{name}".rpartition(".")
     script = f"import pickle; print(pickle.loads({f'c{module}{chr(10)}{kind}{chr(10)}.'.encode()!r}).__module__)"

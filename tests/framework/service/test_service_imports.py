@@ -60,6 +60,7 @@ async def main():
         await has_run.wait()
         assert (await client.get("/accounts")).json() == ["ada"]
         assert (await client.post("/accounts/ada")).status_code == 409
+        assert (await anext(app.watch("/accounts/ada")))["name"] == "ada"
 
 asyncio.run(main())
 print(*sys.modules)

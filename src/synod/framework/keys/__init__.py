@@ -16,18 +16,6 @@ from __future__ import annotations
 from ._functions import FunctionDecorator, KeyedFunction, new_call
 from ._instance import KeyedInstance
 from ._key_reads import KeyReads
-from ._state_changes import StateChanges
-from ._state_watch import StateWatch
 from ._view import Page, View
 
-__all__ = [
-    "FunctionDecorator",
-    "KeyReads",
-    "KeyedFunction",
-    "KeyedInstance",
-    "Page",
-    "StateChanges",
-    "StateWatch",
-    "View",
-    "new_call",
-]
+__all__ = ["FunctionDecorator", "KeyReads", "KeyedFunction", "KeyedInstance", "Page", "View", "new_call"]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ._service import all_services, http_entry, models_of, spellings_of, stop_jobs, tables_of
-from ._service_keys import ServiceKeys
+from ._state_reads import SLASH_HINT, StateReads
 from .hosting import PORT_SERVED, READY_PATH, served_directly
 from .instance import CHANGE_ADVICE, RENAME_ADVICE, Model, recorded_spellings
 
@@ -12,8 +12,9 @@ __all__ = [
     "PORT_SERVED",
     "READY_PATH",
     "RENAME_ADVICE",
+    "SLASH_HINT",
     "Model",
-    "ServiceKeys",
+    "StateReads",
     "all_services",
     "http_entry",
     "models_of",

@@ -35,6 +35,9 @@ from ._service_keys import RouteKey, ServiceKeys
 from ._service_lifespan import ServiceLifespan
 from ._service_state import ServiceState
 from ._service_tables import ServiceTables
+from ._state_changes import StateChanges
+from ._state_reads import StateReads
+from ._state_watch import StateWatch
 from ._table_functions import Task, TransactionFunction
 from .asgi import OWN_KEYS, App, Receive, Scope, Send, checked_limit, layer_with, layers, no_application
 from .hosting import (
@@ -62,7 +65,10 @@ from .tasks import CallLimits, run_calls
 from .transactions import without_saves
 
 if TYPE_CHECKING:
-    from synod.framework.keys import FunctionDecorator, KeyedFunction, KeyReads, StateChanges, StateWatch, View
+    from synod.framework.keys import FunctionDecorator, KeyedFunction, KeyReads, View
+
+    from ._state_changes import StateChanges
+    from ._state_watch import StateWatch
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -229,6 +235,7 @@ class Service:
         self._access = ServiceAccess(name, self._app, self._lifecycle, self._make_provisional)
         self._lifespan = ServiceLifespan(name, self._lifecycle, self._access, self._serves_jobs)
         max_body_bytes = checked_limit(max_body_bytes)
+        self._reads = StateReads(name, self._keys, self._access, lambda: self._state.options)
         self._calls = Calls(name, self._keys, self._lifecycle, self._access, max_body_bytes)
         self._dispatcher = Dispatcher(
             self._app,
@@ -502,8 +509,8 @@ class Service:
     # -- state ----------------------------------------------------------------------------------------
 
     @cached_property
-    def _reads(self) -> KeyReads:
-        return load_keys().KeyReads(self.name, self._keys, self._access, lambda: self._state.options)
+    def _key_reads(self) -> KeyReads:
+        return load_keys().KeyReads(self._reads)
 
     @overload
     async def state_of(self, key: str, *, hold: bool = True) -> dict[str, Any]: ...
@@ -535,7 +542,7 @@ class Service:
                 does not fit the model.
             NotApplied: The store did not respond.
         """
-        return await self._reads.state_of(key, model, hold=hold)
+        return await self._key_reads.state_of(key, model, hold=hold)
 
     @overload
     def states(self, prefix: str = "") -> AsyncIterator[tuple[str, dict[str, Any]]]: ...
@@ -571,7 +578,7 @@ class Service:
                 does not fit the model.
             NotApplied: The store did not respond.
         """
-        async for item in self._reads.states(prefix, model):
+        async for item in self._key_reads.states(prefix, model):
             yield item
 
     @overload
@@ -688,7 +695,7 @@ class Service:
         if not isinstance(key, str) or not key.startswith("/"):
             raise UserError(f"a view needs a key template such as '/items/{{sku}}', got {key!r:.60}")
         self._state.specs.append(spec := ViewSpec(stored_shape(key), model, index, template=key))
-        return self._reads.view(spec, model)
+        return self._key_reads.view(spec, model)
 
     async def run_calls(self, within_s: float = 0) -> int:
         """In a test, run the stored calls of the next `within_s` seconds now, and wait until they have finished.

@@ -15,7 +15,7 @@ from framework.state.changes.changes_world import STORES, shop, step, store, tim
 from framework.state.state_databases import server, sql, url
 from synod.base import QuotaExceeded
 from synod.client import Unavailable
-from synod.framework.keys import _state_watch
+from synod.framework.service import _state_watch
 from synod.framework.state.cell import CellStore
 from synod.framework.state.changes import _change_signals, _postgres_signals, _watchers
 from synod.framework.state.postgres import Database

@@ -9,6 +9,7 @@ from contextvars import Context
 from typing import Any
 
 from synod.base import NotApplied
+from synod.framework._pickled_names import released_in
 from synod.framework.service.asgi import Message, Problem, Send, Upload
 from synod.framework.service.kinds import LEND_PATH, LOAN_HEADER, LoanRequest, Write
 from synod.framework.service.peers import Call
@@ -22,6 +23,7 @@ Serve = Callable[[Write, Hold, Send], Awaitable[None]]
 """Takes a loan to the owner of its key."""
 
 
+@released_in("synod.framework.service.owned_keys.transactions._borrowing")
 class LenderLost(NotApplied):
     """The owner of a key failed before it lent the key. Its successor can be asked."""
 

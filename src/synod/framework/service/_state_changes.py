@@ -8,9 +8,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Self
 
 from synod.base import UserError
-from synod.framework.service.hosting import on_loop, release_with_request
 from synod.framework.state import StateChange
 from synod.framework.state.changes import FeedSubscription
+
+from .hosting import on_loop, release_with_request
 
 
 class StateChanges:

@@ -9,10 +9,11 @@ from collections.abc import Awaitable, Callable
 from typing import Final, Generic, Self, TypeVar, cast
 
 from synod.base import SynodError
-from synod.framework.service.hosting import on_loop, release_with_request
 from synod.framework.shards import Run, run_if_any
 from synod.framework.state.changes import Subscription
 from synod.framework.state.models import as_model
+
+from .hosting import on_loop, release_with_request
 
 T = TypeVar("T")
 
