@@ -440,7 +440,7 @@ async def test_a_loan_follows_its_fence_through_a_handover(store):
 async def test_a_full_quota_is_no_conflict_and_saves_no_key(store):
     await put(store, a=ONE)
     await store.store.quotas.change(store.store.layout.keys, entries_max=1, size_max=1 << 20)
-    with pytest.raises(QuotaExceeded, match=r"bank is full.*Nothing was saved\. Delete keys"):
+    with pytest.raises(QuotaExceeded, match=r"bank is full.*Nothing was saved\. Delete records"):
         await (await begin(store, "a", "b"))(TWO, TWO)
     assert await read(store, "ab") == [ONE, EMPTY]
 
