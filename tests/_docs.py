@@ -73,6 +73,23 @@ def paste(code: str, hosts: str) -> None:
     asyncio.run(main())
 
 
+def without_variation(output: str) -> list[str]:
+    """The sorted lines that the README's first program prints, without its numbers and its leader, which vary between runs.
+
+    Its voters vary too: a slow node can learn of the commit before it has voted.
+    """
+    lines = re.sub(
+        r"(?<=slot )\d+|(?<=token )\d+|^node\d(?=  (proposes|votes|commits))", "N", output, flags=re.MULTILINE
+    )
+    turns = re.sub(
+        r"(?<=turns: )(node\d node\d node\d) \1$",
+        lambda found: str(sorted(found[1].split())),
+        lines,
+        flags=re.MULTILINE,
+    )
+    return sorted(set(turns.splitlines()))
+
+
 def printed(code: str) -> list[str]:
     """The output that the comments of an example promise."""
     return re.findall(r"^ *print\(.*\) +# (.*)$", code, flags=re.MULTILINE)

@@ -13,11 +13,15 @@ from ._results import Part
 
 CHART: Final = "docs/images/performance.svg"
 PARAGRAPH: Final = """\
-With everything on {cores} cores, three instances and three compiled replicas serve {transfers} transfers like the one above per second. The same
-route on one PostgreSQL server serves {sql}. With TLS, the replicas alone commit {writes} durable writes of single values per second from 64 clients, where
-ZooKeeper commits {zookeeper}. Writes resume {killed} s after the leader is killed, or {frozen} s after it freezes. With default
-timeouts, a dead holder's lock is free after {lock} s, and a dead machine's keys are served again after {keys} s.
-See [performance](docs/reference/performance.md).
+With everything on {cores} cores, three instances and three compiled replicas serve {transfers} transfers like the one above per second. On one
+PostgreSQL server, the same route serves {orm} with SQLAlchemy, and {sql} with plain SQL. synod stores three copies of the data, and that server stores one.
+
+synod is slower than plain SQL in every test of tables. It is also slower than SQLAlchemy for sign-ups with a unique address ({sign_ups} per second
+against {orm_sign_ups}), and for transactions that query a table which others keep changing.
+
+With TLS, the replicas alone commit {writes} durable writes per second from 64 clients, where ZooKeeper commits {zookeeper}. Writes resume {killed} s after the
+leader is killed, or {frozen} s after it freezes. With default timeouts, a dead holder's lock is free after {lock} s, and a dead machine's
+keys are served again after {keys} s. See [performance](docs/reference/performance.md).
 
 ![Throughput, failover time and memory of synod and its peers]({chart})"""
 
@@ -27,6 +31,9 @@ def headline(parts: Mapping[str, Part]) -> dict[str, str]:
     figures = {
         "transfers": parts["tables"].median("Transfer among 1,000 records: Tables in the cell"),
         "sql": parts["tables"].median("Transfer among 1,000 records: SQL"),
+        "orm": parts["tables"].median("Transfer among 1,000 records: SQLAlchemy"),
+        "sign_ups": parts["tables"].median("Sign-up with a unique address: Tables in the cell"),
+        "orm_sign_ups": parts["tables"].median("Sign-up with a unique address: SQLAlchemy"),
         "writes": parts["cell"].median("Writes, 64 clients: synod"),
         "zookeeper": parts["cell"].median("Writes, 64 clients: ZooKeeper"),
         "killed": parts["leader"].median("killed: synod", "seconds"),

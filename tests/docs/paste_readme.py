@@ -16,7 +16,7 @@ from pathlib import Path
 
 from bench._join_machines import LAPTOP, Machine, cluster_of, until
 
-from _docs import README, ROOT, blocks, example
+from _docs import README, ROOT, blocks, example, without_variation
 from synod.tools.torment import why_no_namespaces
 
 STEPS = ("install", "nodes", "serve", "call", "secret", "deploy", "call-remote")
@@ -72,8 +72,7 @@ async def main(home: Path) -> None:
     assert terminal.directory.is_relative_to(home), "the programs would be saved in the clone"
     for program in blocks("python"):
         (terminal.directory / program.splitlines()[0].removeprefix("# ")).write_text(program)
-    nodes = step("nodes")
-    assert terminal.paste(nodes).strip() == promised(nodes)
+    assert without_variation(terminal.paste(step("nodes"))) == without_variation(example(README, "nodes-output"))
     variables = {"PATH": terminal.variables["PATH"], "PYTHONPATH": "", "no_proxy": "*"}
 
     def start(machine: Machine, commands: str) -> None:

@@ -18,7 +18,7 @@ import yaml
 from fastapi.testclient import TestClient
 from paste_readme import STEPS
 
-from _docs import README, ROOT, blocks, example, page, paste, printed
+from _docs import README, ROOT, blocks, example, page, paste, printed, without_variation
 from _waiting import PATIENCE_S, wait_for
 from synod.testing import CellFixture
 
@@ -74,7 +74,7 @@ def test_ci_runs_every_command_of_the_readme() -> None:
     """`.ci/run` has the packages and the commands of make, and `make readme` pastes all other blocks."""
     ci = (ROOT / ".ci" / "run").read_text()
     fence = re.compile(r"```(\w*)\n(.*?)```", flags=re.DOTALL)
-    shown = [code for language, code in fence.findall(README) if language != "python"]
+    shown = [code for language, code in fence.findall(README) if language not in ("python", "text")]
     assert shown == [example(README, name) for name in ("make", *STEPS)]
     for line in (*shown[0].splitlines(), "make readme"):
         assert re.search(rf"^(beside \w+ )?{re.escape(line.split('#')[0].strip())}( 2>|$)", ci, re.MULTILINE), line
@@ -90,6 +90,7 @@ def test_ci_runs_every_command_of_the_readme() -> None:
 
 def test_the_home_page_has_the_programs_of_the_readme() -> None:
     assert blocks("python") == [example(HOME, "home-nodes"), example(HOME, "home-bank")]
+    assert blocks("text") == [example(HOME, "home-nodes-output")]
 
 
 @pytest.mark.usefixtures("synod_cell")
@@ -102,12 +103,16 @@ def test_the_bank_responds_as_the_quickstart_shows() -> None:
             assert client.post(command.partition(":8000")[2].rstrip("'")).text == response
 
 
-@pytest.mark.parametrize("code", [example(HOME, "home-nodes"), example(TOUR, "system-basic")], ids=["home", "tour"])
-def test_the_basic_program_prints_what_it_says_and_exits_quietly(code: str) -> None:
+@pytest.mark.parametrize(
+    ("code", "output"),
+    [(example(HOME, "home-nodes"), example(HOME, "home-nodes-output")), (example(TOUR, "system-basic"), "5")],
+    ids=["home", "tour"],
+)
+def test_the_basic_program_prints_what_it_says_and_exits_quietly(code: str, output: str) -> None:
     """The program needs no cell, and never closes its system."""
     command = [sys.executable, "-W", "error::ResourceWarning", "-c", code]
     done = subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE_S, check=False)
-    assert (done.returncode, done.stdout.splitlines(), done.stderr) == (0, printed(code), "")
+    assert (done.returncode, without_variation(done.stdout), done.stderr) == (0, without_variation(output), "")
 
 
 def test_a_node_of_the_tour_fails_and_recovers(capsys: pytest.CaptureFixture[str]) -> None:
