@@ -40,7 +40,8 @@ class FixtureLifetimes:
         for key, versioned in writes.items():
             if (schema := catalog.schema_of(key)) is not None and schema.ttl_s:
                 self.ended.pop((catalog.service, key), None)
-                self._living[catalog.service, key] = SystemClock().wall_ms() + schema.ttl_s * 1000, versioned.state
+                ttl_s = versioned.ttl_s or schema.ttl_s
+                self._living[catalog.service, key] = SystemClock().wall_ms() + ttl_s * 1000, versioned.state
 
     def note_moved(self) -> None:
         """End the lifetimes that the clock has passed. Any thread may do that."""
