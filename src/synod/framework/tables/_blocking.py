@@ -5,17 +5,18 @@ from __future__ import annotations
 import asyncio
 import inspect
 import sys
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Generic, TypeVar
 
 from synod.framework._loops import refuse_event_loop, wait_on
 
 from ._catalog import Catalog
 from ._read_session import ReadSession
-from ._table import OrderBy, RecordPage, Table
+from ._table import Omitted, OrderBy, RecordPage, Table, listed_ids
 
 T = TypeVar("T")
 R = TypeVar("R")
+K = TypeVar("K")
 
 
 def _unwrapped(value: Any) -> object:  # noqa: ANN401 -- an object of a framework
@@ -62,6 +63,11 @@ class BlockingTable(Generic[T]):
         """Load a record: see `Table.get`."""
         return self._wait(self._table.get, *id)
 
+    def get_many(self, ids: Iterable[K], /) -> dict[K, T]:
+        """Load several records: see `Table.get_many`."""
+        listed = listed_ids(ids)  # in this thread, because a generator or a queryset may block
+        return self._wait(self._table.get_many, [*map(_unwrapped, listed)])
+
     def add(self, record: T, /) -> T:
         """Create a record: see `Table.add`."""
         return self._wait(self._table.add, record)
@@ -74,9 +80,17 @@ class BlockingTable(Generic[T]):
         """Delete a record: see `Table.delete`."""
         return self._wait(self._table.delete, *record_or_id)
 
-    def find(self, /, *, order_by: OrderBy = "", limit: int | str | None = None, **filters: object) -> list[T]:
+    def find(
+        self,
+        /,
+        *,
+        order_by: OrderBy = "",
+        limit: int | str | None = None,
+        offset: int | str | Any = Omitted.OFFSET,  # noqa: ANN401 -- as a filter, it has the type of its field
+        **filters: object,
+    ) -> list[T]:
         """Load all records that pass the filters: see `Table.find`."""
-        return self._wait(self._table.find, order_by=order_by, limit=limit, **filters)
+        return self._wait(self._table.find, order_by=order_by, limit=limit, offset=offset, **filters)
 
     def page(
         self, /, *, order_by: OrderBy = "", limit: int | str = 50, after: str | None = None, **filters: object
@@ -91,6 +105,10 @@ class BlockingTable(Generic[T]):
     def count(self, /, **filters: object) -> int:
         """Count records: see `Table.count`."""
         return self._wait(self._table.count, **filters)
+
+    def sum(self, field: str, /, **filters: object) -> Any:  # noqa: ANN401 -- it has the type of the field
+        """Add up a field: see `Table.sum`."""
+        return self._wait(self._table.sum, field, **filters)
 
     def migrate(
         self,

@@ -9,7 +9,7 @@ from synod.base import UserError
 from synod.framework.state import unsaved
 from synod.framework.state.commit import is_same_state
 from synod.framework.state.models import EMPTY, decode
-from synod.framework.state.queries import Selection, count, select
+from synod.framework.state.queries import Selection, count, select, total
 
 from ._schema import Schema
 
@@ -35,16 +35,20 @@ class ReadSession:
 
     async def get(self, schema: Schema, key: str) -> Any:  # noqa: ANN401 -- an object of the model
         """Return a record, or None."""
-        state = await self.engine.read(key)
+        state = await self.engine.store.read(key)
         return None if state == EMPTY else self._value(schema, key, state)
 
-    async def select(self, schema: Schema, selection: Selection, limit: int, kept: int) -> tuple[list[Any], str | None]:
-        """Fetch up to `limit` records. Return the first `kept`, and the cursor behind them if there are more."""
-        rows, values = await select(self.engine.views(), selection, limit), []
-        for key, state in rows[:kept]:
-            values.append(self._value(schema, key, state))
-            if not len(values) % RECORDS_PER_TURN:
-                await asyncio.sleep(0)
+    async def get_many(self, schema: Schema, keys: list[str]) -> dict[str, Any]:
+        """Return the records that exist at one moment, by their keys."""
+        rows = await self.engine.store.read_many(keys) if keys else []
+        return dict(zip([key for key, _ in rows], await self._values(schema, rows), strict=True))
+
+    async def select(
+        self, schema: Schema, selection: Selection, limit: int, kept: int, offset: int = 0
+    ) -> tuple[list[Any], str | None]:
+        """Fetch up to `limit` records behind `offset`. Return the first `kept`, and the cursor behind them if there are more."""
+        rows = await select(self.engine.views(), selection, limit, offset=offset)
+        values = await self._values(schema, rows[:kept])
         if len(rows) <= kept:
             return values, None
         key, state = rows[kept - 1]
@@ -53,6 +57,18 @@ class ReadSession:
     async def count(self, _schema: Schema, selection: Selection) -> int:
         """Count records."""
         return await count(self.engine.views(), selection)
+
+    async def total(self, _schema: Schema, selection: Selection, name: str) -> str:
+        """Return the `exact_sum` of a field."""
+        return await total(self.engine.views(), selection, name)
+
+    async def _values(self, schema: Schema, rows: list[tuple[str, bytes]]) -> list[Any]:
+        values = []
+        for key, state in rows:
+            values.append(self._value(schema, key, state))
+            if not len(values) % RECORDS_PER_TURN:
+                await asyncio.sleep(0)
+        return values
 
     def _value(self, schema: Schema, key: str, state: bytes) -> object:
         if (latest := self._latest.get(key)) is not None and is_same_state(latest[0], state):

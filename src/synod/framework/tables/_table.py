@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import enum
 import re
 from asyncio import get_running_loop
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar, cast
 
 from synod.base import NotApplied, UserError
 from synod.framework._loops import on_loop
 from synod.framework._must_await import must_await
-from synod.framework.conversion import field_value
+from synod.framework.conversion import field_value, is_model
 from synod.framework.state import BadQuery, unsaved
 from synod.framework.state.queries import Selection
 
@@ -30,11 +32,25 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 T = TypeVar("T")
 R = TypeVar("R")
+K = TypeVar("K")
 
 FIND_MAX: Final = 10_000
 PAGE_MAX: Final = 1000
+IDS_MAX: Final = 100_000
+
+_OFFSET_END: Final = 2**62
+"""No table has so many records, and the databases can still add a limit to this number."""
 
 OrderBy = str | Sequence[str]
+
+
+class Omitted(enum.Enum):
+    """The default of `offset`. For a field of that name, 0 and None are filters."""
+
+    OFFSET = enum.auto()
+
+    def __repr__(self) -> str:
+        return "..."
 
 
 @dataclass
@@ -140,6 +156,35 @@ class Table(Generic[T]):
 
         return await self._run(get)
 
+    @must_await
+    async def get_many(self, ids: Iterable[K], /) -> dict[K, T]:
+        """Load several records in one round trip. The result has all changes of a commit, or none of them.
+
+        Example:
+            ```python
+            authors = await users.get_many(post.author for post in posts)
+            names = [authors[post.author].name for post in posts]
+            ```
+
+        Args:
+            ids: Up to 100,000 IDs, as for `Table.get`. An ID of several fields is a tuple.
+
+        Returns:
+            The records that exist, in the order of `ids`. Each key is an ID as you have passed it.
+
+        Raises:
+            BadQuery: There are too many IDs.
+            UserError: `ids` is a single ID, such as a string.
+        """
+        wanted = [(one, _keys_of(self._schema, (one,))) for one in listed_ids(ids)]
+        distinct = [*dict.fromkeys(key for _, keys in wanted for key in keys)]
+        records = await self._run(lambda session: session.get_many(self._schema, distinct))
+        found: dict[K, T] = {}
+        for one, keys in wanted:
+            if existing := [key for key in keys if key in records]:
+                found.setdefault(one, records[existing[0]])
+        return found
+
     @_change
     async def add(self, record: T, /) -> T:
         """Create a record. Later changes to the object in this transaction are saved too.
@@ -208,26 +253,42 @@ class Table(Generic[T]):
         return await self._run(delete)
 
     @must_await
-    async def find(self, /, *, order_by: OrderBy = "", limit: int | str | None = None, **filters: object) -> list[T]:
+    async def find(
+        self,
+        /,
+        *,
+        order_by: OrderBy = "",
+        limit: int | str | None = None,
+        offset: int | str | Any = Omitted.OFFSET,  # noqa: ANN401 -- as a filter, it has the type of its field
+        **filters: object,
+    ) -> list[T]:
         """Load all records that pass the filters.
 
         Args:
             order_by: A field or a list of fields, each with `-` in front for descending order. The ID breaks ties.
             limit: The maximum number of records. By default, the list is complete.
+            offset: The number of records to skip, without loading them. If the model has a field named `offset`, this is
+                a filter on that field instead.
             **filters: Conditions on any fields.
 
         Returns:
             The records.
 
         Raises:
-            BadQuery: A value, the order or the limit is invalid.
-            UserError: There are more than 10,000 such records. Use `Table.page`.
+            BadQuery: A value, the order, the limit or the offset is invalid.
+            UserError: The result has more than 10,000 records. Use `Table.page`.
         """
+        if "offset" in self._schema.spec.columns and offset is not Omitted.OFFSET:
+            return await self._find(filters | {"offset": offset}, order_by, limit)
+        return await self._find(filters, order_by, limit, _checked_offset(offset))
 
+    async def _find(
+        self, filters: dict[str, object], order_by: OrderBy, limit: int | str | None, offset: int = 0
+    ) -> list[T]:
         async def find(session: Transaction | ReadSession) -> list[T]:
             kept = FIND_MAX if limit is None else _checked(limit, FIND_MAX)
             selection = Selection(self._schema.spec, filters, order_by, from_caller=True)
-            records, rest = await session.select(self._schema, selection, kept + (limit is None), kept)
+            records, rest = await session.select(self._schema, selection, kept + (limit is None), kept, offset)
             if limit is None and rest is not None:
                 raise UserError(
                     f"find returns at most {FIND_MAX:,} records, and this query of {self._schema.template} has more. "
@@ -277,7 +338,7 @@ class Table(Generic[T]):
         Raises:
             BadQuery: A value or the order is invalid.
         """
-        return next(iter(await self.find(order_by=order_by, limit=1, **filters)), None)
+        return next(iter(await self._find(filters, order_by, limit=1)), None)
 
     @must_await
     async def count(self, /, **filters: object) -> int:
@@ -297,6 +358,27 @@ class Table(Generic[T]):
             return await session.count(self._schema, Selection(self._schema.spec, filters, from_caller=True))
 
         return await self._run(count)
+
+    @must_await
+    async def sum(self, field: str, /, **filters: object) -> Any:  # noqa: ANN401 -- it has the type of the field
+        """Add up a field of the records that pass the filters, without loading them. The cost grows with their number.
+
+        Args:
+            field: The name of a field whose type is `int`, `Decimal` or `float`. Values of None are ignored.
+            **filters: Conditions on any fields.
+
+        Returns:
+            The sum in the type of the field, or zero for no records. It is exact for `int` and `Decimal`. Floats are added
+            as they are printed, and only the result is rounded.
+
+        Raises:
+            BadQuery: A value is invalid.
+            UserError: The field has another type, or one of the records has a value that is not a finite number.
+        """
+        spec = self._schema.spec
+        spec.check_summable(field)
+        selection = Selection(spec, filters, from_caller=True)
+        return spec.sum_of(field, await self._run(lambda session: session.total(self._schema, selection, field)))
 
     @must_await
     async def migrate(
@@ -362,6 +444,25 @@ def _keys_of(schema: Schema, given: Sequence[object]) -> list[str]:
     if any(value is not part for value, part in zip(values, parts, strict=True)):
         keys.append(schema.key_of(values))
     return [key for key in dict.fromkeys(keys) if key is not None]
+
+
+def listed_ids(ids: Iterable[K]) -> list[K]:
+    """Return the argument of `get_many` as a list."""
+    if isinstance(ids, str | bytes | bytearray) or is_model(type(ids)) or not isinstance(ids, Iterable):
+        raise UserError(f"get_many takes a list of IDs, got {type(ids).__name__}. For one ID, use get().")
+    if len(listed := [*islice(ids, IDS_MAX + 1)]) > IDS_MAX:
+        raise BadQuery(f"get_many takes at most {IDS_MAX:,} IDs. Split them into several calls.")
+    return listed
+
+
+def _checked_offset(offset: object) -> int:
+    if offset is None or offset is Omitted.OFFSET:
+        return 0
+    if isinstance(offset, str) and re.fullmatch(r"[0-9]{1,100}", offset):
+        offset = int(offset)
+    if type(offset) is not int or offset < 0:
+        raise BadQuery("offset must be a non-negative integer")
+    return min(offset, _OFFSET_END)
 
 
 def _checked(limit: object, limit_max: int) -> int:

@@ -12,23 +12,22 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from synod.base import NotApplied, OutcomeUnknown, UserError
 from synod.client import Unavailable, rng_here
 from synod.formats.state import StoredCall
 from synod.framework.state import Conflict, unsaved
-from synod.framework.state.bulk import PAGE_ROWS
 from synod.framework.state.commit import CALL_BYTES_MAX, Collision, Commit, TableContended, Versioned, is_same_state
 from synod.framework.state.models import EMPTY, WorkingCopy, decode
-from synod.framework.state.queries import Selection
+from synod.framework.state.queries import Selection, addend_of, exact_sum
 
 from ._phase import Phase
 from ._read_session import RECORDS_PER_TURN, ReadSession
 from ._record import Record, RecordMark
 from ._schema import Schema
-from ._search import TableSearch
+from ._search import TableSearch, Wanted
 from ._snapshot import Snapshot
 from ._test_clock import fixture_lifetimes
 from ._unique import Claim, claims_of, stored_claims, taken, warn_of_duplicate
@@ -41,6 +40,9 @@ if TYPE_CHECKING:
 
 _HOLDERS_MAX: Final = 1000
 """How many records that already share a unique value are considered."""
+
+_KEYS_PER_READ: Final = 1000
+"""So many keys are read in one round trip. Many more could exceed the time limit of a read."""
 
 _START_TURNS: Final = 5
 """A call that was passed to a new task starts within so many turns of the event loop, even inside `wait_for` or `shield`."""
@@ -106,6 +108,7 @@ class Transaction:
         refusal: the latest error of a table. Frameworks respond to it with a bare 500.
         failure: why the attempt must not commit, although its code may have caught an error.
         expected: the calls of `add`, `put`, `delete` and declared functions. Without one of them, a commit would save a half.
+        after_error_response: what a request runs before it sends an error response of the application, after the rollback.
         own: the key that the request holds, with its state. A record of that key is that state.
         other_changes: returns something that differs after a change through `synod.state()` or a keyed function.
     """
@@ -133,6 +136,7 @@ class Transaction:
         context.attempts += 1
         self.calls: list[StoredCall] = []
         self.expected: list[UnawaitedCall] = []
+        self.after_error_response: list[Callable[[], Awaitable[None]]] = []
         self._records: dict[str, Record] = {}
         self._searches: list[TableSearch] = []
         self._claimed: set[tuple[Schema, Claim]] = set()
@@ -179,15 +183,34 @@ class Transaction:
         return {key: record.versioned for key, record in self._records.items() if record.is_checked}
 
     async def records(self, schema: Schema, keys: Sequence[str]) -> list[Record]:
-        """Begin the attempt by reading keys together, without loading their objects."""
+        """Return the records of some keys as `_record` does, but read them together. Their objects are not loaded."""
+        records, unread = {}, []
         for key in keys:
-            await self.contention.before_read(key)
-        for start in range(0, len(keys), PAGE_ROWS):
-            page = keys[start : start + PAGE_ROWS]
+            if key in self._records or (self.own is not None and key == self.own[1].key):
+                records[key] = await self._record(schema, key)
+            else:
+                await self.contention.before_read(key)
+                unread.append(key)
+        for start in range(0, len(unread), _KEYS_PER_READ):
+            page = unread[start : start + _KEYS_PER_READ]
             for key, versioned in zip(page, await self._committer.backend.read(page), strict=True):
-                record = self._records[key] = Record(schema, key, self._committer.pending.get(key, versioned))
-                record.is_checked = True
-        return [self._records[key] for key in keys]
+                fetched = Record(schema, key, self._committer.pending.get(key, versioned))
+                fetched.is_checked = True
+                records[key] = self._records.setdefault(key, fetched)
+        return [records[key] for key in keys]
+
+    async def _values(self, records: Sequence[Record]) -> list[Any]:
+        values = []
+        for record in records:
+            values.append(record.get(is_marked=self._is_marked))
+            if not len(values) % RECORDS_PER_TURN:
+                await asyncio.sleep(0)
+        return values
+
+    async def get_many(self, schema: Schema, keys: list[str]) -> dict[str, Any]:
+        """Return the records that exist, by their keys."""
+        values = await self._values(await self.records(schema, keys))
+        return {key: value for key, value in zip(keys, values, strict=True) if value is not None}
 
     async def get(self, schema: Schema, key: str) -> Any:  # noqa: ANN401 -- an object of the model
         """Return a record, or None."""
@@ -270,7 +293,7 @@ class Transaction:
                 record.is_checked = True
         return known
 
-    async def _search(self, schema: Schema, selection: Selection, limit: int | None) -> TableSearch:
+    async def _search(self, schema: Schema, selection: Selection, wanted: Wanted) -> TableSearch:
         """Ask the view about the keys that this attempt does not have."""
         if self.own is not None and schema.spec.pattern.fullmatch(self.own[1].key):
             await self._record(schema, self.own[1].key)
@@ -279,7 +302,7 @@ class Transaction:
         # A key with a lifetime can come and go again before the commit, which then finds it absent as expected.
         without = {record.key for record in self._known(schema) if schema.ttl_s or record.may_be_listed}
         while True:
-            search = TableSearch(self.context.views, schema, selection, limit=limit, without=without)
+            search = TableSearch(self.context.views, schema, selection, wanted=wanted, without=without)
             await self._committer.backend.queries.run(search)
             if search.proof.value_guards and self.contention.is_in_turn:  # their latest change was probably this turn's
                 search.proof.is_recent = True
@@ -288,28 +311,50 @@ class Transaction:
                 return search
             without = without | clashes  # another task of this transaction has read them meanwhile
 
-    async def select(self, schema: Schema, selection: Selection, limit: int, kept: int) -> tuple[list[Any], str | None]:
-        """Fetch up to `limit` records. Return the first `kept`, and the cursor behind them if there are more."""
+    async def select(
+        self, schema: Schema, selection: Selection, limit: int, kept: int, offset: int = 0
+    ) -> tuple[list[Any], str | None]:
+        """Fetch up to `limit` records behind `offset`. Return the first `kept`, and the cursor behind them if there are more."""
         await self._note_repeat(_REPEATS_PER_QUERY)
-        search = await self._search(schema, selection, limit)
-        own = self._matching(schema, selection)
+        found = await self._merged(schema, selection, limit, offset)
+        records = [self._records.setdefault(record.key, record) for record in found[:kept]]
+        values = await self._values(records)
+        return values, selection.cursor(records[-1].key, found[kept - 1].forms()) if len(found) > kept else None
+
+    async def _merged(self, schema: Schema, selection: Selection, limit: int, offset: int) -> list[Record]:
+        """Return the view's records and those of the attempt in order, from `offset` on. The first `limit` have no gaps.
+
+        Each record of the attempt may be among the skipped ones. So the view skips that many fewer, and the rest is skipped here.
+        """
+        margin = min(offset, len(self._matching(schema, selection))) if offset else 0
+        while True:
+            search = await self._search(schema, selection, Wanted(limit + margin, offset - margin))
+            own = self._beside(schema, search) if offset else self._matching(schema, selection)
+            if min(offset, len(own)) <= margin:
+                break
+            margin = min(offset, len(own))  # another task of this transaction has added records meanwhile
         found = [Record(schema, key, Versioned(state)) for key, state in search.rows]
         if own:
             found = sorted([*own, *found], key=lambda record: selection.position(record.key, record.forms()))
-        records, values = [self._records.setdefault(record.key, record) for record in found[:kept]], []
-        for record in records:
-            values.append(record.get(is_marked=self._is_marked))
-            if not len(values) % RECORDS_PER_TURN:
-                await asyncio.sleep(0)
-        return values, selection.cursor(records[-1].key, found[kept - 1].forms()) if len(found) > kept else None
+        return found[margin:]
 
     async def count(self, schema: Schema, selection: Selection) -> int:
         """Count records."""
         await self._note_repeat(_REPEATS_PER_QUERY)
-        search = await self._search(schema, selection, None)
-        own = self._matching(schema, selection)
-        # The view has counted the stored records that another task of this transaction has read meanwhile.
-        return search.count + sum(record.key in search.without or not record.may_be_listed for record in own)
+        search = await self._search(schema, selection, Wanted())
+        return int(search.total) + len(self._beside(schema, search))
+
+    async def total(self, schema: Schema, selection: Selection, name: str) -> str:
+        """Return the `exact_sum` of a field."""
+        await self._note_repeat(_REPEATS_PER_QUERY)
+        search = await self._search(schema, selection, Wanted(summed=name))
+        own = [addend_of(record.forms()(name)) for record in self._beside(schema, search)]
+        return exact_sum([search.total, *own])
+
+    def _beside(self, schema: Schema, search: TableSearch) -> list[Record]:
+        """Return the matches that a search has left out. It includes the stored records that another task has read meanwhile."""
+        own = self._matching(schema, search.selection)
+        return [record for record in own if record.key in search.without or not record.may_be_listed]
 
     def _matching(self, schema: Schema, selection: Selection) -> list[Record]:
         return [one for one in self._known(schema) if one.exists and selection.matches(one.key, one.forms())]
@@ -327,7 +372,7 @@ class Transaction:
     async def _search_holders(self, schema: Schema, claim: Claim, filters: dict[str, object]) -> None:
         """Make every record that has a unique value a record of this attempt."""
         if (schema, claim) not in self._claimed:
-            for key, state in (await self._search(schema, Selection(schema.spec, filters), _HOLDERS_MAX)).rows:
+            for key, state in (await self._search(schema, Selection(schema.spec, filters), Wanted(_HOLDERS_MAX))).rows:
                 self._records.setdefault(key, Record(schema, key, Versioned(state)))
             self._claimed.add((schema, claim))
 
@@ -480,6 +525,8 @@ class Transaction:
                 key not in writes or writes[key].state != state
             ):  # the request's own state lacks what validators make of it
                 writes[key] = Versioned(state)
+            if (record := self._records[key]).schema.lifetime_of is not None and record.value is not None:
+                writes[key].ttl_s = record.schema.lifetime_of(record.value)
         await self._check_awaited()
         await self.check_unique(reads, writes)
         for key, versioned in self._checked_reads().items():
@@ -561,6 +608,7 @@ class Transaction:
                     (self.engine.unsaved.add if outer is None else outer.keep)(record.schema, record.value)
         self._records, self._searches, self.calls, self.expected, self.failure = {}, [], [], [], None
         self.own = self.other_changes = self._collision = None
+        self.after_error_response = []
         if self._ended is not None:
             self._ended.set()
 

@@ -449,9 +449,7 @@ class LocalInstance:
         return located, self._outbox(located)
 
     def _open_tables(self, catalog: Catalog, located: LocatedStore, outbox: Outbox) -> InstanceTables:
-        self.tables = InstanceTables(
-            catalog, self.store.read, lambda: self.views().engine, located, outbox, self.contended
-        )
+        self.tables = InstanceTables(catalog, self.store, lambda: self.views().engine, located, outbox, self.contended)
         return self.tables
 
     async def _open_state(self, cell: Cell) -> LocatedStore | None:

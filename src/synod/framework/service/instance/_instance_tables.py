@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextvars import Context
 
 from synod.base import SynodError, UserError
@@ -12,7 +12,8 @@ from synod.client import Cell
 from synod.framework.service.tasks import Outbox
 from synod.framework.shards import ContendedKeys
 from synod.framework.state.cell import CellStore
-from synod.framework.state.location import LocatedStore, recorded_shapes
+from synod.framework.state.commit import Store
+from synod.framework.state.location import LocatedStore, StateReader, recorded_shapes
 from synod.framework.state.queries import SqliteViews, Views
 from synod.framework.tables import (
     Catalog,
@@ -30,7 +31,7 @@ class InstanceTables:
     """Call `close` at the end.
 
     Args:
-        read: returns the current state of a key.
+        store: has the current states of keys.
         located: the store through which transactions commit.
         outbox: takes the calls that transactions send.
         contended: counts the collisions of transactions.
@@ -39,13 +40,13 @@ class InstanceTables:
     def __init__(
         self,
         catalog: Catalog,
-        read: Callable[[str], Awaitable[bytes]],
+        store: Store | StateReader,
         views: Callable[[], Views],
         located: LocatedStore,
         outbox: Outbox,
         contended: ContendedKeys,
     ) -> None:
-        self.engine = Engine(catalog, read, views, self._joined_context)
+        self.engine = Engine(catalog, store, views, self._joined_context)
         self._located, self._outbox, self._contended = located, outbox, contended
         self._context: CommitContext | None = None
         self._is_prepared, self._joining = False, 0

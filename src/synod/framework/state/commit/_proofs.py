@@ -33,14 +33,14 @@ class Statement:
     Attributes:
         sql: selects from `synod_state WHERE`, and may use the row `here`.
         values: its parameters.
-        result: a count, or the columns `key` and `value` of some rows, as text.
+        result: a count, the text of a sum, or the columns `key` and `value` of some rows, as text.
         took_s: how long this process has waited for it.
         is_slow: whether it takes too long to be repeated by a commit.
     """
 
     sql: str
     values: Sequence[object]
-    result: int | Sequence[tuple[str, str]]
+    result: int | str | list[tuple[str, str]]
     took_s: float = 0.0
     is_slow: bool = False
 

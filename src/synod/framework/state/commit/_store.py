@@ -108,6 +108,10 @@ class Store(Protocol):
         """Do what must precede a save with calls, or raise `NotApplied`."""
         ...
 
+    async def read_many(self, keys: list[str]) -> list[tuple[str, bytes]]:
+        """Like `read`, return those of some distinct keys that have a state at one moment, each with that state."""
+        ...
+
     async def read(self, key: str) -> bytes:
         """Return the state of a key. The result includes every write that was acknowledged before this call.
 

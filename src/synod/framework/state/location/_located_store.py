@@ -191,6 +191,14 @@ class LocatedStore:
             return await self.store.read(key)
         return state
 
+    async def read_many(self, keys: list[str]) -> list[tuple[str, bytes]]:
+        """Return those of some distinct keys that have a state at one moment, each with that state."""
+        states = await self.store.read_many(keys)
+        if self._cell.session_id != self._session_id:  # as in `read`
+            await self._rejoin()
+            return await self.store.read_many(keys)
+        return states
+
     async def load(self, key: str, holder: Holder, request: RequestId | None) -> StoredEntry:
         """Load a key for a write. The read is current, because the owner may have lost the key without knowing."""
         if self._cell.session_id != self._session_id or key in self.committer.pending:

@@ -8,7 +8,8 @@ happen before the response to any read that the command has affected, so such a 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import TypeVar
 
 from synod.base import SessionExpired
 from synod.client import Unavailable
@@ -18,6 +19,8 @@ from synod.framework.state.cell import REQUEST_S, CellStore
 from synod.framework.state.models import EMPTY
 
 from ._located_store import LocatedStore
+
+T = TypeVar("T")
 
 
 class StateReader:
@@ -36,18 +39,25 @@ class StateReader:
 
     async def read(self, key: str) -> bytes:
         """Return the current state of a key."""
-        store = self.located.store
-        if isinstance(store, CellStore):
+        return await self._checked_read(key, lambda: self.located.store.read(key)) or EMPTY
+
+    async def read_many(self, keys: list[str]) -> list[tuple[str, bytes]]:
+        """Return those of some distinct keys that have a state at one moment, each with that state."""
+        return await self._checked_read(keys[0], lambda: self.located.store.read_many(keys)) or []
+
+    async def _checked_read(self, key: str, read: Callable[[], Awaitable[T]]) -> T | None:
+        """Return the result of a read, or None if the service has never started. `key` is for errors."""
+        if isinstance(self.located.store, CellStore):
             while (events := self._events) == self._checked or await self._check_and_watch(key):
-                state = await store.read(key)
+                result = await read()
                 if events == self._events:
-                    return state
-            return EMPTY
+                    return result
+            return None
         if not await self.located.check():
-            return EMPTY
-        state = await self.located.store.read(key)
+            return None
+        result = await read()
         await self.located.check()
-        return state
+        return result
 
     async def keys(self, prefix: str = "") -> AsyncIterator[list[str]]:
         """Yield the keys without their states."""

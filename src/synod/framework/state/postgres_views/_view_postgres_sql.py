@@ -24,6 +24,7 @@ from synod.framework.state.queries import (
     ITEM,
     NESTED,
     NONE,
+    NOT_A_NUMBER,
     NUMBER,
     NUMBER_CHARS_MAX,
     SPELLING_FUNCTIONS,
@@ -153,6 +154,9 @@ def expression_of(column: Column, items_max: int | None = None) -> str:
     if column.kind == "whole":
         return f'{text} COLLATE "C"'
     text = f"synod_v2_{column.spelling}({text})" if column.spelling else text
+    if column.kind == "addend":  # the offset keeps the planner from computing the text for each of its uses
+        return f"""(SELECT CASE WHEN length(t) > {NUMBER_CHARS_MAX} OR t !~ '^{NUMBER}$' THEN '{NOT_A_NUMBER}'
+            ELSE t::numeric END FROM (SELECT ({text}) OFFSET 0) AS addend (t))"""  # noqa: S608 -- from the declaration
     if column.kind == "number":
         return f"""(CASE WHEN length({text}) <= {NUMBER_CHARS_MAX} AND ({text}) ~ '^{NUMBER}$'
             THEN trim_scale(({text})::numeric)::text ELSE '' END) COLLATE "C\""""

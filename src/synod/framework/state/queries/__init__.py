@@ -11,6 +11,7 @@ its SQLite copy of a state in the cell  `_view_sqlite`, `_view_tables`, `_locked
 the spellings that a model loads        `_spellings`
 a table's columns and IDs               `_table_spec`
 a table's query, in Python and in SQL   `_selection`, `_selection_sql`
+the exact sum of a field                `_sums`
 the guards of its indexed values        `_value_guards`
 
 The package `postgres_views` runs the queries on a state in PostgreSQL.
@@ -18,12 +19,13 @@ The package `postgres_views` runs the queries on a state in PostgreSQL.
 
 from __future__ import annotations
 
-from ._columns import NESTED, NONE, NUMBER, NUMBER_CHARS_MAX, TEXT_MAX, Column, plain_column
+from ._columns import NESTED, NONE, NOT_A_NUMBER, NUMBER, NUMBER_CHARS_MAX, TEXT_MAX, Column, plain_column
 from ._limits import DIGITS_MAX
 from ._published_columns import published_columns
 from ._selection import Selection
-from ._selection_sql import count, duplicates, select
+from ._selection_sql import count, duplicates, select, total
 from ._spellings import SPELLING_FUNCTIONS, respell
+from ._sums import addend_of, exact_sum
 from ._table_spec import TableSpec, escape_id
 from ._unique_values import Claim, unique_claims
 from ._value_guards import IndexedTable, ValueGuards
@@ -36,6 +38,7 @@ __all__ = [
     "LIMIT_MAX",
     "NESTED",
     "NONE",
+    "NOT_A_NUMBER",
     "NUMBER",
     "NUMBER_CHARS_MAX",
     "SPELLING_FUNCTIONS",
@@ -52,13 +55,16 @@ __all__ = [
     "ValueGuards",
     "ViewSpec",
     "Views",
+    "addend_of",
     "count",
     "cursor_of",
     "duplicates",
     "escape_id",
+    "exact_sum",
     "plain_column",
     "published_columns",
     "respell",
     "select",
+    "total",
     "unique_claims",
 ]

@@ -57,6 +57,16 @@ def _number(stored: object) -> str | None:
     return "0" if digits == "-0" else digits
 
 
+def _int_addend(stored: object) -> str | None:
+    return str(stored) if type(stored) is int and abs(stored) < 2**63 else None
+
+
+def _real_addend(stored: object) -> str | None:
+    if type(stored) is float:
+        return repr(stored) if math.isfinite(stored) else None
+    return stored if type(stored) is str and _DECIMAL.fullmatch(stored) else None
+
+
 def _microseconds(text: str) -> int | None:
     try:
         time = dt.datetime.fromisoformat(text)
@@ -82,6 +92,9 @@ SHORTCUTS: Final[dict[tuple[str, str], Callable[[object], object]]] = {
     ("text", "uuid"): _uuid,
     ("float", "float"): _float,
     ("number", "float"): _number,
+    ("addend", "int"): _int_addend,
+    ("addend", ""): _int_addend,
+    ("addend", "float"): _real_addend,
     ("time", "datetime"): _datetime,
     ("time", "date"): _date,
 }

@@ -29,6 +29,9 @@ NUMBER: Final = "-?[0-9]+(?:[.][0-9]+)?(?:[eE][+-]?[0-9]{1,3})?"
 NUMBER_CHARS_MAX: Final = 10_000
 """What a column of the kind "number" reads, within the limits of PostgreSQL's `numeric`."""
 
+NOT_A_NUMBER: Final = "NaN"
+"""What a column of the kind "addend" has in place of any other value. See `_sums`."""
+
 NONE: Final[dict[str, Any]] = {
     "text": "",
     "int": -(2**63),
@@ -80,6 +83,8 @@ def column_value(kind: str, stored: object) -> Any:  # noqa: ANN401 -- its type 
         return column_value("text", f"b{stored}")
     if kind == "number":
         return _all_digits(text)
+    if kind == "addend":
+        return text if len(text) <= NUMBER_CHARS_MAX and re.fullmatch(NUMBER, text) else NOT_A_NUMBER
     if kind == "any":
         return column_value("text", f"'{text}" if isinstance(stored, str) else _canonical(text))
     if parts := SYNTAX[kind].fullmatch(text):
@@ -117,7 +122,7 @@ class Column(NamedTuple):
     """A field that queries may use.
 
     Attributes:
-        kind: "list", a key of `NONE`, or "whole" for a text of any length, which is NULL in place of None.
+        kind: "list", a key of `NONE`, "whole" for a text of any length, or "addend". The last two are NULL in place of None.
         names: the names under which the field may be stored, the preferred name first.
         default: the JSON that stands for a missing field.
         parse: brings a query's value, which may be text from a URL, into the spelling that is stored.

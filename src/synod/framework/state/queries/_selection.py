@@ -145,7 +145,8 @@ def _conditions(spec: TableSpec, argument: str, given: object, *, from_caller: b
     name, suffix = (argument, "eq") if argument in spec.columns or "__" not in argument else argument.rsplit("__", 1)
     model = spec.model.__name__
     if name not in spec.columns:
-        raise UserError(f"unknown filter {argument!r:.60}: the fields of {model} are {', '.join(spec.columns)}")
+        advice = ". Only find() has offset=, and only page() has after=." if argument in ("offset", "after") else ""
+        raise UserError(f"unknown filter {argument!r:.60}: the fields of {model} are {', '.join(spec.columns)}{advice}")
     column, operators = spec.columns[name], spec.operators[name]
     if given is None and (suffix == "ne" or (suffix == "eq" and column.allows_none)):
         suffix, given = "isnull", suffix == "eq"

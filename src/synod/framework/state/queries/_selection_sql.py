@@ -18,6 +18,7 @@ from synod.framework.state.commit import Proof
 
 from ._columns import NONE
 from ._selection import Condition, Selection, glob_of, regex_of
+from ._sums import exact_sum
 from ._table_spec import TableSpec
 from ._view_query import FIELDS_MAX, Query, Views
 
@@ -36,9 +37,15 @@ _COMPARISONS: Final = {"eq": "=", "ne": "<>", "lt": "<", "lte": "<=", "gt": ">",
 
 
 async def select(
-    engine: Views, selection: Selection, limit: int, without: Collection[str] = (), *, proof: Proof | None = None
+    engine: Views,
+    selection: Selection,
+    limit: int,
+    without: Collection[str] = (),
+    *,
+    offset: int = 0,
+    proof: Proof | None = None,
 ) -> list[tuple[str, bytes]]:
-    """Return the first keys of a selection with their states, apart from the keys `without`. A transaction passes its `proof`."""
+    """Return some keys of a selection with their states, apart from the keys `without`. A transaction passes its `proof`."""
     query = _query(engine, selection.spec, proof)
     query.limit = limit
     for name in selection.deciding_order():
@@ -50,6 +57,8 @@ async def select(
         f"SELECT {query.dialect.row} FROM {_source(query, selection, without)} "
         f"ORDER BY {order} LIMIT (SELECT CAST({query.bind(limit)} AS integer))"
     )
+    if offset:
+        sql += f" OFFSET (SELECT CAST({query.bind(offset)} AS bigint))"
     return [(_key(key), state.encode()) for key, state in await _fetch(engine, sql, query, selection)]
 
 
@@ -60,6 +69,19 @@ async def count(
     query = _query(engine, selection.spec, proof)
     [[number]] = await _fetch(engine, f"SELECT count(*) FROM {_source(query, selection, without)}", query, selection)
     return int(number)
+
+
+async def total(
+    engine: Views, selection: Selection, name: str, without: Collection[str] = (), *, proof: Proof | None = None
+) -> str:
+    """Return the `exact_sum` of a field in a selection, apart from the keys `without`. A transaction passes its `proof`."""
+    query = _query(engine, selection.spec, proof)
+    column = query.dialect.columns[f"{name}+"]
+    # SQLite has no exact arithmetic. It returns one row, because its thread would wait for the GIL at each row.
+    addends = f"group_concat({column})" if query.dialect.mark == "?" else f"sum({column})::text"
+    sql = f"SELECT coalesce({addends}, '0') FROM {_source(query, selection, without)}"
+    [[text]] = await _fetch(engine, sql, query, selection)
+    return exact_sum(str(text).split(","))
 
 
 async def duplicates(engine: Views, spec: TableSpec, fields: tuple[str, ...], limit: int) -> list[list[str]]:

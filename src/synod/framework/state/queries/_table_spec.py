@@ -24,6 +24,7 @@ from synod.framework.state.models import decode
 
 from ._columns import NONE, Column, bases_of, column_of, column_value, plain_column
 from ._spellings import respell, respell_text
+from ._sums import Number, as_number, number_type
 from ._unique_values import unique_value
 from ._view_query import ViewSpec, stored_columns
 
@@ -94,6 +95,7 @@ class TableSpec(ViewSpec):
 
     Attributes:
         operators: the suffixes that the filters of each field may have.
+        numbers: the fields that have a sum, each with the type of that sum.
         warned: the indexes that a warning has named.
         quiet_until: the loop's time before which slow queries are ignored, because the table was small.
 
@@ -122,6 +124,11 @@ class TableSpec(ViewSpec):
         for name, column in self.columns.items():
             if "contains" in self.operators[name]:
                 self.stored[f"{name}."] = column._replace(kind="any" if column.kind == "list" else "whole")
+        self.numbers: dict[str, type[Number]] = {}
+        for field in stored_fields(model):
+            if (number := number_type(field, self.columns[field.name])) is not None:
+                self.numbers[field.name] = number
+                self.stored[f"{field.name}+"] = self.columns[field.name]._replace(kind="addend")
 
     def indexable(self, field: ClassField) -> Column | None:
         """Return the column of a field, unless it is a dict or a model."""
@@ -151,6 +158,23 @@ class TableSpec(ViewSpec):
     def value(self, name: str, form: object) -> Hashable | None:
         """Return `unique_value` for a field of a record that is to be saved."""
         return unique_value(self.model.__name__, name, self.columns[name], form, is_new=True)
+
+    def check_summable(self, name: object) -> None:
+        """Raise `UserError` unless this is the name of a field that has a sum."""
+        if not isinstance(name, str) or name not in self.numbers:
+            raise UserError(
+                f"cannot sum {name!r:.60}: it must be the name of a field whose type is int, float or Decimal. "
+                f"{self.model.__name__} has {', '.join(self.numbers) or 'no such field'}."
+            )
+
+    def sum_of(self, name: str, total: str) -> Number:
+        """Return the total of a field's addends in the type of that field, or raise `UserError`."""
+        if (number := as_number(total, self.numbers[name])) is None:
+            raise UserError(
+                f"cannot sum {self.model.__name__}.{name}, because a matching record has a value that is not a finite "
+                f"{self.numbers[name].__name__}. Repair the records with Table.migrate."
+            )
+        return number
 
     def note_saved(self, key: str, state: bytes) -> None:
         """Warn if a record that is being saved has a value that queries misjudge. Most records need not be decoded."""

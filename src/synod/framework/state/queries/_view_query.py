@@ -37,6 +37,7 @@ class ViewSpec:
     Attributes:
         columns: the fields that queries may use.
         stored: all columns of an engine. Some fields have a second one, under the name plus ".".
+            The numbers of a table also have their addend, under the name plus "+".
         ids: the fields that break ties before the key does. Only a table has some.
         varying: the value in use for each default that differs between starts, by the stored name of its field.
         is_lazy: whether a copy is made only for the first query.
@@ -104,7 +105,7 @@ class ViewSpec:
         if varies:
             self.varying[field.keys[0]] = default
         for columns in (self.columns, self.stored):
-            for one in {field.name, f"{field.name}."} & columns.keys():
+            for one in {field.name, f"{field.name}.", f"{field.name}+"} & columns.keys():
                 columns[one] = columns[one]._replace(default=default)
 
     def add_ids(self, keys: Sequence[str], states: list[dict[str, Any]]) -> None:

@@ -1,0 +1,55 @@
+"""The guide's recipes for lists, imports and deletions work as they are printed."""
+
+import subprocess
+import sys
+
+from _cells import clean_environment
+from _docs import example, page
+
+TABLES = page("guide/tables")
+CHECK = """
+import asyncio
+import httpx
+from library import *
+
+@app.transaction
+async def lend(numbers: range) -> None:
+    for number in numbers:
+        await loans.add(Loan(book="emma" if number else "other", member=f"m{number}", due=date.min + timedelta(number)))
+        (await members.get(f"m{number}")).borrowed += 1
+
+async def main():
+    async with app, httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://library") as client:
+        assert await members.count() == 450
+        await lend(range(450))
+        listed = (await client.get("/loans?offset=449")).json()
+        assert listed == {"loans": [{"book": "emma", "email": "449@example.com"}], "borrowed": 450}, listed
+        await app.transaction(send)()
+        await app.run_calls()
+        while await loans.count(book="emma"):
+            await asyncio.sleep(0.01)
+        assert await loans.count() == 1
+
+async def send():
+    delete_loans.send("emma")
+
+asyncio.run(main())
+"""
+
+
+def test_members_are_imported_and_listed_and_their_loans_deleted(synod_cell, tmp_path):
+    def run(code):
+        environment = clean_environment() | {"SYNOD_CELL": synod_cell.hosts}
+        command = [sys.executable, "-c", code]
+        return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+
+    def import_members(rows):
+        (tmp_path / "members.csv").write_text("\n".join(["name,email", *rows]), encoding="utf-8-sig")
+        return run(example(TABLES, "library-import"))
+
+    parts = [example(TABLES, name) for name in ("library", "library-list", "library-delete")]
+    (tmp_path / "library.py").write_text("\n".join(parts))
+    rows = [f"m{number},{number}@example.com" for number in range(450)]
+    assert "Taken" in import_members([*rows[:210], "copy,1@example.com"]).stderr
+    for result in import_members([*rows, rows[-1]]), run(CHECK):
+        assert result.returncode == 0, result.stderr
