@@ -169,6 +169,13 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
         "service-stuttering": Kind(
             ("warning",), "An instance has paused at least five times in 30 s, for 4 s in total. It keeps its keys."
         ),
+        "service-requests-failing": Kind(
+            ("warning",),
+            "In the last 20 to 30 s, at least 10% of a route's requests got a 5xx, and at least about five. The finding "
+            "names up to five routes, with the types of their exceptions, and never a message. `synod (503)` stands for "
+            "a response of synod itself, whose body gives the reason. Instances of 0.6.0 report no types. A type can "
+            "also be missing if your own code has turned the exception into a response.",
+        ),
         "service-key-overloaded": Kind(
             ("warning",),
             "Within a minute, five writes in one instance were refused because of one record or key, or kept losing seconds to restarts. "

@@ -82,6 +82,7 @@ class Observations:
         has_all_chroots: False if the search for them was incomplete.
         denied: the checks of the tree that need znodes which the observer may not read.
         uses_secret: whether the observer's credentials come from the cell's secret.
+        unreported: the services with an instance whose report about its requests the command has not seen.
     """
 
     now_ms: int
@@ -107,3 +108,4 @@ class Observations:
     uses_secret: bool = False
     refusals: Sequence[Document] = ()
     models: Sequence[Document] = ()
+    unreported: Sequence[str] = ()

@@ -9,7 +9,7 @@ from typing import Final
 from synod.base import printable
 
 from ._coverage import located
-from ._finding import Document, Finding, quoted
+from ._finding import Document, Finding, Sentence, quoted
 
 NAMES_MAX: Final = 5
 """Number of instances or versions that a finding names."""
@@ -17,11 +17,16 @@ NAMES_MAX: Final = 5
 ROLLOUT_MS: Final = 3_600_000
 """Versions that stay mixed for this long after the last start of an instance are no rollout in progress."""
 
+FAILING_SHARE: Final = 0.1
+FAILING_REQUESTS: Final = 5
+FAILING_WINDOW_S: Final = 30
+"""A route is failing if this share of its recent requests, and about so many in the window of its rates, got a 5xx."""
+
 _TAB: Final = {"tab": "services"}
 
 
 def service_findings(services: Sequence[Document], now_ms: int) -> list[Finding]:
-    """Return the services that are down, that have unhealthy instances, or that run several versions."""
+    """Return the services that are down, that have unhealthy instances or failing routes, or that run several versions."""
     return [located(finding, service) for service in services for finding in _of_service(service, now_ms)]
 
 
@@ -104,6 +109,39 @@ def _overloaded(name: str, overloads: Sequence[Document]) -> Finding:
     )
 
 
+def _is_failing(route: Document) -> bool:
+    """The window of an instance that has just started is shorter, so the total bounds the estimate."""
+    rate = route.get("server_error_rate", 0)
+    failed = min(rate * FAILING_WINDOW_S, route["errors"] - route["busy"])
+    return bool(failed >= FAILING_REQUESTS and rate >= FAILING_SHARE * route["rate"])
+
+
+def _failing(name: str, routes: Sequence[Document]) -> Finding:
+    routes = sorted(routes, key=lambda route: -route["server_error_rate"])
+    return Finding(
+        "warning",
+        "service-requests-failing",
+        name,
+        ["Requests of {0} are failing", name],
+        [*map(_failures_of, routes[:NAMES_MAX])],
+        [
+            ["Read the log of the service. If a release has caused this, roll it back."],
+            ["`{0}` shows the counts.", shlex.join(("synod", "services", name))],
+        ],
+        _TAB,
+    )
+
+
+def _failures_of(route: Document) -> Sentence:
+    title, percent = printable(f"{route['method']} {route['route']}"), 100
+    if route["rate"] > route["server_error_rate"]:
+        percent = round(100 * route["server_error_rate"] / route["rate"])
+    if route["causes"]:
+        causes = printable(_listed(route["causes"]))
+        return ["{0}: {1}% of the recent requests got 5xx, because of {2}.", title, percent, causes]
+    return ["{0}: {1}% of the recent requests got 5xx.", title, percent]
+
+
 def _processes(instances: Sequence[Document]) -> str:
     return _listed([one["process"] or one["name"] for one in instances])
 
@@ -111,6 +149,8 @@ def _processes(instances: Sequence[Document]) -> str:
 def _of_service(service: Document, now_ms: int) -> Iterator[Finding]:
     name, instances = service["name"], service["instances"]
     yield from _of_health(name, instances)
+    if failing := [route for route in service.get("routes", ()) if _is_failing(route)]:
+        yield _failing(name, failing)
     if overloads := service.get("overloads"):
         yield _overloaded(name, overloads)
     if service["is_down"]:

@@ -137,6 +137,9 @@ class InstanceReport(NamedTuple):
         for name in ("routes", "contended"):
             if rows := fields.pop(name):
                 fields[name] = [row._asdict() for row in rows]
+        for route in fields.get("routes", ()):
+            if not route["causes"]:
+                del route["causes"]
         return compact_json(fields)
 
     @classmethod

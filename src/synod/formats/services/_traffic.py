@@ -29,6 +29,9 @@ ROUTES_MAX: Final = 200
 OTHER: Final = "* other"
 """The name for requests that match no route, and for the routes beyond `ROUTES_MAX`."""
 
+CAUSES_MAX: Final = 3
+"""The types of exceptions that an instance reports for a route."""
+
 CONTENDED_MAX: Final = 10
 OVERLOADS_MAX: Final = 5
 KEY_CHARS_MAX: Final = 200
@@ -41,18 +44,27 @@ class RouteCounts(NamedTuple):
         name: the method and the template, such as `POST /items/{sku}`.
         total: the counts since the instance started.
         recent: the same counts per second, over the last 20 to 30 s. Empty if they are all 0.
+        causes: the types of the exceptions that have led to a 5xx in that time, never their messages. 0.6.0 reports none.
     """
 
     name: str
     total: Sequence[float]
     recent: Sequence[float] = ()
+    causes: Sequence[str] = ()
 
     @classmethod
     def all_in(cls, fields: Mapping[str, Any]) -> tuple[RouteCounts, ...]:
         """Read the valid routes of a report. Each name occurs once."""
         routes = {text_of(route, "name"): route for route in objects_of(fields, "routes")[:ROUTES_MAX]}
-        found = (cls(name, _counts(route, "total"), _counts(route, "recent")) for name, route in routes.items())
+        found = (
+            cls(name, _counts(route, "total"), _counts(route, "recent"), _causes(route))
+            for name, route in routes.items()
+        )
         return tuple(route for route in found if route.total)
+
+
+def _causes(route: Mapping[str, Any]) -> tuple[str, ...]:
+    return tuple(name[:KEY_CHARS_MAX] for name in list_of(route, "causes")[:CAUSES_MAX] if isinstance(name, str))
 
 
 def _counts(route: Mapping[str, Any], key: str) -> tuple[float, ...]:

@@ -172,8 +172,8 @@ class Dispatcher:
             if not await respond_to_failure(error, scope, send):
                 raise
         finally:
-            if meter is not None and meter.is_open:
-                meter.count_without_response()
+            if meter is not None and meter.needs_end:
+                meter.end()
             if write is not None and write.upload.must_close:
                 write.upload.close()
             watches.end()
@@ -182,7 +182,7 @@ class Dispatcher:
         """Prepare for the first request, or for the first one with other keys."""
         if not self._keys.table.rules:  # no lifespan has run; joining decides the keys
             await self._lifecycle.joined()
-        adapt("keys")
+        adapt("keys", "causes")
         table = self._keys.table
         self._table, self._guard, self._names = table, ViewGuard(table), RouteNames(table)
 

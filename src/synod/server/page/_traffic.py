@@ -40,7 +40,7 @@ def traffic_of(reports: Sequence[InstanceReport]) -> Document:
     for route in routes:
         by_name.setdefault(route.name, []).append(route)
     rows = [
-        {"method": name.partition(" ")[0], "route": name.partition(" ")[2], **_summary(parts)}
+        {"method": name.partition(" ")[0], "route": name.partition(" ")[2], **_summary(parts), **_failures(parts)}
         for name, parts in sorted(by_name.items())
     ]
     return {
@@ -65,6 +65,14 @@ def _summary(routes: Sequence[RouteCounts]) -> Document:
         "busy": total[BUSY],
         "client_errors": total[CLIENT_ERROR],
         "restarts": total[RESTARTS],
+    }
+
+
+def _failures(routes: Sequence[RouteCounts]) -> Document:
+    """Return the recent rate of 5xx, without the 423 that `error_rate` includes, and the types of their exceptions."""
+    return {
+        "server_error_rate": round(_sum(route.recent for route in routes)[ERROR], 2),
+        "causes": sorted({cause for route in routes for cause in route.causes}),
     }
 
 

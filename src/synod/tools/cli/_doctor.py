@@ -3,7 +3,7 @@
 The command asks every replica for its status on the client port, and tries each replica's HTTP port. The findings about
 locks, services, jobs and state come from one replica's dashboard data. If a replica seems down or the cell has no
 leader, the command keeps looking for two seconds, so that an election raises no alarm. It waits up to `--timeout` for
-each response.
+each response. Instances report their requests only while someone looks, so the command first asks for those reports.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import click
 
-from synod.admin import why_closed
+from synod.admin import ReplicaEndpoint, why_closed
 from synod.admin.findings import CHECKS, IDS, LEVELS, CellView, Diagnosis, Finding, Observations, diagnose, english
 from synod.base import SynodError, UserError, counted, parse_address, printable
 from synod.client import find_credentials
@@ -40,6 +40,9 @@ SETTLE_S: Final = 2.0
 """Time for which such a finding must last, which is enough for an election, and for the replicas to check their peers' ports."""
 
 PAUSE_S: Final = 0.2
+
+REPORTS_S: Final = 5.0
+"""Maximum wait for the instances' reports. They come at once, but the replica caches its list of services."""
 
 PORTS_AGE_MS_MAX: Final = 10_000
 """A replica checks its peers' ports when it is asked for its status, unless it has done so within this time."""
@@ -73,7 +76,11 @@ def doctor(max_backup_age: float | None, ignore: tuple[str, ...], cell: str, as_
     Example: synod doctor --max-backup-age 2h
     """
     seen = replace(observe(cell, timeout), backup_age_max_s=max_backup_age)
-    report = report_of(diagnose(seen), ignore) | {"chroot": seen.chroot, "chroots": seen.chroots}
+    report = report_of(diagnose(seen), ignore) | {
+        "chroot": seen.chroot,
+        "chroots": seen.chroots,
+        "unreported": seen.unreported,
+    }
     if as_json:
         print_json(report)
     else:
@@ -100,7 +107,9 @@ def observe(hosts: str, timeout: float) -> Observations:
     for id_, row in _rows(cell).items():
         if row["readable"] and seen.http.get(id_, why) is None and not deadline.is_over:
             try:
-                page = fetch_page_from(endpoint_of(row, hosts), hosts, "now", deadline.left)
+                replica, left = endpoint_of(row, hosts), deadline.left
+                unreported = _await_reports(replica, hosts, left)
+                page = fetch_page_from(replica, hosts, "now", left)
             except SynodError as failure:
                 why = str(failure)
                 continue
@@ -111,8 +120,28 @@ def observe(hosts: str, timeout: float) -> Observations:
                 chroots=page.get("chroots", ()),
                 has_all_chroots=page.get("has_all_chroots", True),
                 denied=page.get("denied", ()),
+                unreported=unreported,
             )
     return replace(seen, why_no_tree=why)
+
+
+def _await_reports(replica: ReplicaEndpoint, hosts: str, timeout: float) -> list[str]:
+    """Make the instances report their requests. Return the services of those whose reports have not appeared."""
+    deadline = Deadline(REPORTS_S)
+    while True:
+        page = fetch_page_from(replica, hosts, "services", timeout, keeps_nested=True)
+        unreported = [
+            f"{service['chroot']}/{service['name']}" if service.get("chroot") else service["name"]
+            for service in (*page["services"], *page.get("nested", ()))
+            if any(map(_owes_report, service["instances"]))
+        ]
+        if not unreported or not page["readable"] or deadline.is_over:
+            return unreported
+        time.sleep(PAUSE_S)  # until the next poll
+
+
+def _owes_report(instance: dict[str, Any]) -> bool:
+    return bool(instance.get("can_report")) and instance["rate"] is None and instance["health"] != "stalled"
 
 
 async def _observe_replicas(hosts: str, timeout: float) -> tuple[Observations, CellView]:  # noqa: ASYNC109 -- an option
@@ -212,7 +241,12 @@ def report_lines(report: dict[str, Any], *, is_terminal: bool) -> Iterator[str]:
         yield printable(f"The checks of locks, services, jobs and state are limited to the chroot {report['chroot']}.")
     if report.get("chroots"):
         yield printable(f"Chroots found and checked: {', '.join(report['chroots'])}.")
-    is_complete = all(check["why"] in (None, "of --ignore") for check in report["checks"])
+    if report.get("unreported"):
+        services = ", ".join(report["unreported"])
+        yield printable(f"Failing requests may be missed, because some instances have not reported yet: {services}.")
+    is_complete = not report.get("unreported") and all(
+        check["why"] in (None, "of --ignore") for check in report["checks"]
+    )
     all_clear = "The cell is healthy" if is_complete else "No problems were found, but some checks were not made"
     levels = [one["level"] for one in report["findings"]]
     counts = [(levels.count("critical"), "critical finding"), (levels.count("warning"), "warning")]

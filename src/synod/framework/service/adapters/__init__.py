@@ -7,6 +7,7 @@
     deferring   hold background tasks back until the write is saved, and skip those of an attempt that restarts
     atomic      clean up after a restart, where that needs a patch of its own
     errors      respond with 400 to an uncaught `BadQuery`, 409 to `Taken`, and 503 to `Unavailable` in a read
+    causes      note the type of an exception that the framework turns into a response; Flask's row for keys does that
     views       give such a 400 or 409 the headers of middleware, such as CORS, which costs every request a call
     tables      note a request that has bypassed the service (`_bypass`); Django's patches for keys do that
     tests       take the requests of Django's and Flask's test clients through the service

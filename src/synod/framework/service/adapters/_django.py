@@ -14,7 +14,7 @@ import logging
 import sys
 from typing import Any, Final
 
-from synod.framework.service.asgi import SAFE_METHODS, Scope
+from synod.framework.service.asgi import SAFE_METHODS, Scope, note_cause
 from synod.framework.service.hosting import exit_as_error, is_in_request
 from synod.framework.service.instance import test_fixtures
 from synod.framework.service.routes import ADMISSION_IN_SCOPE, Route, django_methods
@@ -154,6 +154,14 @@ def _refuse(process: Any) -> Any:
     return refusing
 
 
+def _note_cause(respond: Any) -> Any:
+    def noting(request: Any, exc: Exception) -> Any:
+        note_cause(_scope_of(request), exc)
+        return respond(request, exc)
+
+    return noting
+
+
 def _tested_service(handler: object) -> TableService | None:
     """Return the service for a test client. Perhaps only the views import it."""
     if not test_fixtures:
@@ -239,6 +247,7 @@ PATCHES: Final = (
     Patch("state", "ninja.main:NinjaAPI.on_exception", _note_for_ninja, _is_set_up),
     Patch("atomic", "django.core.handlers.asgi:ASGIHandler.send_response", _finish_stream),
     Patch("errors", "django.core.handlers.base:BaseHandler.process_exception_by_middleware", _refuse),
+    Patch("causes", "django.core.handlers.exception:response_for_exception", _note_cause),
     Patch("tests", "django.test.client:ClientHandler.__call__", _take_detour),
     Patch("tests", "django.test.client:AsyncClientHandler.__call__", _take_async_detour),
 )

@@ -60,7 +60,7 @@ def _watch_hooks(preprocess: Any) -> Any:
 
 
 def _note_crash(handle: Any) -> Any:
-    """Note an exception after the view has returned, as for a result that is not JSON."""
+    """Note an exception outside the view, as in a hook or for a result that is not JSON."""
 
     def noting(self: object, error: Exception) -> Any:
         _watch().note(error)
@@ -125,7 +125,7 @@ def _take_detour(run: Any) -> Any:
 PATCHES: Final = (
     Patch("keys", "flask.app:Flask.dispatch_request", _check_view),
     Patch("state", "flask.app:Flask.preprocess_request", _watch_hooks),
-    Patch("state", "flask.app:Flask.handle_exception", _note_crash),
+    Patch("keys", "flask.app:Flask.handle_exception", _note_crash),
     Patch("deferring", "werkzeug.wrappers:Response.call_on_close", _defer_callback),
     Patch("errors", "flask.app:Flask.handle_user_exception", _refuse),
     Patch("tables", "flask.app:Flask.__call__", _mark),

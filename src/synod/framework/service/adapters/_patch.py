@@ -12,7 +12,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from synod.system.libraries import unsupported
 
-Need = Literal["keys", "state", "deferring", "atomic", "errors", "views", "tables", "tests"]
+Need = Literal["keys", "state", "deferring", "atomic", "errors", "causes", "views", "tables", "tests"]
 
 NEEDED: Final[set[Need]] = set()
 """What the services of this process have asked for."""
@@ -44,6 +44,9 @@ def apply(patch: Patch) -> None:
         _wrap(kind, method, patch.wrap)
     elif patch.need == "errors":  # no data is at risk, so the service still starts
         message = "bad queries and outages get status 500 instead of 400 or 503, because %s"
+        logging.getLogger("synod.service").warning(message, unsupported(patch.library, part))
+    elif patch.need == "causes":
+        message = "`synod doctor` cannot name the exceptions of failing requests, because %s"
         logging.getLogger("synod.service").warning(message, unsupported(patch.library, part))
     else:
         raise unsupported(patch.library, part)

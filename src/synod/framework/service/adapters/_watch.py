@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Final
 
-from synod.framework.service.asgi import Scope
+from synod.framework.service.asgi import Scope, note_cause
 from synod.framework.service.routes import ADMISSION_IN_SCOPE
 from synod.framework.service.saving import current_response
 
@@ -23,7 +23,7 @@ _CURRENT: Final[ContextVar[Watch | None]] = ContextVar("synod_watch", default=No
 
 
 class Watch:
-    """A context manager that notes the exception of its body. Outside a write with state, it notes nothing.
+    """A context manager that notes the exception of its body. Outside a write with state, it notes only the type.
 
     Args:
         scope: of the request. It is None behind a WSGI bridge that hides it.
@@ -31,10 +31,11 @@ class Watch:
         status_of: of the framework.
     """
 
-    __slots__ = ("_before", "_is_noting", "_route", "_status_of", "has_begun", "response")
+    __slots__ = ("_before", "_is_noting", "_route", "_scope", "_status_of", "has_begun", "response")
 
     def __init__(self, scope: Scope | None, route: object, status_of: StatusOf) -> None:
         self.response, self._route, self._status_of = current_response(), route, status_of
+        self._scope = scope
         self.has_begun = False
         """Whether the view has begun its response."""
         if scope is not None:
@@ -44,6 +45,8 @@ class Watch:
 
     def note(self, error: BaseException, status_of: StatusOf | None = None) -> None:
         """Note an exception of the view."""
+        if isinstance(error, Exception):  # not a restart
+            note_cause(self._scope, error)
         if self._is_noting and self.response is not None:
             status = (status_of or self._status_of)(error)
             self.response.note_raised(error, status, self._route, has_begun=self.has_begun)

@@ -4,6 +4,7 @@
 `_upload`, `_body_limit`   buffers a request's body before its key is acquired
 `_fencing_token`           calls an application with a fencing token
 `_problems`                the error responses of `synod.Service`
+`_causes`                  the type of the exception that a request has failed with
 `_effects`                 the writes of a request, which its error response must not deny
 `_lazy_timeout`            a timeout that starts no timer unless the operation has to wait
 """
@@ -11,6 +12,7 @@
 from __future__ import annotations
 
 from ._body_limit import checked_limit
+from ._causes import CAUSE_IN_SCOPE, name_of_cause, note_cause
 from ._effects import Effects, separate_commit
 from ._fencing_token import PAUSE_S, TOKEN_HEADER, run_with_token
 from ._layers import (
@@ -42,6 +44,7 @@ from ._upload import LEFT, STALLED, UPLOAD_S, BodyRejected, Upload
 
 __all__ = [
     "APPLIED_HEADER",
+    "CAUSE_IN_SCOPE",
     "DONE",
     "LEFT",
     "LOAD_HEADER",
@@ -74,7 +77,9 @@ __all__ = [
     "layer_with",
     "layers",
     "lazy_timeout",
+    "name_of_cause",
     "no_application",
+    "note_cause",
     "root_of",
     "run_with_token",
     "separate_commit",

@@ -88,6 +88,12 @@ class Problem(Exception):
         self.applied = applied
         self.retry_after_s = retry_after_s
         self.more = more or {}
+        self.cause = ""
+
+    def caused_by(self, error: BaseException) -> Problem:
+        """Note the type of the exception that this response stands for, and return this problem."""
+        self.cause = type(error).__name__
+        return self
 
     @classmethod
     def of(cls, messages: Iterable[Message]) -> Problem:

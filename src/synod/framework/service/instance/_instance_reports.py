@@ -143,7 +143,15 @@ class InstanceReports(Reports):
             ],
             has_stalled=bool(Stalls.of(self._cell).explain()),
             public_address=address_text(self._traffic.server),
-            routes=[RouteCounts(name, total, self._rates.per_second(name, total)) for name, total in counts.items()],
+            routes=[
+                RouteCounts(
+                    name,
+                    total,
+                    self._rates.per_second(name, total),
+                    self._traffic.recent_causes(name, SAMPLES * SAMPLE_S),
+                )
+                for name, total in counts.items()
+            ],
             contended=self._contended.worst(),
         )
 

@@ -17,6 +17,10 @@ _log = logging.getLogger("synod.state")
 
 def problem_of(service: str, error: SynodError, *, is_applied: bool) -> Problem:
     """Return the response for an error. `is_applied` says whether an earlier part of the request may have had an effect."""
+    return _response_to(service, error, is_applied=is_applied).caused_by(error)
+
+
+def _response_to(service: str, error: SynodError, *, is_applied: bool) -> Problem:
     if isinstance(error, OutcomeUnknown):
         return Problem(502, str(error), applied=True)
     detail = str(error)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from synod.framework.service.asgi import App, Effects, Message, Problem, Receive, Scope, Send
+from synod.framework.service.asgi import App, Effects, Message, Problem, Receive, Scope, Send, note_cause
 from synod.framework.tables import Engine, ReadSession
 
 _log = logging.getLogger("synod.state")
@@ -19,6 +19,7 @@ async def read_tables(engine: Engine, app: App, scope: Scope, receive: Receive, 
         if message["type"] == "http.response.start" and (error := session.finish()) and message["status"] < 400:
             is_refused = True
             _log.error("%s: %s %s: %s", engine.catalog.service, scope["method"], scope["path"], error)
+            note_cause(scope, error)
             await Effects.of(scope).corrected(Problem(500, str(error))).respond(send)
         elif not is_refused:
             await send(message)

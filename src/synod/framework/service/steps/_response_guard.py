@@ -6,6 +6,7 @@ Start with `ResponseGuard.send`, then `ResponseGuard.conclude`.
 from __future__ import annotations
 
 import logging
+import sys
 from types import CoroutineType
 from typing import Any, Final
 
@@ -24,6 +25,7 @@ from synod.framework.service.asgi import (
     awaited,
     finish_within,
     lazy_timeout,
+    note_cause,
 )
 from synod.framework.service.hosting import ResponseFinalizer, expected
 from synod.framework.shards import KeyTurn, Run, RunCancelled
@@ -101,6 +103,7 @@ class ResponseGuard:
             if status < 400 and (has_length or status == 204):
                 self._run.note_responded()
             if status == 500 and not self._is_begun:
+                note_cause(self._scope, sys.exception())  # an error handler may be sending this response
                 self._held = self._held or []
         if self._held is not None:
             self._held.append(message)
@@ -146,7 +149,7 @@ class ResponseGuard:
         if not is_begun:  # some frameworks turn an exception into a 500 and swallow it
             cause = error or self._turn.cancelled or (self._run.refusal if self._held else None)
             if cause is not None and (problem := _problem_of(cause, self._turn, self._run, is_fenced=is_fenced)):
-                raise problem from None
+                raise problem.caused_by(cause) from None
             await self._release()
         elif isinstance(cancelled := error or self._turn.cancelled, RunCancelled):
             part = "background task" if self.is_over else "streamed response"  # no status can tell the caller why
