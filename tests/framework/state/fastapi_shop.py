@@ -40,7 +40,7 @@ def shop(kind=WithKeys, *, middleware=False, **options):
 
     @api.post("/items/{sku}/store/{kind}")
     def store(sku: str, kind: str, tasks: BackgroundTasks):
-        values = {"date": dt.date(2027, 1, 1), "large": "x" * 70_000, "key": {1: 2}, "nan": float("nan")}
+        values = {"date": dt.date(2027, 1, 1), "large": "x" * 270_000, "key": {1: 2}, "nan": float("nan")}
         item_of(sku).update(stock=99, bad=[values[kind]])
         tasks.add_task(api.state.calls.append, "mail")
 

@@ -78,7 +78,7 @@ def test_a_generated_default_does_not_undo_a_deletion(define):
 
 def test_a_default_that_cannot_be_saved_is_only_reported(define, caplog):
     key = Key(count=1)
-    with key.request(define(padding=(str, lambda: "x" * 70_000))):
+    with key.request(define(padding=(str, lambda: "x" * 270_000))):
         pass
     assert key.saves == 0
     assert ".padding was not saved" in caplog.text

@@ -131,7 +131,7 @@ def test_both_paths_agree_on_generated_models(data):
         *((datetime, NOON, NOON.replace(tzinfo=zone)) for zone in ZONES),
         (str, "", "2030-01-02T12:00:00Z"),
         pytest.param(str, "", "\ud800", id="surrogate"),
-        pytest.param(str, "", "x" * 70_000, id="large"),
+        pytest.param(str, "", "x" * 270_000, id="large"),
         (Annotated[int, Field(ge=0)], 0, -1),
         (Annotated[int, AfterValidator(lambda net: net * 2)], 0, 1),
         (Annotated[str, PlainSerializer(lambda text: text[:1])], "a", "ab"),

@@ -86,7 +86,7 @@ def test_a_retry_gets_the_stored_response_and_does_not_run(client):
     ("value", "why"),
     [
         ("date", '["bad"][0] is of type date'),
-        ("large", "and the limit is 65,536"),
+        ("large", "and the limit is 262,144"),
         ("key", '["bad"][0] has the key 1'),
         ("nan", '["bad"][0] is nan'),
     ],

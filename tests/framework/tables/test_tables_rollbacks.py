@@ -373,6 +373,6 @@ async def test_an_oversized_record_is_refused_before_its_round_trip_is_checked(s
     shop, checked = Shop(model), []
     monkeypatch.setattr(_typed, "checked_dump", lambda *arguments, **_: checked.append(arguments))
     async with shop.app.connect():
-        with pytest.raises(synod.UserError, match="the limit is 65,536"):
-            await shop.transact(shop.table.add, model(id=1, samples=list(range(50_000))))
+        with pytest.raises(synod.UserError, match="the limit is 262,144"):
+            await shop.transact(shop.table.add, model(id=1, samples=list(range(200_000))))
     assert not checked

@@ -165,7 +165,7 @@ async def test_a_change_is_checked_and_logged_without_its_values(tmp_path, caplo
         async def change(key, state, seen):
             return await running.operate("record", path=root, key=key, state=state, seen=seen, why="ticket 7")
 
-        await stored(cell, "club", members(2) | {"/other": '{"a":1}', "/long": json.dumps({"a": "x" * 70_000})})
+        await stored(cell, "club", members(2) | {"/other": '{"a":1}', "/long": json.dumps({"a": "x" * 270_000})})
         assert (await found("/long"))["digest"] is None, "the operator has not seen all of it"
         before = await found("/members/m00")
         for state, seen, named in (

@@ -60,8 +60,9 @@ class EditRequest(NamedTuple):
     is_comparison: bool = False
 
     def encode(self) -> bytes:
-        """Return the value of the znode."""
-        return compact_json(self._asdict() | {"edits": [edit._asdict() for edit in self.edits]})
+        """Return the value of the znode. It is UTF-8, because escapes in ASCII could make one record exceed a znode."""
+        fields = self._asdict() | {"edits": [edit._asdict() for edit in self.edits]}
+        return json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode("utf-8", "backslashreplace")
 
     @classmethod
     def decode(cls, data: bytes) -> EditRequest:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final, TypeVar
 
-from synod.base import NotApplied
+from synod.base import NotApplied, UserError
 
 _Error = TypeVar("_Error", bound=Exception)
 
@@ -18,6 +18,10 @@ _CAUSE: Final = "_synod_cause"
 
 class Conflict(NotApplied):
     """A commit of several keys was rejected because of another write or an expiry. Its handler may run again."""
+
+
+class TooLarge(UserError):
+    """A record or a commit exceeds its limit. The response names that limit, also in a read request."""
 
 
 def unsaved(

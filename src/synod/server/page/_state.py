@@ -22,10 +22,13 @@ from synod.base import STATE_BUCKETS, STATE_PATH, UserError, state_znode_name
 from synod.core.tree import is_overdue
 from synod.formats.state import CELL, POSTGRESQL, Location, ModelSchema, Schemas, StateValue, Usage, digest_of
 
-from ._authorized_view import TEXT_BYTES_MAX, AuthorizedView, Document, text
+from ._authorized_view import AuthorizedView, Document, text
 from ._time_slice import TimeSlice
 
 STATE: Final = STATE_PATH.encode()
+
+_SHOWN_BYTES_MAX: Final = 256 << 10
+"""The largest record is shown whole."""
 
 _KEYS: Final = re.compile(rb"(.*%s/[^/]+)/keys" % STATE, re.DOTALL)
 _BUCKETS: Final = tuple(f"/{bucket}".encode() for bucket in STATE_BUCKETS)
@@ -124,7 +127,7 @@ def state_of(view: AuthorizedView, root: str, key: str) -> Document | None:
     keys, name = f"{root}/keys".encode(errors="surrogatepass"), f"/{state_znode_name(key)}".encode()
     for path in (keys + bucket + name for bucket in _BUCKETS):
         if (state := state_at(view, path)) is not None:
-            shown = text(state[:TEXT_BYTES_MAX])
+            shown = text(state[:_SHOWN_BYTES_MAX])
             return {
                 "key": key,
                 "znode": text(path),

@@ -99,7 +99,7 @@ def test_files_are_read_as_people_save_them(encoding, ending):
         (b'{"key":"/c","state":{"a":', "line 3: not JSON at column 26"),
         (b'{"key":"/c","state":{"a":NaN}}', "line 3: .* is nan"),
         (b'{"key":"/c","state":{"a":1,"a":2}}', "line 3: the field 'a' occurs twice"),
-        (b'{"key":"/c","state":{"a":"%s"}}' % (b"x" * 65_536), "line 3: .* the limit is 65,536"),
+        (b'{"key":"/c","state":{"a":"%s"}}' % (b"x" * 262_144), "line 3: .* the limit is 262,144"),
         (b'{"key":"/c","state":{}}', "line 3: the state is empty"),
         (b'{"key":"/c","state":"{}"}', "line 3: the state must be an object"),
         (b'{"key":5,"state":{"a":1}}', "line 3: the key must be a string"),

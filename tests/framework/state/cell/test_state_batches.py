@@ -13,7 +13,6 @@ from synod.framework.keys.state import saves_of
 from synod.framework.state import RequestId
 from synod.framework.state.cell._batches import MEMBERS_MAX
 from synod.framework.state.location import StateOptions, open_store
-from synod.framework.state.models import STATE_BYTES_MAX
 from synod.wire import FRAME_BYTES_MAX, OP_MULTI, OP_MULTI_READ, OP_SYNC
 
 KEYS = [f"/items/{number}" for number in range(MEMBERS_MAX)]
@@ -34,9 +33,9 @@ async def outcomes(calls):
     return await asyncio.gather(*calls, return_exceptions=True)
 
 
-async def test_concurrent_writes_of_the_largest_size_share_their_requests(store, monkeypatch):
+async def test_concurrent_writes_of_64_kib_share_their_requests(store, monkeypatch):
     def state_of(key):
-        return b'{"a":"%s"}' % key.encode().ljust(STATE_BYTES_MAX - 8)
+        return b'{"a":"%s"}' % key.encode().ljust(65_536 - 8)
 
     def load_all():
         return asyncio.gather(*(store.load(key, HOLDER, RequestId("one")) for key in KEYS))

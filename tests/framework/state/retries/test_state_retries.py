@@ -104,7 +104,7 @@ async def test_a_retry_with_other_arguments_gets_the_first_result_even_if_it_is_
         await till.post(503)
         assert (await till.post()).json() == first
         assert problem(await till.post()) == (409, "yes")
-        till.work = lambda: till.add("w", 1, "x" * 70_000)
+        till.work = lambda: till.add("w", 1, "x" * 270_000)
         await till.post(503, key="too large")
         assert (await till.post(key="too large")).status_code == 409
         assert await till.total() == 2
@@ -288,7 +288,7 @@ async def test_headers_may_be_an_iterator_and_a_key_cannot_forge_log_lines(kind,
         return response
 
     async def too_large():
-        (await till.shop.item("a\x1b\nforged"))["text"] = "x" * 70_000
+        (await till.shop.item("a\x1b\nforged"))["text"] = "x" * 270_000
 
     async with open_till(kind) as till:
         till.work = with_cookie

@@ -12,11 +12,14 @@ from functools import cache
 from typing import Any, Final
 
 from synod.base import UserError
-from synod.framework.state.models import encode_and_copy
+from synod.framework.state.models import check_size, encode_and_copy
 
 _log = logging.getLogger("synod.service._system")
 
 NO_VALUE: Final[Any] = object()
+
+_VALUE_BYTES_MAX: Final = 64 << 10
+"""Less than a record may have, because direct writes read twelve values in one request."""
 
 
 class KnowsIfValueWasGiven:
@@ -68,7 +71,9 @@ def encode_value(key: str, value: Any) -> tuple[bytes, dict[str, Any]]:  # noqa:
     """Return the state that holds a value, as bytes and as a copy; or raise `UserError`."""
     is_binary = isinstance(value, bytes | bytearray | memoryview)
     new = {"bytes": base64.b64encode(bytes(value)).decode()} if is_binary else {"value": value}
-    return encode_and_copy(key, {} if value is None else new)
+    encoded, copy = encode_and_copy(key, {} if value is None else new)
+    check_size(key, len(encoded), _VALUE_BYTES_MAX)
+    return encoded, copy
 
 
 @cache  # once for each class

@@ -13,6 +13,7 @@ a read. In a write, only a transaction knows whether anything was applied. At an
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Iterator
 from http import HTTPStatus
 from typing import Any, Final
@@ -23,7 +24,7 @@ from synod.framework.service.hosting import RETRY_AFTER_S, SiteCalls
 from synod.framework.service.routes import WRITE_METHODS, BadKeyArgument, Route, mark_of
 from synod.framework.service.transactions import Restart
 from synod.framework.shards import current_gate
-from synod.framework.state import BadQuery
+from synod.framework.state import BadQuery, TooLarge
 from synod.framework.tables import Taken
 
 MEDIA_TYPE: Final = "application/problem+json"
@@ -48,6 +49,9 @@ def error_response(error: Exception, method: str) -> tuple[bytes, int, dict[str,
         return None
     elif isinstance(error, Unavailable):
         status, headers = HTTPStatus.SERVICE_UNAVAILABLE, {"Retry-After": "1"}
+    elif isinstance(error, TooLarge):
+        logging.getLogger("synod.state").error("%s", error)
+        status, headers = HTTPStatus.INTERNAL_SERVER_ERROR, {}
     elif isinstance(error, BadKeyArgument):
         status, headers = HTTPStatus.NOT_FOUND, {}
     else:

@@ -30,7 +30,7 @@ from ._members import distinct_warnings
 from ._offline_checks import KeyChange, check_offline
 
 _BATCH_BYTES: Final = 128 << 10
-"""A batch ends at this size. Escaping can triple it and its last state, and a request to the cell may have 1 MiB."""
+"""A batch ends at this size. Escaping can double it and its last state, and a request to the cell may have 1 MiB."""
 
 Warn = Callable[[str], None]
 

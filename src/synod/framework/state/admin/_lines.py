@@ -33,7 +33,7 @@ _KEY_BYTES_MAX: Final = 65_536
 """Far above the keys of a service; a longer key might not fit into a transaction."""
 
 _LINE_CHARACTERS_MAX: Final = 2 << 20
-"""Parsing takes up to 30 times a line's size. The largest key and state take 768 KiB if every character is escaped."""
+"""Parsing takes up to 30 times a line's size. The largest key and state take 1,920 KiB if every character is escaped."""
 
 _LINE: Final = re.compile(r"([^\r\n]*)(?:\r{0,3}\n|\r|\Z)")
 """Not `splitlines`, which also splits at characters that a JSON string may contain."""

@@ -19,7 +19,7 @@ TITLES: Final[dict[Kind, str]] = {KEYS: "records", RESPONSES: "responses", CALLS
 """What messages call the rows of each kind."""
 
 PAGE_ROWS: Final = 200
-"""Maximum number of rows that are read or written together: 13 MB if all states have the maximum size."""
+"""Maximum number of rows that are read or written together: 52 MB if all states have the maximum size."""
 
 
 def as_text(key: str) -> str:

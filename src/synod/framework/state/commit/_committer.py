@@ -37,10 +37,10 @@ from collections.abc import Callable, Collection, Sequence
 from contextvars import Context
 from typing import Final
 
-from synod.base import LockLost, NotApplied, OutcomeUnknown, SynodError, UserError, state_znode_name
+from synod.base import LockLost, NotApplied, OutcomeUnknown, SynodError, state_znode_name
 from synod.client import Unavailable
 from synod.formats.state import StoredCall
-from synod.framework.state import Conflict, unsaved
+from synod.framework.state import Conflict, TooLarge, unsaved
 
 from ._plan import Backend, Fence, Plan, Versioned, guard_of, is_same_state
 from ._proofs import QueriesChanged, Search
@@ -211,7 +211,7 @@ class Committer:
                 f"a commit may have {COMMIT_BYTES_MAX:,} bytes, and this one has {size:,} for "
                 f"{len(commit.reads):,} records and {len(commit.calls):,} tasks"
             )
-            raise unsaved(UserError, cause, "Split the work into several transactions, or use Table.migrate.")
+            raise unsaved(TooLarge, cause, "Split the work into several transactions, or use Table.migrate.")
         commit.size, commit.ended = min(size, COMMIT_BYTES_MAX), self._loop.create_future()
         self.pending.update(commit.writes)
         self._waiting.append(commit)

@@ -7,13 +7,16 @@ import math
 from typing import Any, Final
 
 from synod.base import UserError
-from synod.framework.state import unsaved
+from synod.framework.state import TooLarge, unsaved
 
 EMPTY: Final = b"{}"
 """The state of a key that is not stored. Saving it deletes the key."""
 
-STATE_BYTES_MAX: Final = 65_536
-"""Maximum size of one encoded state. Every write sends all of it, and 60 KB cost almost three times as much as a counter."""
+STATE_BYTES_MAX: Final = 256 << 10
+"""Maximum size of a record, or of another key's state, as JSON in UTF-8. Every write sends all of it.
+
+Three such records fit into a commit. Only a save checks the size, so versions up to 0.6.0, whose limit is 64 KiB, can read them.
+"""
 
 _DEPTH_MAX: Final = 100
 """Where the search for an invalid value gives up, which also ends it in a state that contains itself."""
@@ -66,11 +69,11 @@ def encode_and_copy(key: str, state: dict[str, Any]) -> tuple[bytes, dict[str, A
     return encoded, copy
 
 
-def check_size(key: str, size: int) -> None:
+def check_size(key: str, size: int, size_max: int = STATE_BYTES_MAX) -> None:
     """Raise `UserError` if a state of so many bytes cannot be stored."""
-    if size > STATE_BYTES_MAX:
-        cause = f"the record {key} has {size:,} bytes, and the limit is {STATE_BYTES_MAX:,}"
-        raise unsaved(UserError, cause, "Keep large data in a database or an object store.")
+    if size > size_max:
+        cause = f"the record {key} has {size:,} bytes, and the limit is {size_max:,}"
+        raise unsaved(TooLarge, cause, "Keep large data in a database or an object store.")
 
 
 def _fault_in(value: object, place: str, depth: int) -> str | None:
