@@ -8,6 +8,8 @@
 It has no models, and starts nothing automatically. The cell is the one that `SYNOD_CELL` specifies, in the environment
 or in `settings.py`, or else the one in `client.toml`. The commands are implemented in `_migrate_once` and
 `_synod_jobs`; Django finds them through the modules in `management/commands`.
+
+The module `sessions` is a session engine, which also works without this application.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from ._service import all_services, http_entry, models_of, spellings_of, stop_jobs, tables_of
+from ._django_sessions import DjangoSession, SessionTable
+from ._service import all_services, http_entry, models_of, session_table, spellings_of, stop_jobs, tables_of
 from ._state_reads import SLASH_HINT, StateReads
 from .hosting import PORT_SERVED, READY_PATH, served_directly
 from .instance import CHANGE_ADVICE, RENAME_ADVICE, Model, recorded_spellings
@@ -13,13 +14,16 @@ __all__ = [
     "READY_PATH",
     "RENAME_ADVICE",
     "SLASH_HINT",
+    "DjangoSession",
     "Model",
+    "SessionTable",
     "StateReads",
     "all_services",
     "http_entry",
     "models_of",
     "recorded_spellings",
     "served_directly",
+    "session_table",
     "spellings_of",
     "stop_jobs",
     "tables_of",

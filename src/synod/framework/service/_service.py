@@ -29,6 +29,7 @@ from synod.framework.tables import Fields, Schema, Table
 from ._app_attributes import AppAttributes, may_forward
 from ._calls import Calls
 from ._dispatcher import Dispatcher
+from ._django_sessions import DEFAULT_TTL_S, TEMPLATE, DjangoSession, SessionTable, uses_session_engine
 from ._instance_maker import InstanceMaker
 from ._load_keys import load_keys
 from ._service_keys import RouteKey, ServiceKeys
@@ -248,6 +249,7 @@ class Service:
             is_atomic=atomic,
             max_body_bytes=max_body_bytes,
         )
+        self._sessions = self._add_sessions() if uses_session_engine(self._app) else None
         _services[id(self)] = self
         escape_logged_errors()
 
@@ -480,6 +482,11 @@ class Service:
         )
         self._maker.revise_keys()
         return made
+
+    def _add_sessions(self) -> SessionTable:
+        self.table(TEMPLATE, DjangoSession, ttl_s=DEFAULT_TTL_S)
+        catalog = self._with_tables().catalog
+        return SessionTable(catalog, catalog.schemas[-1])
 
     def _with_tables(self) -> ServiceTables:
         if self._tables is None:
@@ -969,6 +976,12 @@ def spellings_of(service: Service) -> list[Spelling]:
 def tables_of(service: Service) -> Sequence[Schema]:
     """Return the declarations of a service's tables."""
     return () if service._tables is None else service._tables.catalog.schemas  # noqa: SLF001 -- its own module
+
+
+def session_table() -> SessionTable | None:
+    """Return the table of Django's sessions, from the newest service that has one."""
+    tables = (service._sessions for service in reversed(all_services()))  # noqa: SLF001 -- its own module
+    return next(filter(None, tables), None)
 
 
 def models_of(service: Service) -> list[Model]:

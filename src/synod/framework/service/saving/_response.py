@@ -255,9 +255,9 @@ class SavingResponse:
             case Decision.SAVE | Decision.SAVE_AND_STORE:
                 await self._commit(held if is_whole else None, is_stored=decision is Decision.SAVE_AND_STORE)
             case Decision.DISCARD:
-                await self._roll_back()
+                await self._discard()
             case Decision.DISCARD_AND_STORE:
-                await self._roll_back()
+                await self._discard()
                 await self._store_error(held if is_whole else None, status)
             case Decision.REPLACE:
                 await self._abort()
@@ -331,6 +331,18 @@ class SavingResponse:
                     await self._roll_back(is_sealed=True)
         finally:
             attempt.close()
+
+    async def _discard(self) -> None:
+        """Roll back for an error response of the application, and then save what outlives it, such as Django's session."""
+        transaction = None if self.attempt is None else self.attempt.transaction
+        steps = [] if transaction is None else transaction.after_error_response
+        await self._roll_back()
+        try:
+            for step in steps:
+                await step()
+        except SynodError as error:
+            self.saves.failure = error
+            raise
 
     async def _roll_back(self, *, is_sealed: bool = False) -> None:
         if self.attempt is not None:

@@ -1,0 +1,247 @@
+"""`synod.django.sessions` behaves like Django's own session engines, also in restarts, error responses and races."""
+
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from django.conf import settings
+from django.contrib.sessions.backends.base import CreateError, UpdateError
+from django.contrib.sessions.management.commands.clearsessions import Command as ClearSessions
+from django.core.asgi import get_asgi_application
+from django.core.exceptions import ImproperlyConfigured
+from django.core.wsgi import get_wsgi_application
+from django.http import HttpResponse, JsonResponse
+from django.test import Client
+from django.urls import path
+from starlette.testclient import TestClient
+
+import synod
+from _waiting import wait_for
+from framework.django_urls import urlconf
+from synod.django.sessions import SessionStore
+from synod.framework.service import _service
+
+SETTINGS = {
+    "ALLOWED_HOSTS": ["*"],
+    "SESSION_ENGINE": "synod.django.sessions",
+    "MIDDLEWARE": ["django.contrib.sessions.middleware.SessionMiddleware"],
+}
+APPLICATIONS = {"asgi": lambda: get_asgi_application, "called": get_asgi_application, "wsgi": get_wsgi_application}
+in_both = pytest.mark.parametrize("site", ["asgi", "wsgi"], indirect=True)
+
+
+@dataclass
+class Tally:
+    count: int = 0
+
+
+class Site:
+    """A project whose one view runs what a test passes."""
+
+    def __init__(self, urls, application, cell):
+        urls.urlpatterns = [path("", self._view)]
+        self.app, self.cell, self.runs = synod.Service("site", application), cell, 0
+        self.tally = self.app.table("/tally", Tally).blocking
+        self.count = self.app.transaction(self._count)
+
+    def _count(self):
+        (self.tally.get() or self.tally.add(Tally())).count += 1
+
+    def _view(self, request):
+        self.runs += 1
+        self._work(request.session)
+        return JsonResponse(dict(request.session.items()), status=self._status)
+
+    def ask(self, method, work=lambda _: None, status=200):
+        self._work, self._status, self.runs = work, status, 0
+        return self.http.request(method, "/")
+
+    def log_in(self):
+        return self.ask("POST", lambda session: session.update({"user": "ann"})).cookies["sessionid"]
+
+    def stored(self):
+        """Return the names and values of the sessions' znodes."""
+        root = "/state/site/keys"
+        paths = [
+            f"{root}/{one}/{name}" for one in self.cell.children(root) for name in self.cell.children(f"{root}/{one}")
+        ]
+        return [one.encode() + self.cell.get(one)[0] for one in paths if "django-sessions" in one]
+
+
+def apart(function):
+    """Run a function outside the transaction of the caller."""
+    with ThreadPoolExecutor(1) as pool:
+        return Context().run(pool.submit, function).result()
+
+
+def saved(expiry=None, **data):
+    session = SessionStore()
+    session.update(data)
+    session.set_expiry(expiry)
+    session.save()
+    return session
+
+
+@pytest.fixture
+def urls(monkeypatch):
+    monkeypatch.setattr(_service, "_services", weakref.WeakValueDictionary())
+    with urlconf(**SETTINGS) as module:
+        settings.SECRET_KEY = "for the test"  # as an override, it would fail when the empty key returns
+        module.urlpatterns = []
+        yield module
+
+
+@pytest.fixture
+def site(request, synod_cell, urls):
+    site = Site(urls, APPLICATIONS[getattr(request, "param", "asgi")](), synod_cell.connect_blocking())
+    with TestClient(site.app, raise_server_exceptions=False) as site.http:
+        yield site
+
+
+def test_a_session_is_created_updated_and_deleted(site):
+    session = saved(cart=["茶"])
+    key = session.session_key
+    assert session.exists(key)
+    assert SessionStore(key)["cart"] == ["茶"]
+    with pytest.raises(CreateError):
+        SessionStore(key).save(must_create=True)
+    session.cycle_key()
+    assert not session.exists(key)
+    assert SessionStore(session.session_key)["cart"] == ["茶"]
+    SessionStore(session.session_key).flush()
+    with pytest.raises(UpdateError):
+        session.save()
+    assert site.stored() == []
+
+
+def test_a_client_cannot_choose_its_key(site):
+    for key in ("chosen-by-the-client", "a/b\0\ud800" * 2000):
+        (session := SessionStore(key)).save()
+        assert session.session_key != key
+        assert not session.exists(key)
+
+
+def test_the_key_is_not_stored(site, caplog):
+    caplog.set_level("INFO")
+    key = site.log_in()
+    [stored] = site.stored()
+    assert key.encode() not in stored
+    assert key not in caplog.text
+
+
+def test_an_expired_session_is_unusable_while_its_record_exists(site):
+    key = saved(datetime.now(UTC) - timedelta(seconds=1), user="ann").session_key
+    assert SessionStore(key).load() == {}
+
+
+def test_the_store_deletes_an_expired_session(site):
+    kept, _ = saved(0), saved(1)
+    ClearSessions().handle()
+    wait_for(lambda: sum("django-sessions" in name for name in znodes(site.cell)) == 1, "the deletion")
+    assert kept.exists(kept.session_key)
+
+
+def znodes(cell, root="/state/site/keys"):
+    return [name for bucket in cell.children(root) for name in cell.children(f"{root}/{bucket}")]
+
+
+def test_each_session_has_its_own_lifetime(site, synod_cell):
+    sessions = [
+        saved(60),
+        saved(),
+        saved(0),
+        saved(timedelta(days=30)),
+        saved(datetime.now(UTC) + timedelta(days=9000)),
+    ]
+    for days, living in ((1, 4), (14, 2), (16, 1)):
+        synod_cell.clock.advance(days=days)
+        assert [one.exists(one.session_key) for one in sessions] == [False] * (5 - living) + [True] * living
+
+
+@pytest.mark.skipif(not hasattr(SessionStore, "aget"), reason="Django has async sessions since 5.1")
+def test_the_async_methods_work_in_a_view(site, urls):
+    async def view(request):
+        with pytest.raises(synod.UserError, match="aget"):
+            request.session.exists("a" * 32)
+        await request.session.aset("visits", visits := await request.session.aget("visits", 0) + 1)
+        await (request.session.aflush if visits == 3 else request.session.acycle_key)()
+        return HttpResponse(str(visits))
+
+    urls.urlpatterns.append(path("async", view))
+    responses = [site.http.request(method, "/async") for method in ("GET", "POST", "POST")]
+    assert [response.text for response in responses] == ["1", "2", "3"]
+    assert responses[0].cookies["sessionid"] != responses[1].cookies["sessionid"]
+    assert site.stored() == []
+
+
+@pytest.mark.parametrize("site", APPLICATIONS, indirect=True)
+def test_a_restart_changes_the_session_once(site):
+    def visit(session):
+        session["visits"] = session.get("visits", 0) + 1
+        session.cycle_key()
+        if site.runs == 1 and session["visits"] == 2:
+            site.count()
+            apart(site.count)
+
+    assert site.ask("GET", visit).json() == {"visits": 1}
+    assert (site.ask("POST", visit).json(), site.runs) == ({"visits": 2}, 2)
+    assert site.ask("GET").json() == {"visits": 2}
+    assert len(site.stored()) == 1
+
+
+@in_both
+def test_an_error_response_keeps_the_session_as_django_does(site):
+    def change(session):
+        site.count()
+        session.cycle_key()
+        session["tries"] = 1
+
+    old = site.log_in()
+    assert site.ask("POST", change, 422).status_code == 422
+    assert site.ask("GET").json() == {"user": "ann", "tries": 1}
+    assert not SessionStore().exists(old)
+    assert site.tally.get() is None
+    assert site.ask("POST", lambda session: session.update({"tries": 2}), 500).status_code == 500
+    assert site.ask("GET").json()["tries"] == 1
+
+
+@pytest.mark.parametrize("status", [401, 500])
+def test_a_logout_holds_whatever_the_status(site, status):
+    site.log_in()
+    assert site.ask("POST", SessionStore.flush, status).status_code == status
+    assert site.stored() == []
+
+
+@pytest.mark.parametrize(("method", "status"), [("GET", 200), ("POST", 200), ("POST", 422)])
+@pytest.mark.parametrize("cycles", [False, True])
+def test_a_request_does_not_revive_a_session_after_a_logout(site, method, status, cycles):
+    key = site.log_in()
+
+    def slow(session):
+        if session.get("user"):
+            apart(SessionStore(key).flush)
+            session["seen"] = True
+            if cycles:
+                session.cycle_key()
+
+    response = site.ask(method, slow, status)
+    assert (response.status_code, site.runs) == ((400, 1) if method == "GET" else (status, 2))
+    assert site.stored() == []
+
+
+def test_the_test_client_shares_its_session(synod_cell, urls):
+    site, client = Site(urls, get_asgi_application, None), Client()
+    site._work, site._status = lambda session: session.update({"seen": True}), 200
+    session = client.session
+    session["user"] = "ann"
+    session.save()
+    assert client.post("/").json() == {"user": "ann", "seen": True}
+    assert client.session["seen"]
+
+
+def test_the_error_without_a_service_says_what_to_do(urls):
+    with pytest.raises(ImproperlyConfigured, match="ASGI_APPLICATION"):
+        SessionStore().save()
