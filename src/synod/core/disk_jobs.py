@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterator
+from itertools import chain
 from typing import Protocol
 
 from synod.base import Corruption, Entry, NoSpace, Slot
@@ -150,6 +151,8 @@ class JobRunner:
             self._on_full(full)
         if job.last:
             self.commit = store.snapshot_commit_steps(job.keep) if self._snapshot_open else iter(())
+            if job.ends_segment:
+                self.commit = chain(self.commit, store.end_segment_steps())
             self._snapshot_open = False
         else:
             self._call(self._results.snapshot_written)

@@ -290,6 +290,7 @@ class Cell:
             paxos=PaxosOptions(cache_bytes_max=0),
             snapshot_pace=0,
             snapshot_log_bytes=1,
+            snapshot_every=1 << 60,  # the wall clocks are days apart, and `Shape` says who takes snapshots
             transfer_chunk_bytes=shape.chunk_bytes,
         )
         self.lazy = replace(self.eager, snapshot_log_bytes=1 << 40)

@@ -45,6 +45,8 @@ class SnapshotWrite:
     Args:
         keep: in the last chunk, the older snapshots that peers are downloading. They and the log after them must not be
             deleted.
+        ends_segment: in the last chunk, whether the log continues in a new segment, so that a later snapshot can delete the
+            present one.
     """
 
     slot: Slot
@@ -52,6 +54,7 @@ class SnapshotWrite:
     first: bool
     last: bool
     keep: tuple[Slot, ...] = ()
+    ends_segment: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -401,6 +401,25 @@ class Log:
             _sync(self._active.file)
             self._durable = self._number
 
+    def end_segment_steps(self) -> Iterator[None]:
+        """Continue in a new segment before the active one is full. Between two steps the log may be read and written.
+
+        Raises:
+            NoSpace: the disk is full. The log continues in the active segment.
+            StorageError: a write failed. Do not write to this log again.
+        """
+        ending = self._active
+        if ending is None:
+            return  # the next group begins a segment in any case
+        while self._active is ending and self._prepared_bytes < self._segment_bytes:
+            self._prepare_step(self._prepared_bytes)
+            yield
+        if self._active is ending:
+            self._begin_segment(self._segment_bytes, self.promised)
+            # `trim` relies on a group in the active segment, for the chosen mark and the peers' record.
+            self.append(promised=self.promised, chosen_mark=self.chosen_mark, entries=(), peers=self.peers)
+            self.sync()
+
     def _begin_segment(self, size: int, promised: Ballot) -> _Segment:
         """Start a new segment, in the prepared file if there is one. It gets its name after its header is durable."""
         # The new header declares the old segment complete, so the old segment must be durable first.

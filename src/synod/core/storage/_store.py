@@ -489,6 +489,21 @@ class Store:
         finally:
             self._committing = False
 
+    def end_segment_steps(self) -> Iterator[None]:
+        """Continue the log in a new segment, unless the disk is full. The steps are like those of `snapshot_commit_steps`.
+
+        Raises:
+            StorageError: the store is dead.
+        """
+        self._require_alive()
+        try:
+            yield from self._log.end_segment_steps()
+        except NoSpace:
+            pass  # the next timed snapshot tries again
+        except StorageError as failure:
+            self._dead = str(failure)
+            raise
+
     def _has_space_for_peers(self) -> bool:
         """Whether there is enough disk space to retain snapshots and log segments for peers that are catching up.
 

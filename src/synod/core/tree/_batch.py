@@ -120,7 +120,7 @@ def encode_batch(*, feature_level: int, cell_time_ms: int, wall_ms: int, command
     Args:
         feature_level: the feature level of the cell, not of the writer.
         cell_time_ms: sum of the leaders' monotonic deltas; used for silent sessions and for removing containers.
-        wall_ms: milliseconds since 1970; used only for ctime and mtime.
+        wall_ms: milliseconds since 1970; the state uses it only for ctime and mtime.
         commands: may be empty: a batch without commands still advances the cell time.
     """
     parts: list[bytes] = [_PACK_BATCH(BATCH_VERSION, feature_level, cell_time_ms, wall_ms, len(commands))]
@@ -413,6 +413,14 @@ def parse_batch(data: bytes, supported_level: int = FEATURE_LEVEL) -> Batch:
     if at != size:
         raise UnknownCommand("bytes follow the last command of a batch")
     return Batch(cell_time_ms, wall_ms, commands, proposer)
+
+
+def wall_ms_of(data: bytes) -> int | None:
+    """Return the leader's wall clock in the value of a slot; None if the value is not a batch of a known layout."""
+    if len(data) < _BATCH_BYTES or data[0] != BATCH_VERSION:
+        return None
+    wall_ms: int = _UNPACK_BATCH(data)[3]
+    return wall_ms
 
 
 def check_level(level: int, supported_level: int) -> None:
