@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import logging
+import os
+import shutil
 import subprocess
 import time
 from collections.abc import Iterator
@@ -110,6 +113,34 @@ def test_a_refused_directory_is_renamed_only_after_the_change_is_chosen(cell: Ce
     disk = one_round(tmp_path)._directory.disk
     assert (disk.incarnation, disk.generation, disk.has_data) == (2, 5, False)
     assert contents(tmp_path / f"refused-{ORIGIN}") == before
+
+
+@pytest.mark.parametrize(
+    ("hours", "is_serving", "old_origin", "is_kept"),
+    [(25, True, ORIGIN, False), (23, True, ORIGIN, True), (25, False, ORIGIN, True), (25, True, "f" * 16, True)],
+)
+def test_a_refused_directory_is_erased_after_a_day_unless_it_may_be_the_last_copy(
+    cell: Cell, tmp_path: Path, hours: int, is_serving: bool, old_origin: str, is_kept: bool
+) -> None:
+    one_round(tmp_path)
+    take_origin(tmp_path, Ballot(1, 1))
+    machine = one_round(tmp_path)
+    machine._replica = SimpleNamespace(is_running=True)
+    disk = machine._directory.disk
+    seats = [
+        Seat(id=id_, address=address, incarnation=1, role="voter", disk=disk.number, away_s=None)
+        for id_, address in enumerate(disk.cell.first, 1)
+    ]
+    cell.members = Members(cell=disk.cell, generation=4, all=tuple(seats))
+    cell.reports[disk.entry] = Report(
+        cell=disk.cell, has_data=True, is_refused=False, votes=is_serving, members=3, is_serving=is_serving
+    )
+    kept = tmp_path / f"refused-{ORIGIN}"
+    shutil.copytree(tmp_path / "replica", kept)
+    (kept / "seat.json").write_text(json.dumps({"origin": old_origin}))
+    os.utime(kept, (0, time.time() - hours * 3_600))
+    machine._round()
+    assert kept.exists() == is_kept
 
 
 def test_a_request_names_the_generation_that_it_was_decided_on(cell: Cell, tmp_path: Path) -> None:

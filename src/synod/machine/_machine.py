@@ -230,11 +230,21 @@ class Machine:
         if step.action == "serve" and step.is_ready:
             self._announce_new_cell()
             self._warn(rival_warning(view), short_list_warning(view), self._restore_warning())
+            if view.own is not None and view.own.is_serving:
+                self._erase_refused()
         self._say(step)
         if step.is_ready:
             self._retry_s = RETRY_S
             self._settled.set()
         return step
+
+    def _erase_refused(self) -> None:
+        """Delete the old data that a replaced disk has left, when its time has come."""
+        try:
+            if erased := self._directory.erase_refused(time.time()):
+                logger.info("deleted %s, the data that the cell replaced more than a day ago", erased)
+        except OSError as failure:
+            self._warn(f"cannot delete old data that may contain deleted records: {failure}. Delete it yourself")
 
     def _pause(self, step: Step) -> None:
         """Wait for the next round. After a final step, that is when the replica has exited, or a rival may exist."""
@@ -425,7 +435,9 @@ class Machine:
         kept = self._directory.format(self._me, config, generation=generation, origin=origin, backup=backup)
         if kept is not None:
             logger.warning(
-                "the cell has replaced the disk of this machine; its old data is now in %s and can be deleted", kept
+                "the cell has replaced the disk of this machine; its old data is now in %s and can be deleted. If that "
+                "data belongs to this cell, it is deleted automatically after a day",
+                kept,
             )
         self._start_at = 0.0
         self._check_replica()

@@ -95,13 +95,17 @@ _OPTIONAL: Final = {
         "are paused once 1 MB is buffered. Its connection is closed at four times this size."
     ),
     "limits.snapshot_log_bytes": (
-        "How much the log grows between two snapshots. A larger value means less disk I/O, but a slower start."
+        "How much the log grows between two snapshots. A larger value means less disk I/O, but a slower start. "
+        "A replica also takes a snapshot every 6 hours, until the cell is idle."
     ),
     "limits.stale_max_s": (
         "The maximum staleness, in seconds, of the data that a replica serves to read-only clients while it "
         "cannot reach a leader."
     ),
-    "recorder.bytes": "Disk space for a recording of all the replica's inputs, for debugging. 0 turns recording off.",
+    "recorder.bytes": (
+        "Disk space for a recording of all the replica's inputs, for debugging. 0 turns recording off. "
+        "A recording keeps deleted values until you delete its file."
+    ),
 }
 
 _GENERATED: Final = {
