@@ -257,6 +257,10 @@ def test_an_operator_follows_the_finding_and_retries_and_drops_in_a_browser(dash
     assert "synod state shop --retry ID --database URL --cell HOSTS/team" in in_database.inner_text()
     assert in_database.get_by_role("button").count() == page.locator("main img, .call b").count() == 0
 
+    for section, others in ((in_cell, 3), (in_database, 1)):
+        groups = [" ".join(text.split()) for text in section.locator(".row.task-group").all_inner_texts()]
+        assert groups == [f"charge {ERROR} 1", f"charge has not failed {others}"]
+
     timer = in_cell.locator(".row", has_text="charge/<b>4")
     assert re.search(r'error="an argument".*in 5\d min', timer.inner_text(), re.DOTALL)
     assert in_cell.get_by_role("button", name="Retry…").count() == 1

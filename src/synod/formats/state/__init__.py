@@ -3,6 +3,17 @@
 from __future__ import annotations
 
 from ._call_arguments import arguments_text, shown_call
+from ._call_groups import (
+    BEFORE_ERROR,
+    FUNCTION_AT,
+    FUNCTION_BYTES_MAX,
+    GROUPS_MAX,
+    MESSAGES_MAX,
+    CallCounter,
+    CallGroup,
+    CountedCalls,
+    call_groups,
+)
 from ._call_report import (
     CALL_OVERDUE_MS,
     CALL_REPORT,
@@ -33,6 +44,7 @@ from ._usage import Usage, encode_limits
 __all__ = [
     "ANY_FUNCTION",
     "BACKOFF_S_MAX",
+    "BEFORE_ERROR",
     "BUCKETS",
     "CALLS_LISTED_MAX",
     "CALL_OVERDUE_MS",
@@ -41,16 +53,23 @@ __all__ = [
     "EDIT_PREFIX",
     "FAILED_SUFFIX",
     "FUNCTIONS",
+    "FUNCTION_AT",
+    "FUNCTION_BYTES_MAX",
+    "GROUPS_MAX",
     "HAS_CALLS",
     "ID_DIGITS",
+    "MESSAGES_MAX",
     "POSTGRESQL",
     "RESTORE",
     "SCHEMAS",
     "SET_ASIDE_MS",
     "UNFINISHED_ERROR",
     "AttemptCounts",
+    "CallCounter",
     "CallFields",
+    "CallGroup",
     "CallSummary",
+    "CountedCalls",
     "EditOutcome",
     "EditRequest",
     "FunctionRecord",
@@ -69,6 +88,7 @@ __all__ = [
     "StoredCall",
     "Usage",
     "arguments_text",
+    "call_groups",
     "decode_shapes",
     "definitions_of",
     "describe_call",

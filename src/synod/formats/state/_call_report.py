@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 from synod.formats import TEXT_CHARS_MAX, number_of, objects_of, read_object, text_of
 
 from ._call_arguments import arguments_text, shown_call
+from ._call_groups import GROUPS_MAX, CallGroup
 from ._functions import FunctionRecord
 from ._stored_calls import CallFields, StoredCall
 
@@ -40,6 +41,7 @@ class CallSummary(NamedTuple):
         due: groups of calls, each as its latest due time and its number of calls.
         calls: the first failing calls, and the first other calls.
         set_aside: how many of the failing calls wait for an operator.
+        groups: the calls by function and error. Instances up to 0.6.0 report none.
     """
 
     pending: int = 0
@@ -48,14 +50,20 @@ class CallSummary(NamedTuple):
     due: Sequence[tuple[int, int]] = ()
     calls: Sequence[ListedCall] = ()
     set_aside: int = 0
+    groups: Sequence[CallGroup] = ()
 
     def encode(self) -> bytes:
         """Return the value of the znode."""
         fields: dict[str, Any] = self._asdict() | {
             "due": [{"due_ms": due_ms, "count": count} for due_ms, count in self.due],
             "calls": [call._asdict() for call in self.calls],
+            "groups": [group._asdict() for group in self.groups],
         }
-        for each, name in ((fields, "set_aside"), *((call, "arguments") for call in fields["calls"])):
+        for each, name in (
+            (fields, "set_aside"),
+            (fields, "groups"),
+            *((call, "arguments") for call in fields["calls"]),
+        ):
             if not each[name]:  # 0.4.0 lacks these fields
                 del each[name]
         return json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode(errors="replace")
@@ -83,6 +91,10 @@ class CallSummary(NamedTuple):
             due,
             calls,
             set_aside=_whole(fields, "set_aside"),
+            groups=[
+                CallGroup(text_of(group, "function"), text_of(group, "error"), _whole(group, "calls"))
+                for group in objects_of(fields, "groups")[:GROUPS_MAX]
+            ],
         )
 
 

@@ -8,7 +8,7 @@ Instances write that report every 10 s and when they stop, so after all of them 
 one starts. It contains keys and errors, and is created with the ACL of `/state/NAME`.
 
 A call is *failing* if its last attempt failed, and *overdue* if it was due more than a minute ago. Up to 20 failing
-calls and the 20 earliest others are listed, with secret arguments hidden. The CPU time for counting is limited, so with
+calls and the 20 earliest others are listed, with secret arguments hidden. All calls are counted by function and error. The CPU time for counting is limited, so with
 100,000 calls in the cell, the tab, the findings and the metrics can be a few minutes old.
 """
 
@@ -27,6 +27,7 @@ from synod.formats.state import (
     FUNCTIONS,
     POSTGRESQL,
     SET_ASIDE_MS,
+    CallCounter,
     CallSummary,
     FunctionRecord,
     ListedCall,
@@ -71,16 +72,18 @@ async def _counted(
     view: AuthorizedView, directory: bytes, functions: FunctionRecord, time_slice: TimeSlice
 ) -> Document:
     nodes, name_at = view.tree.nodes, len(directory + b"/00/")
-    counts = dict.fromkeys(COUNTS, 0)
+    counts, counter = dict.fromkeys(COUNTS, 0), CallCounter()
     first_failing: list[bytes] = []  # by ID, so that the rows stay in place while their calls are postponed
     first_others: list[bytes] = []
     for paths in _steps(view, directory):
         overdue_before = paths[0][:name_at] + StoredCall.name_of(view.wall_ms - CALL_OVERDUE_MS).encode()
         failing, others = [], []
         for path in paths:
-            if (node := nodes.get(path)) is None:
+            if path not in nodes:
                 continue
-            if node.data and StoredCall.has_failed(node.data) and view.value(path):
+            if value := view.value(path):
+                counter.add(value)
+            if value and StoredCall.has_failed(value):
                 failing.append(path)
             else:
                 others.append(path)
@@ -98,7 +101,15 @@ async def _counted(
         for path in first_failing + first_others
         if (value := view.value(path)) is not None and (call := describe_call(text(path[name_at:]), value, functions))
     ]
-    return {"store": "cell", **counts, "calls": calls, "counted_ms": view.wall_ms, "usage": usage_of(view, directory)}
+    groups = [group._asdict() for group in counter.groups(functions)]
+    return {
+        "store": "cell",
+        **counts,
+        "calls": calls,
+        "groups": groups,
+        "counted_ms": view.wall_ms,
+        "usage": usage_of(view, directory),
+    }
 
 
 def _steps(view: AuthorizedView, directory: bytes) -> Iterator[list[bytes]]:
@@ -128,7 +139,8 @@ def _reported(view: AuthorizedView, root: bytes) -> Document:
     )
     counts = {"pending": report.pending, "overdue": overdue, "failing": report.failing, "set_aside": report.set_aside}
     counted_ms = view.tree.nodes[path].mtime if stored else 0
-    return {"store": "postgresql", **counts, "calls": calls, "counted_ms": counted_ms, "usage": None}
+    groups = [group._asdict() for group in report.groups]
+    return {"store": "postgresql", **counts, "calls": calls, "groups": groups, "counted_ms": counted_ms, "usage": None}
 
 
 def _row(view: AuthorizedView, call: ListedCall) -> Document:

@@ -4,7 +4,7 @@
 module with its name (`_status`, `_up`, `_member`); `get`, `set`, `create`, `ls` and `rm` share `_znodes`. `state`, `jobs` and
 `dashboard` have a folder each. The other modules serve several commands:
 
-    declaring and printing      _options, _output, _text, _json_keys
+    declaring and printing      _options, _repeats, _output, _text, _json_keys
     reaching a cell             _connect (a client session), _survey (status), _operator (admin requests), _dashboard
     `--join`                    _join
     a replica's files           _data_dir, _logins

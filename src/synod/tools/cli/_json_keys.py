@@ -135,7 +135,9 @@ JSON_KEYS: Final = {
         "`created`, `replaced` and `deleted`, and `changes`, each with `key`, `before` and `after`. With --import: `created`, "
         "`replaced`, `unchanged`, `expired`. With --move-to: `store`, and `moved`: the number of keys, or "
         "null if the state was already there. With --delete or --forget-database: `deleted` or `forgotten`: "
-        "the name."
+        "the name. With --calls: the counts `pending`, `overdue`, `failing`, `set_aside` and `omitted`, the listed `calls`, "
+        "and up to 20 `groups`, each with `function`, `error` and the number of its `calls`. With --retry or --drop: "
+        "`ids`, `missing` (those that ended meanwhile), and for the last task `to`, and its ID as `retried` or `dropped`."
     ),
     "settings list": (
         "`settings`, each with `path`, `now`, `history`, `instances` and `fields`: `name`, `type`, `about`, "

@@ -35,6 +35,8 @@ def plain(words: Sequence[str]) -> tuple[str, list[str], bool] | None:
             return None
         else:
             configs.append(word)
+    if len({setting.partition("=")[0].strip() for setting in settings}) < len(settings):  # `_repeats` warns about it
+        return None
     return (configs[0], settings, formats) if len(configs) == 1 else None
 
 

@@ -7,13 +7,14 @@ from typing import Any, Final
 
 import click
 
-from synod.base import UserError, counted
+from synod.base import SynodError, UserError, counted
 from synod.client._internal import split_chroot
 from synod.formats.services import Load
 
 from ._dashboard import check_readable, escaped_table, fetch_page, show
 from ._operator import Deadline, find_member, operate
 from ._options import Command, argument, cell_options, option, watch_option
+from ._output import print_error
 
 REPORTS_S: Final = 2.0
 """Maximum wait for the instances' reports, which they write only after someone has asked for the list."""
@@ -34,15 +35,25 @@ _ROUTE_TITLES: Final = (
 
 @click.command(cls=Command)
 @argument("name", "NAME", "show only this service", required=False)
-@option("--drain", metavar="INSTANCE", default="", about="stop sending new requests to this instance of NAME")
-@option("--resume", metavar="INSTANCE", default="", about="send requests to this drained instance of NAME again")
+@option(
+    "--drain",
+    metavar="INSTANCE",
+    multiple=True,
+    about="stop sending new requests to this instance of NAME; can be repeated",
+)
+@option(
+    "--resume",
+    metavar="INSTANCE",
+    multiple=True,
+    about="send requests to this drained instance of NAME again; can be repeated",
+)
 @option("--why", metavar="TEXT", default="", about="with --drain or --resume: the reason, which is logged")
 @watch_option
 @cell_options()
 def services(
     name: str | None,
-    drain: str,
-    resume: str,
+    drain: tuple[str, ...],
+    resume: tuple[str, ...],
     why: str,
     watch: bool,
     cell: str,
@@ -56,8 +67,16 @@ def services(
 
     Example: synod services inventory
     """
-    if drain or resume:
-        _drain(cell, name or "", drain, resume, why, timeout)
+    if any(drain) and any(resume):
+        raise UserError("specify the service's NAME, and either --drain or --resume. Nothing was changed.")
+    instances = [*dict.fromkeys(filter(None, drain + resume))]
+    for done, instance in enumerate(instances):
+        try:
+            _drain(cell, name or "", instance, why, timeout, undo=any(resume))
+        except SynodError:
+            if done:
+                print_error(f"done for {', '.join(instances[:done])}. The command stopped at {instance}:")
+            raise
 
     def named() -> dict[str, Any]:
         found = fetch_page(cell, "services", timeout)
@@ -85,16 +104,16 @@ def _lacks_reports(found: dict[str, Any]) -> bool:
     return found["readable"] and any(one.get("can_report") and one["rate"] is None for one in instances)
 
 
-def _drain(cell: str, service: str, drain: str, resume: str, why: str, timeout: float) -> None:
+def _drain(cell: str, service: str, instance: str, why: str, timeout: float, *, undo: bool) -> None:
     """Drain one instance, or let one take requests again.
 
     Raises:
-        UserError: the options name no service, or both instances.
+        UserError: the options name no service.
         RefusedByCell: there is no such instance, or it does not follow.
     """
-    if not service or (drain and resume):
+    if not service:
         raise UserError("specify the service's NAME, and either --drain or --resume. Nothing was changed.")
-    asked = {"service": service, "instance": drain or resume, "undo": bool(resume), "why": why}
+    asked = {"service": service, "instance": instance, "undo": undo, "why": why}
     if chroot := split_chroot(cell)[1]:
         fetch_page(cell, "services", timeout)  # refuses a replica that would ignore the chroot
         asked["chroot"] = chroot

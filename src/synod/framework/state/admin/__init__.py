@@ -15,7 +15,7 @@ the list, retry and drop of stored calls    `_call_admin`
 from __future__ import annotations
 
 from ._admin import StateAdmin, state_names
-from ._call_admin import all_calls, drop_call, retry_call
+from ._call_admin import all_calls, drop_call, find_calls, retry_call
 from ._changes import change_keys, import_live, is_live
 from ._handoff import APPLY_S, EditTaker, submit_edit
 from ._lines import line_of, line_of_call, parse_lines, parse_state
@@ -33,6 +33,7 @@ __all__ = [
     "change_keys",
     "distinct_warnings",
     "drop_call",
+    "find_calls",
     "import_live",
     "is_live",
     "is_state_root",

@@ -28,26 +28,38 @@ async def all_calls(table: CallTable, *, latest_first: bool = False) -> AsyncIte
         names = await _names_of(table, unread)
 
 
-async def retry_call(table: CallTable, call_id: str) -> StoredCall:
-    """Make a call due now, unless it is due already. Return it as it was, or raise `NoNode`."""
+async def find_calls(table: CallTable, ids: set[str]) -> list[StoredCall]:
+    """Return the pending calls with these IDs, without their values."""
+    return [StoredCall(name) for name in await _names_of(table, ids)]
+
+
+async def retry_call(table: CallTable, call_id: str, last_name: str = "") -> StoredCall:
+    """Make a call due now, unless it is due already. Return it as it was, or raise `NoNode`.
+
+    `last_name` saves listing the call's bucket, if the call still has that name.
+    """
 
     def due_now(call: StoredCall) -> StoredCall:
         return call._replace(name=retried_call_name(call.name, int(time.time() * 1000)) or call.name)
 
-    return await _replace(table, call_id, due_now)
+    return await _replace(table, call_id, last_name, due_now)
 
 
-async def drop_call(table: CallTable, call_id: str) -> StoredCall:
+async def drop_call(table: CallTable, call_id: str, last_name: str = "") -> StoredCall:
     """Delete a call, so that no attempt saves. Return it as it was, or raise `NoNode`."""
-    return await _replace(table, call_id, lambda _: None)
+    return await _replace(table, call_id, last_name, lambda _: None)
 
 
-async def _replace(table: CallTable, call_id: str, change: Callable[[StoredCall], StoredCall | None]) -> StoredCall:
-    while names := await _names_of(table, {call_id}):  # again if an instance has postponed the call
+async def _replace(
+    table: CallTable, call_id: str, last_name: str, change: Callable[[StoredCall], StoredCall | None]
+) -> StoredCall:
+    names = [last_name] if last_name else await _names_of(table, {call_id})
+    while names:  # again if an instance has postponed the call
         for call in await table.read(names):
             if (new := change(call)) == call or await table.replace(call.name, new):
                 return call
-        if names == await _names_of(table, {call_id}):
+        tried, names = names, await _names_of(table, {call_id})
+        if names == tried:
             raise NotApplied("the data is being moved or deleted. Nothing was changed. Try again afterward.")
     raise NoNode(
         f"no task with the ID {call_id} is pending: it may have been applied or dropped. Nothing was changed. To list "

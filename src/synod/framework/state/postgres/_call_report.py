@@ -14,15 +14,22 @@ from typing import Final
 from synod.base import NodeExists, NoNode, SynodError
 from synod.client import Cell, clock_here
 from synod.formats.state import (
+    BEFORE_ERROR,
     CALL_OVERDUE_MS,
     CALL_REPORT,
     CALLS_LISTED_MAX,
     FAILED_SUFFIX,
+    FUNCTION_AT,
+    FUNCTION_BYTES_MAX,
+    GROUPS_MAX,
     HAS_CALLS,
+    MESSAGES_MAX,
     SET_ASIDE_MS,
     CallSummary,
+    CountedCalls,
     Layout,
     StoredCall,
+    call_groups,
     describe_call,
 )
 from synod.framework.state.commit import read_functions
@@ -58,6 +65,30 @@ _FIRST: Final = f"""
     UNION ALL
     (SELECT call, value FROM synod_state_calls WHERE name = $1 AND NOT {_IS_FAILING} ORDER BY call LIMIT $2)
 """  # noqa: S608 -- only constants
+
+_ERROR_BYTES_MAX: Final = 2_000
+"""More than the longest error takes in JSON."""
+
+_BY_ERROR: Final = f"""
+    WITH calls AS (
+        SELECT call,
+            split_part(split_part(encode(substr(value, {FUNCTION_AT + 1}, {FUNCTION_BYTES_MAX}), 'escape'), '/', 1), '"', 1) AS task,
+            CASE WHEN {_IS_FAILING} THEN reverse(split_part(
+                reverse(encode(substr(value, length(value) - {_ERROR_BYTES_MAX}), 'escape')), reverse('{BEFORE_ERROR.decode()}'), 1
+            )) ELSE '' END AS error
+        FROM synod_state_calls WHERE name = $1
+    ), by_message AS (
+        SELECT task, error, min(call) AS call, count(*) AS calls,
+            count(*) OVER (PARTITION BY task, split_part(error, ':', 1)) > {MESSAGES_MAX} AS is_mixed
+        FROM calls GROUP BY task, error
+    ), counted AS (
+        SELECT min(call) AS call, sum(calls)::bigint AS calls, is_mixed FROM by_message
+        GROUP BY task, is_mixed, CASE WHEN is_mixed THEN split_part(error, ':', 1) ELSE error END
+        ORDER BY min(error) = '', 2 DESC LIMIT {MESSAGES_MAX * GROUPS_MAX}
+    )
+    SELECT value, calls, is_mixed FROM counted JOIN synod_state_calls USING (call) WHERE name = $1
+"""  # noqa: S608 -- only constants
+"""`CallCounter` in SQL. It returns more than `GROUPS_MAX` rows, because errors that differ only in a secret are merged later."""
 
 
 class CallReport:
@@ -127,6 +158,7 @@ class CallReport:
             set_aside=sum(set_aside),
             due=[(StoredCall(last).due_ms, count) for last, count, *_ in groups if StoredCall.is_name(last)],
             calls=[call for stored, value in first if (call := describe_call(stored, value, functions))],
+            groups=call_groups([CountedCalls(*row) for row in await read(_BY_ERROR, name)], functions),
         )
 
     async def _write(self, summary: CallSummary | None) -> None:

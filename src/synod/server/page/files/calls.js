@@ -49,6 +49,15 @@ const callRow = (call) =>
     call.error && h("p.error.act", {}, code(call.error)),
   );
 
+const groupRow = (group) =>
+  h(
+    ".row.task-group",
+    {},
+    h("div", {}, code(group.function)),
+    group.error ? h("p.error.act", {}, code(group.error)) : h("span.quiet", {}, t("has not failed")),
+    h("span.right", {}, counted(group.calls)),
+  );
+
 const title = (service) =>
   h(
     "h2",
@@ -67,6 +76,8 @@ const hints = (service) =>
     "div.small.quiet.under",
     {},
     service.hasMore && h("p", {}, t("To list more tasks, run {0}", command(service, "--calls"))),
+    service.hasMany && h("p", {}, t("To retry all tasks of a function, run {0}", command(service, "--retry FUNCTION"))),
+    service.hasMany && h("p", {}, t("To drop all tasks of a function, run {0}", command(service, "--drop FUNCTION"))),
     service.store !== "cell" && [
       h("p", {}, t("These tasks are in PostgreSQL. To retry a task, run {0}", command(service, "--retry ID"))),
       h("p", {}, t("To drop a task, run {0}", command(service, "--drop ID"))),
@@ -74,19 +85,28 @@ const hints = (service) =>
   );
 
 const section = () =>
-  h("section.calls", {}, h("div"), h(".sheet", {}, columns("call", "task", "status", "due", ""), h("div")), h("div"));
+  h(
+    "section.calls",
+    {},
+    h("div"),
+    h(".sheet.task-groups", {}, columns("task-group", "function", "last error", "tasks"), h("div")),
+    h(".sheet", {}, columns("call", "task", "status", "due", ""), h("div")),
+    h("div"),
+  );
 
-const fill = ({ children: [top, sheet, bottom] }, service) => {
-  const { name, chroot, store, path, pending, overdue, failing, calls } = service;
+const fill = ({ children: [top, summary, sheet, bottom] }, service) => {
+  const { name, chroot, store, path, pending, overdue, failing, calls, groups = [] } = service;
   const counted_ms = now() - service.counted_ms > OLD_MS && service.counted_ms;
   keep(top, [{ name, chroot, pending, overdue, failing, counted_ms }], () => 0, title);
+  summary.hidden = !groups.length;
+  keep(summary.lastChild, groups, (group) => `${group.function} ${group.error}`, groupRow);
   keep(
     sheet.lastChild,
     calls.map((call) => ({ ...call, path, store })),
     (call) => call.id,
     callRow,
   );
-  keep(bottom, [{ name, chroot, store, hasMore: pending > calls.length }], () => 0, hints);
+  keep(bottom, [{ name, chroot, store, hasMore: pending > calls.length, hasMany: pending > 1 }], () => 0, hints);
 };
 
 export const callsTab = {

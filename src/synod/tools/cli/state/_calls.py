@@ -1,4 +1,4 @@
-"""`synod state NAME --calls`, `--retry` and `--drop`. They hide secret arguments, also in a call's key and error."""
+"""`synod state NAME --calls`. It hides secret arguments, also in a call's key and error."""
 
 from __future__ import annotations
 
@@ -7,8 +7,17 @@ import time
 from typing import Any, Final
 
 from synod.base import printable, shortened
-from synod.formats.state import CALL_OVERDUE_MS, CallFields, FunctionRecord, StoredCall, arguments_text, shown_call
-from synod.framework.state.admin import StateAdmin, all_calls, drop_call, retry_call
+from synod.formats.state import (
+    CALL_OVERDUE_MS,
+    CallCounter,
+    CallFields,
+    CallGroup,
+    FunctionRecord,
+    StoredCall,
+    arguments_text,
+    shown_call,
+)
+from synod.framework.state.admin import StateAdmin, all_calls
 from synod.framework.state.commit import read_functions
 from synod.tools.cli._text import format_table
 from synod.tools.common import format_duration
@@ -21,15 +30,16 @@ _DAMAGED: Final = CallFields("?", {}, 1, "this record was not written by synod")
 
 
 async def show_calls(admin: StateAdmin) -> tuple[object, str]:
-    """Count all calls, and list the earliest of each status."""
+    """Count all calls, also by function and error, and list the earliest of each status."""
     rows = await admin.rows(await admin.locate())
     functions, _ = await read_functions(admin.locator.cell, admin.name)
     now_ms = int(time.time() * 1000)
     counts = dict.fromkeys(("pending", "overdue", "failing"), 0)
     earliest: dict[str, list[StoredCall]] = {"set aside": [], "failing": [], "overdue": [], "pending": []}
-    set_aside = 0
+    set_aside, counter = 0, CallCounter()
     async for stored in all_calls(rows.calls):
         is_failing, is_overdue = (stored.fields() or _DAMAGED).failures > 0, now_ms - stored.due_ms > CALL_OVERDUE_MS
+        counter.add(stored.value)
         counts["pending"] += 1
         counts["overdue"] += is_overdue
         counts["failing"] += is_failing
@@ -38,38 +48,34 @@ async def show_calls(admin: StateAdmin) -> tuple[object, str]:
         status = "set aside" if stored.is_set_aside else status
         bisect.insort(earliest[status], stored, key=lambda call: call.due_ms)
         del earliest[status][SHOWN_MAX:]
-    shown = [_described(call, functions) | {"status": status} for status, calls in earliest.items() for call in calls]
+    shown = [described(call, functions) | {"status": status} for status, calls in earliest.items() for call in calls]
     lines = [f"{printable(admin.name)}: " + ", ".join(f"{count:,} {status}" for status, count in counts.items())]
     if shown:
         header = ("ID", "status", "due", "to", "arguments", "failures", "error")
         lines += format_table([header, *(_row(call, now_ms) for call in shown)])
     if omitted := counts["pending"] - len(shown):
         lines.append(f"... and {omitted:,} more. --export prints all tasks.")
+    if groups := counter.groups(functions):
+        lines += ["", *_group_lines(groups, counts["pending"])]
     if set_aside:
-        lines.append(f"Of the failing tasks, {set_aside:,} set aside. Fix the cause, then use --retry ID or --drop ID.")
+        lines.append(
+            f"Of the failing tasks, {set_aside:,} set aside. Fix the cause, then use --retry or --drop with IDs or a function."
+        )
     if shown and not await admin.locator.instances():
         lines.append("No instance is running, so no task runs.")
-    return {"name": admin.name, **counts, "set_aside": set_aside, "calls": shown, "omitted": omitted}, "\n".join(lines)
+    document = {"name": admin.name, **counts, "set_aside": set_aside, "calls": shown, "omitted": omitted}
+    return document | {"groups": [group._asdict() for group in groups]}, "\n".join(lines)
 
 
-async def retry(admin: StateAdmin, call_id: str) -> tuple[object, str]:
-    """Make a call due now."""
-    async with admin.changing_calls() as table:
-        functions, _ = await read_functions(admin.locator.cell, admin.name)
-        call = _described(await retry_call(table, call_id), functions)
-    when = "at the next scan, within 10 s" if await admin.locator.instances() else "when an instance starts"
-    return {"retried": call_id, "to": call["to"]}, f"the task {_target(call)} is due now, and is found {when}"
+def _group_lines(groups: list[CallGroup], total: int) -> list[str]:
+    rows = [(printable(group.function), f"{group.calls:,}", printable(group.error)) for group in groups]
+    if others := total - sum(group.calls for group in groups):
+        rows.append(("(others)", f"{others:,}", ""))
+    return format_table([("function", "tasks", "error"), *rows])
 
 
-async def drop(admin: StateAdmin, call_id: str) -> tuple[object, str]:
-    """Delete a call."""
-    async with admin.changing_calls() as table:
-        functions, _ = await read_functions(admin.locator.cell, admin.name)
-        call = _described(await drop_call(table, call_id), functions)
-    return {"dropped": call_id, "to": call["to"]}, f"dropped the task {_target(call)}"
-
-
-def _described(call: StoredCall, functions: FunctionRecord) -> dict[str, Any]:
+def described(call: StoredCall, functions: FunctionRecord) -> dict[str, Any]:
+    """Return a call without its secrets."""
     to, arguments, failures, error = shown_call(call.fields() or _DAMAGED, functions)
     return {
         "id": call.id,
@@ -81,7 +87,8 @@ def _described(call: StoredCall, functions: FunctionRecord) -> dict[str, Any]:
     }
 
 
-def _target(call: dict[str, Any]) -> str:
+def target_of(call: dict[str, Any]) -> str:
+    """Return the function and the key of a described call, for a terminal."""
     return printable(shortened(call["to"], _TARGET_CHARACTERS_MAX))
 
 
@@ -91,4 +98,12 @@ def _row(call: dict[str, Any], now_ms: int) -> tuple[str, ...]:
     if call["status"] == "set aside":
         due = "never"
     arguments = printable(arguments_text(call["arguments"]))
-    return call["id"], call["status"], due, _target(call), arguments, f"{call['failures']:,}", printable(call["error"])
+    return (
+        call["id"],
+        call["status"],
+        due,
+        target_of(call),
+        arguments,
+        f"{call['failures']:,}",
+        printable(call["error"]),
+    )

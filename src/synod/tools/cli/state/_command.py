@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from synod.base import UserError
-from synod.formats.state import StoredCall
 from synod.tools.cli._options import Command, Seconds, argument, cell_options, flag, option
 from synod.tools.cli._output import print_error, print_json
 
@@ -84,9 +83,19 @@ class _Size(click.ParamType):  # type: ignore[type-arg]  # generic only in recen
     "--check", about="list the records that do not fit their model or load with other values, and then exit with code 1"
 )
 @flag("--accept-release", about="let the release start that was last refused because records do not fit it")
-@flag("--calls", about="list the pending, overdue and failing tasks")
-@option("--retry", metavar="ID", about="make a task due now")
-@option("--drop", metavar="ID", about="delete a task, so that it is never applied")
+@flag("--calls", about="count the tasks by function and error, and list the pending, overdue and failing ones")
+@option(
+    "--retry",
+    metavar="ID|FUNCTION",
+    multiple=True,
+    about="make a task, or all tasks of a function, due now; can be repeated",
+)
+@option(
+    "--drop",
+    metavar="ID|FUNCTION",
+    multiple=True,
+    about="delete a task, or all tasks of a function, so that they are never applied; can be repeated",
+)
 @flag("--export", about="print all records and tasks as JSON Lines")
 @flag("--snapshot", about="with --export: fail unless all records and tasks can be read at one moment")
 @option("--sql", metavar="QUERY", about="query one moment of the data; the records /items/{sku} are the table `items`")
@@ -126,7 +135,7 @@ class _Size(click.ParamType):  # type: ignore[type-arg]  # generic only in recen
 )
 @flag("--delete", about="delete KEY; without KEY, all records, stored responses, tasks and limits")
 @flag("--forget-database", about="make the cell forget that the data is in a database, after that database was lost")
-@flag("--yes", about="confirm a change of records, --delete or --forget-database")
+@flag("--yes", about="confirm a change of records or of many tasks, --delete or --forget-database")
 @option(
     "--database",
     metavar="URL",
@@ -145,8 +154,8 @@ def state(
     check: bool,
     accept_release: bool,
     calls: bool,
-    retry: str | None,
-    drop: str | None,
+    retry: tuple[str, ...],
+    drop: tuple[str, ...],
     export: bool,
     snapshot: bool,
     sql: str | None,
@@ -176,7 +185,12 @@ def state(
       they read it. On a terminal, all but --edit ask first. Otherwise, only --restore needs --yes or --expect.
 
     --calls lists the earliest 20 calls of each status. A call is failing if an attempt has failed, and overdue if it
-      was due more than 60 seconds ago.
+      was due more than 60 seconds ago. It also counts all calls by function and error. More than five messages of one
+      type of error form one group.
+
+    --retry and --drop also take a list with commas. They change nothing if an ID or a function has no pending task. They
+      ask before they drop a function's tasks or more than 10 IDs, or run a function's timers early. Without a terminal,
+      that needs --yes. If a task with a given ID ends while the others are changed, the exit code is 1.
 
     --import skips keys whose expires_at has passed. It normalizes IDs as the last release did: `/items/05` becomes
       `/items/5`. Add --app before the first start, after --delete, or with your own validators. Write keys without
@@ -184,9 +198,9 @@ def state(
 
     Example: synod state shop --export > shop.jsonl
     """
-    from synod.tools.cli.state import _calls, _check, _import, _move, _overview
+    from synod.tools.cli.state import _call_changes, _calls, _check, _import, _move, _overview
 
-    call_id = drop if retry is None else retry
+    tasks = [word.strip() for words in (*retry, *drop) for word in words.split(",")]
     key_actions = {
         "--set": new is not None,
         "--edit": edit,
@@ -198,9 +212,7 @@ def state(
         "KEY": (key is not None and not changes_key, partial(_overview.show_key, key or "")),
         "--check": (check, lambda admin: _check.check(models, admin)),
         "--accept-release": (accept_release, _check.accept),
-        "--calls": (calls and call_id is None, _calls.show_calls),
-        "--retry": (retry is not None, partial(_calls.retry, call_id=retry or "")),
-        "--drop": (drop is not None, partial(_calls.drop, call_id=drop or "")),
+        "--calls": (calls and not tasks, _calls.show_calls),
         "--import": (
             file is not None,
             lambda admin: _import.import_rows(rows, admin, spellings, missing_calls, overwrite=overwrite),
@@ -212,9 +224,11 @@ def state(
     }
     chosen = [action for action, (is_chosen, _) in actions.items() if is_chosen]
     chosen += [action for action, is_chosen in key_actions.items() if is_chosen]
+    chosen += ["--retry"] * bool(retry) + ["--drop"] * bool(drop)
     chosen += ["--export"] * export + ["--sql"] * (sql is not None)
     reads_all = export or sql is not None
     for is_wrong, mistake in (
+        (tasks and key is not None, "separate several IDs with commas, or repeat --retry or --drop"),
         (len(chosen) > 1, f"{' and '.join(chosen)} cannot be combined"),
         (name is None and (chosen or database is not None), "specify the service's NAME"),
         (file is None and (overwrite or ttl is not None), "--overwrite and --ttl need --import"),
@@ -228,10 +242,7 @@ def state(
         (reads_all and backup is not None and database is not None, "--from and --database cannot be combined"),
         (file is None and app is not None and not check, "--app needs --import or --check"),
         (file is None and missing_calls, "--missing-calls needs --import"),
-        (
-            call_id is not None and not StoredCall.is_name(StoredCall.name_of(0, call_id)),
-            "ID must be the 32 hex digits that --calls shows",
-        ),
+        (not all(tasks), "expected the name of a function, or an ID of 32 hex digits, as --calls shows them"),
         (move_to and database is None, "--move-to needs --database URL"),
         (name is not None and not _is_name(name), "NAME must be the name of a service, or system:NAMESPACE"),
     ):
@@ -265,6 +276,8 @@ def state(
     operator = _records.Operator(name or "", with_admin, as_json)
     if name is None:
         document, text = with_cell(cell, timeout, _overview.list_states)
+    elif tasks:
+        document, text = _call_changes.change_calls(operator, tasks, drops=bool(drop), yes=yes)
     elif key and restore:
         source = _restore.Source(backup or "", moment, cell, timeout)
         document, text = _restore.restore(operator, key, source, expect, only_missing=only_missing, yes=yes)
@@ -280,6 +293,8 @@ def state(
     else:
         sys.stdout.buffer.write(f"{text}\n".encode())  # JSON is UTF-8, whatever the locale
     if check and isinstance(document, dict) and (document["misfits"] or document["changed"]):
+        raise SystemExit(1)
+    if tasks and isinstance(document, dict) and set(tasks) & set(document["missing"]):
         raise SystemExit(1)
 
 
