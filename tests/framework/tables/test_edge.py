@@ -43,6 +43,10 @@ class Shop:
     async def _run(self, function):
         return await function()
 
+    async def lists(self):
+        users = self.users
+        return list(await users.get_many(["bob", "ann"])), await users.find(offset=1), await users.sum("visits")
+
     async def _handle(self, scope, _receive, send):
         body = json.dumps([self._place, await self.visit(scope["path"][1:])]).encode()
         await send({"type": "http.response.start", "status": 200, "headers": []})
@@ -60,6 +64,7 @@ def test_requests_run_in_the_cell_and_functions_at_the_site():
         assert (await edge.ask("/ann")).json == ["cell", 1]
         assert await users.find(visits=1) == [User("ann", None, 1)]
         assert await shop.visit("ann") == 2
+        assert await shop.transact(shop.lists) == (["ann"], [], 2)
         assert await users.find(visits=2) == [await users.get("ann")] == [User("ann", None, 2)]
         sent_at = edge.simulation.now
         await until(lambda: edge.runs == {"cell": 2})
@@ -74,6 +79,7 @@ def test_requests_run_in_the_cell_and_functions_at_the_site():
             await shop.visit("ann")
         assert (await edge.ask("/ann")).problem == (503, "no")
         assert ((await shop.users.get("ann")).visits, await shop.users.count(visits=12)) == (12, 1)
+        assert await shop.lists() == (["ann"], [], 12)
         await asyncio.sleep(35)
         edge.mend()
         await asyncio.sleep(10)

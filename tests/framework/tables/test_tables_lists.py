@@ -6,6 +6,7 @@ import asyncio
 import dataclasses
 import random
 from decimal import Decimal
+from types import SimpleNamespace
 
 import pytest
 from pydantic import AliasChoices, BaseModel, Field
@@ -104,25 +105,23 @@ async def test_get_many_shares_the_records_of_its_transaction(library):
 
 
 @in_cell
-@pytest.mark.parametrize("change", ["update", "creation"])
+@pytest.mark.parametrize("change", ["update", "move"])
 async def test_get_many_in_several_requests_sees_whole_commits(library, monkeypatch, change):
-    """A commit follows each of the first requests. A record that comes and goes is absent whenever its turn comes."""
-    await library.put(Member(name="a"), Member(name="c"))
-    read, turns = Batches.read, []
+    """A commit follows each of the first requests. A record that moves between two IDs always leaves the next request."""
+    await library.put(*[Member(name=name) for name in ("abc" if change == "update" else "bc")])
+    turns = []
 
     async def commit():
         if change == "update":
-            for member in (await library.members.get_many(["a", "c"])).values():
-                member.credit += 1
-        elif len(turns) == 1:
-            await library.members.add(Member(name="b"))
-            (await library.members.get("c")).credit = 1
-        elif len(turns) == 4:
-            await library.members.delete("b")
-            (await library.members.get("c")).credit = 0
+            for name in "ac":
+                (await library.members.get(name)).credit += 1
+        else:
+            old, new = "ca" if len(turns) % 2 else "ac"
+            await library.members.delete(old)
+            await library.members.add(Member(name=new))
 
     async def read_and_commit(paths):
-        found = await read(batches, paths)
+        found = await batches.read(paths)
         turns.append(paths)
         if len(turns) <= 4:
             await library.apart(commit)
@@ -131,14 +130,14 @@ async def test_get_many_in_several_requests_sees_whole_commits(library, monkeypa
     async def read_at_one_moment(given, paths):
         nonlocal batches
         batches = given
-        return await _moment.read_at_one_moment(type("Disturbed", (), {"read": read_and_commit}), paths)
+        return await _moment.read_at_one_moment(SimpleNamespace(read=read_and_commit), paths)
 
     batches = None
     monkeypatch.setattr(_moment, "_PATHS_MAX", 2)
     monkeypatch.setattr(_moment, "_PATIENCE_S", 600)
     monkeypatch.setattr("synod.framework.state.cell._cell_store.read_at_one_moment", read_at_one_moment)
     found = await library.members.get_many(["a", "b", "c"])
-    assert found["c"].credit == (found["a"].credit if change == "update" else "b" in found)
+    assert found["a"].credit == found["c"].credit if change == "update" else len(found) == 2
 
 
 @in_cell

@@ -224,7 +224,9 @@ def column_of(field: ClassField) -> Column | None:
     if bases == {bool}:
         return column._replace(parse=lambda given: BOOLEANS[str(dump(given)).lower()], spelling="bool")
     if bases == {UUID}:
-        return column._replace(parse=lambda given: str(UUID(str(given))), spelling="uuid")
+        return column._replace(
+            parse=lambda given: str(given if type(given) is UUID else UUID(str(given))), spelling="uuid"
+        )
     if kind == "time":
         spelling = "datetime" if dt.datetime in bases else "date"
         return column._replace(parse=lambda given: respell_text("datetime", dump(given)), spelling=spelling)
