@@ -1,7 +1,5 @@
 """A route whose requests keep getting 5xx causes a finding, which names the exception's type and never its message."""
 
-# ruff: noqa: F401 -- an imported fixture
-
 import asyncio
 import json
 
@@ -11,11 +9,10 @@ import pytest
 from django.core.handlers.asgi import ASGIHandler
 from django.urls import path
 from fastapi import FastAPI, HTTPException
+from page_traffic import _quickly, caller, shop, shown  # noqa: F401 -- a fixture
 from page_world import replica
 from pydantic import BaseModel
-from test_page_traffic import _quickly, caller, shop, shown
 
-import synod
 from _cells import synod as typed
 from framework.django_urls import urlconf
 from synod.admin.findings import english
@@ -167,6 +164,13 @@ def test_many_failures_are_needed_and_reports_of_0_6_0_count(instances, percent)
         reports.append(InstanceReport.decode(data))
     service = {"name": "shop", "instances": [], "is_down": False, **traffic_of(reports)}
     assert details(service) == ([f"GET /a: {percent}% of the recent requests got 5xx."] if percent else [])
+
+
+async def test_the_overview_has_the_finding(tmp_path):
+    async with replica(tmp_path) as running, shop(running, in_fastapi(), key=KEY) as service, caller(service) as http:
+        for _ in range(20):
+            await http.get("/items/a")
+        await running.until("now", lambda now: "ZeroDivisionError" in json.dumps(now["troubles"]), after="0")
 
 
 async def test_the_first_run_of_doctor_has_the_finding(tmp_path):

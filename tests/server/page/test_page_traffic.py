@@ -15,6 +15,7 @@ from django.core.handlers.asgi import ASGIHandler
 from django.http import HttpResponse
 from django.urls import include, path
 from fastapi import APIRouter, FastAPI
+from page_traffic import _quickly, caller, shop, shown  # noqa: F401 -- a fixture
 from page_world import replica
 from prometheus_client.parser import text_string_to_metric_families
 from pydantic import BaseModel
@@ -28,35 +29,13 @@ from framework.django_urls import urlconf
 from synod.admin.findings import english
 from synod.admin.findings._services import service_findings
 from synod.formats.services import COUNTS
-from synod.framework.service.instance import _health, _instance_reports, _traffic
+from synod.framework.service.instance import _instance_reports, _traffic
 from synod.framework.service.registry import _reports
-from synod.framework.shards import Ownership, _contended_keys
+from synod.framework.shards import _contended_keys
 from synod.framework.tables.contention import _contention
 from synod.server.http import _callers
 from synod.server.page import _callers as page_callers
 from synod.tools.cli._services import services_text
-
-
-@pytest.fixture(autouse=True)
-def _quickly(monkeypatch):
-    monkeypatch.setattr(_instance_reports, "PAUSE_S_MIN", 0.05)
-    monkeypatch.setattr(_instance_reports, "SCRAPED_PAUSE_S", 0.05)
-    monkeypatch.setattr(_callers, "EVERY_S_MAX", 0.1)
-    monkeypatch.setattr(_health, "CHECK_S", 0.05)
-    monkeypatch.setitem(Ownership.__init__.__kwdefaults__, "count", 8)
-
-
-def caller(service):
-    transport = httpx2.ASGITransport(service, raise_app_exceptions=False)
-    return httpx2.AsyncClient(transport=transport, base_url="http://shop", timeout=60)
-
-
-def shop(running, api, chroot="", **options):
-    return synod.Service("shop", api, cell=running.hosts + chroot, session_timeout_ms=30_000, **options)
-
-
-async def shown(running, condition):
-    return await running.until("services", lambda found: condition(one := found["services"][0]) and one)
 
 
 async def routes(running, requests):

@@ -194,9 +194,9 @@ async def _answer(name: str, request: Request, view: AuthorizedView, shared: Das
     scan = await shared.results.get("look", partial(shared.locks.scan, view.tree, view.wall_ms), KEPT_S)
     if name == "now":
         more = {"events": shared.events.latest(12) if view.may_act else []}
-        services = await _viewed_services(view, shared)  # the finding about failing routes needs the instances' reports
         if "after" in request.query_params:
             more["history"] = shared.history.after(_number(request, "after"))
+            services = await _viewed_services(view, shared)
             more["traffic"] = traffic_rows(_all_rows("services", services.document))
         return _write(await _now(view, scan, shared) | more)
     return await (

@@ -12,6 +12,7 @@ import pytest
 
 import synod
 from framework.state.admin.backups_world import KEY, ROOT, back_up, cell, hosts
+from framework.state.admin.call_commands import ON_ZOOKEEPER, Shop, shop, with_postgres
 from framework.state.admin.commands_world import interrupt
 from framework.state.admin.exported_calls import EXPORT, ITEM, call, zookeeper
 from framework.state.state_commands import run
@@ -22,54 +23,9 @@ from synod.framework.state.admin import StateAdmin, _admin, all_calls, drop_call
 
 pytestmark = pytest.mark.slow
 
-with_postgres = pytest.mark.requires("postgres")
 FIRST, SECOND = (f"{number:032x}" for number in (1, 2))
 MARKER = f"{ROOT}/clients/has-calls"
 LONG_AGO = "2020-01-01T00:00:00.000Z"
-
-
-class Shop:
-    """The command and the service, on one store."""
-
-    def __init__(self, url=None):
-        self.url = url
-
-    def __call__(self, *words, **options):
-        return run("state", "shop", *words, *(("--database", self.url) if self.url else ()), **options)
-
-    def load(self, text, *words, code=0):
-        return self("--import", "-", *words, stdin=text, code=code)
-
-    def pending(self):
-        return sorted(found["id"] for found in json.loads(self("--calls", "--json").stdout)["calls"])
-
-    def deliver(self, prefix="/items", meanwhile=lambda: None):
-        """Run all calls, and return how many were ever applied. Each attempt calls `meanwhile`."""
-        app = synod.Service("shop", state=self.url or True, session_timeout_ms=20_000)
-
-        @app.writes(key=prefix + "/{sku}")
-        async def restock(sku: str):
-            synod.state()["stock"] = synod.state().get("stock", 0) + 1
-            await asyncio.to_thread(meanwhile)
-
-        async def main():
-            async with app:
-                await app.run_calls(within_s=10 * 86_400)
-                return (await app.state_of(f"{prefix}/b")).get("stock", 0)
-
-        return asyncio.run(main())
-
-
-ON_ZOOKEEPER = pytest.param("zookeeper", marks=[pytest.mark.thorough, pytest.mark.requires("zookeeper")])
-
-
-@pytest.fixture(params=["cell", pytest.param("postgres", marks=with_postgres), ON_ZOOKEEPER])
-def shop(request, synod_cell, monkeypatch):
-    if request.param == "zookeeper":
-        monkeypatch.setenv("SYNOD_CELL", request.getfixturevalue("zookeeper").hosts)
-    yield Shop(request.getfixturevalue("url") if request.param == "postgres" else None)
-    if request.param == "zookeeper":
-        Shop()("--delete", "--yes")
 
 
 def test_a_repeated_import_applies_no_call_twice(shop):

@@ -2,15 +2,14 @@
 
 # ruff: noqa: F401, F811 -- imported fixtures
 
-import asyncio
 import json
 import os
 import time
 
 import pytest
 
+from framework.state.admin.call_commands import shop
 from framework.state.admin.exported_calls import zookeeper
-from framework.state.admin.test_state_call_commands import shop
 from framework.state.state_databases import server, sql, url
 from synod.client import BlockingCell
 from synod.formats.state import CallSummary

@@ -45,7 +45,8 @@ def change_calls(operator: Operator, words: Sequence[str], *, drops: bool, yes: 
     chosen = operator.with_admin(partial(_select, [*dict.fromkeys(words)]))
     if not yes and (question := _question(chosen, drops=drops)) and not operator.ask(question):
         raise UserError(f"{question} To confirm, add --yes. {UNCHANGED}")
-    return operator.with_admin(partial(_change, chosen.names, drops=drops))
+    document, text = operator.with_admin(partial(_change, chosen.names, drops=drops))
+    return document, text
 
 
 async def _select(words: Sequence[str], admin: StateAdmin) -> Selection:
