@@ -10,16 +10,20 @@ from __future__ import annotations
 from ._fields import NUMBER_MAX, TEXT_CHARS_MAX, compact_json, list_of, number_of, objects_of, read_object, text_of
 from ._origin import Origin
 from ._quota import limits_in
+from ._times import UnclearTime, is_date_alone, parse_time
 
 __all__ = [
     "NUMBER_MAX",
     "TEXT_CHARS_MAX",
     "Origin",
+    "UnclearTime",
     "compact_json",
+    "is_date_alone",
     "limits_in",
     "list_of",
     "number_of",
     "objects_of",
+    "parse_time",
     "read_object",
     "text_of",
 ]

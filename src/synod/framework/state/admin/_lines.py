@@ -21,6 +21,7 @@ from functools import partial
 from typing import Any, Final
 
 from synod.base import UserError, counted
+from synod.formats import UnclearTime, parse_time
 from synod.formats.state import StoredCall
 from synod.framework.state import cause_of
 from synod.framework.state.bulk import Progress, Row
@@ -243,9 +244,7 @@ def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 def _seconds_of(fields: dict[str, Any], name: str) -> float:
     text = fields.get(name, "")
     try:
-        moment = datetime.fromisoformat(text)
-    except (TypeError, ValueError):
-        moment = None
-    if moment is None or moment.tzinfo is None:
-        raise ValueError(f"{name} must be a time with a zone, such as 2027-01-31T12:00:00Z, got {text!r:.60}")
-    return moment.timestamp()
+        return parse_time(text if isinstance(text, str) else "").timestamp()
+    except UnclearTime as unclear:
+        expected = f"{name} must be a time with a zone, such as 2027-01-31T12:00:00Z, got {text!r:.60}"
+        raise ValueError(f"{expected}. {unclear}".removesuffix(" ").removesuffix(".")) from None
