@@ -1,6 +1,7 @@
 """Measure the CPU time of a leader for a slot, a write and a read: `python -m bench.costs`; a quarter of a minute.
 
-`synod plan` computes with these figures (`src/synod/tools/plan/_costs.py`). All clients use the leader, which is the busiest replica then.
+Compare them with those that `synod plan` takes from the published results (`src/synod/tools/plan/_costs.py`).
+All clients use the leader, which is the busiest replica then.
 Three loads differ in how many writes share a slot, so that the costs of slots and writes can be told apart by least squares.
 """
 

@@ -96,7 +96,9 @@ def test_a_lone_request_waits_for_no_other():
 
 def test_observers_share_the_reads():
     """The plan has as many as keep each replica below 60 % of a core, and spreads them over the sites."""
-    few, many = (make_plan(Requirements(sites=tuple("ABC"), round_trips_ms=THREE, reads_per_s=n)) for n in (7e4, 2.7e5))
+    few, many = (
+        make_plan(Requirements(sites=tuple("ABC"), round_trips_ms=THREE, reads_per_s=n)) for n in (1.2e4, 4.6e4)
+    )
     assert [site.observers for site in few.sites] == [0, 0, 0]
     assert sorted(site.observers for site in many.sites) == [1, 2, 2]
     assert many.load.core_share <= 0.6
@@ -135,8 +137,8 @@ def test_the_wait_for_a_lock_is_not_given_as_the_time_to_take_it():
 
 def test_distance_costs_throughput_only_with_few_open_requests():
     """Over distance several slots are in flight, and the same requests come through less often."""
-    near = make_plan(Requirements(sites=("A",)))
-    far = make_plan(Requirements(sites=tuple("ABC"), round_trips_ms=dict.fromkeys(THREE, 40.0)))
+    near = make_plan(Requirements(sites=("A",), open_requests=16))
+    far = make_plan(Requirements(sites=tuple("ABC"), round_trips_ms=dict.fromkeys(THREE, 40.0), open_requests=16))
     assert near.load.slots_in_flight == 1
     assert far.load.slots_in_flight == 8
     assert far.load.writes_per_s_max < near.load.writes_per_s_max / 10

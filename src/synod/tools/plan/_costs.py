@@ -1,9 +1,10 @@
 """The CPU and memory that a replica needs: measured costs of this implementation, and formulas based on them.
 
-All costs are those of the compiled build without TLS. `python -m bench.costs` measures the CPU times, here on one core of an
-AMD EPYC, and a test compares every cost with bench/results. The CPU times assume that all reads are small, that network and disk
-bandwidth are not a limit, and that each client waits for a response before it sends its next request. With many concurrent
-requests per connection, a write takes a fraction of that CPU time.
+The CPU times are those of the compiled build with TLS in bench/results, rounded up. They count the leader as two fifths of
+what three replicas spend on a write. A test checks that no cost is below the results, with or without TLS, or twice as high.
+They assume that all reads are small, that network and disk bandwidth are not a limit, and that each client waits for a
+response before it sends its next request. With many concurrent requests per connection, a write takes a fraction of that
+CPU time.
 
 A replica uses one core. It has a fixed cost per slot, whatever the slot contains, and a cost per request.
 The cost of a write therefore falls as more writes are batched into one slot.
@@ -20,15 +21,17 @@ from synod.core.paxos import PaxosOptions, slots_for
 
 from ._requirements import ContendedLock, Requirements
 
-SLOT_US: Final = 300.0
-WRITE_US: Final = 19.0
-READ_US: Final = 17.0
+PROCESSOR: Final = "Intel Xeon at 2.0 GHz"
+"""The processor on which the CPU times were measured."""
+
+SLOT_US: Final = 650.0
+WRITE_US: Final = 65.0
+READ_US: Final = 100.0
 """CPU time of the leader for a slot, for a write, and for a read by one of its own clients."""
 
-BYTE_US: Final = 0.006
+BYTE_US: Final = 0.017
 MEASURED_VALUE_BYTES: Final = 100
-"""CPU time of the leader for each byte of a written value beyond the size with which `WRITE_US` was measured. It is two
-fifths of what the benchmark's write of 10 KB costs three replicas more than a small one, at the speed of the constants above."""
+"""CPU time of the leader for each byte of a written value beyond the size with which `WRITE_US` was measured."""
 
 CORE_SHARE_MAX: Final = 0.6
 """The share of a core above which a replica has too little headroom for bursts."""

@@ -7,6 +7,7 @@ import math
 from synod.base import counted
 
 from ._availability import YEAR_S
+from ._costs import PROCESSOR
 from ._planner import Plan, Site
 
 _UNITS = ((YEAR_S, "year"), (86_400.0, "day"), (3_600.0, "hour"), (60.0, "minute"), (1.0, "second"))
@@ -115,7 +116,8 @@ def _sizes(plan: Plan) -> list[str]:
             f"{counted(needs.open_requests, 'concurrent request')}.{busy}"
         ),
         "A write here changes one znode. A service's transaction costs more: see docs/reference/performance.md.",
-        "These estimates are for the compiled build without TLS. Pure Python takes about twice the CPU time per write.",
+        f"The CPU estimates are for the compiled build with TLS, on one core of an {PROCESSOR}, and are rounded up.",
+        "Pure Python takes about twice the CPU time per write.",
         (
             f"Timeouts: timing.election_timeout_ms = {plan.election_timeout_ms}, and a session timeout of at least "
             f"{session_s:g} s."
