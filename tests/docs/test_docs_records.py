@@ -1,9 +1,10 @@
-"""The recipe that repairs a bad release, and the reports on a table, work as the pages say."""
+"""The recipes that repair a bad release and erase a person's data, and the reports on a table, work as the pages say."""
 
 # ruff: noqa: F401, F811 -- imported fixtures
 
 from __future__ import annotations
 
+import json
 import shlex
 import sys
 from decimal import Decimal
@@ -82,6 +83,43 @@ def test_a_repair_restores_one_field_and_keeps_later_writes(app, monkeypatch, ca
             (4, "4@example.com", ""),
         ]
         check_output(example(RECORDS, "repair-rest"))
+
+
+def test_the_steps_erase_a_persons_records_and_tasks(app):
+    """A backup is the cell's whole state. `test_sim_erasure` checks that the replicas' files follow within a day."""
+    users = app.table("/users/{id}", User, unique=["email"])
+
+    @app.transaction
+    def remind(email):
+        pass
+
+    @app.transaction
+    def sign_up(number, email):
+        users.blocking.add(User(id=number, email=email))
+        remind.send_after(3600, email)
+
+    def step(name, task=""):
+        return run(*shlex.split(example(RECORDS, f"erase-{name}").replace(" ID", f" {task}"))[1:])
+
+    def find():
+        export, _, search = example(RECORDS, "erase-find").partition("|")
+        lines = run(*shlex.split(export)[1:]).stdout.splitlines()
+        return [json.loads(line) for line in lines if shlex.split(search)[-1] in line]
+
+    with TestClient(app):
+        sign_up(1, "ada@example.com")
+        sign_up(2, "bob@example.com")
+        run("backup", "before.synod")
+        record, task = find()
+        assert record["key"] == "/users/1"
+        step("task", task["call"])
+        step("record")
+        assert find() == []
+        step("check")
+        step("backup")
+    assert b"ada@example.com" in Path("before.synod").read_bytes()
+    assert b"ada@example.com" not in Path("erased.synod").read_bytes()
+    assert b"bob@example.com" in Path("erased.synod").read_bytes()
 
 
 def test_the_reports_read_the_table_of_their_page(app):
