@@ -76,8 +76,9 @@ def paste(code: str, hosts: str) -> None:
 def without_variation(output: str) -> list[str]:
     """The sorted lines that the README's first program prints, without its numbers and its leader, which vary between runs.
 
-    Its voters vary too: a slow node can learn of the commit before it has voted.
+    Its voters vary too: a slow node can learn of the commit before it has voted, and two votes can arrive together.
     """
+    output = output.replace("3 of 3 votes", "2 of 3 votes: a majority is enough, so it waits for no more")
     lines = re.sub(
         r"(?<=slot )\d+|(?<=token )\d+|^node\d(?=  (proposes|votes|commits))", "N", output, flags=re.MULTILINE
     )
