@@ -31,6 +31,7 @@ PROGRAMS = {
     SOURCE / "tools" / "demo" / "audit.py",
     SOURCE / "tools" / "demo" / "instance.py",
     SOURCE / "django" / "apps.py",
+    SOURCE / "django" / "sessions.py",
     SOURCE / "framework" / "service" / "owned_keys.py",
 }
 """Modules that are found by name: with `python -m`, by `synod run`, by Django, or by a pickle."""

@@ -125,7 +125,7 @@ class SessionStore(SessionBase):
         """Do nothing, because the table deletes expired sessions by itself."""
 
     def _record(self, session_key: str) -> DjangoSession:
-        return DjangoSession.of(session_key, self.encode(self._session), self.get_expiry_date())
+        return DjangoSession.of(session_key, self.encode(self._get_session()), self.get_expiry_date())
 
 
 def _table() -> SessionTable:

@@ -15,5 +15,5 @@ def test_an_oversized_line_is_refused_before_it_is_parsed(start, cure):
 
 def test_the_largest_key_and_state_fit_with_every_character_escaped():
     text = b"\\u0061" * (STATE_BYTES_MAX - len('{"a":""}'))
-    (row,) = parse_lines(b'{"key":"%s","state":{"a":"%s"}}' % (text, text), "keys")
+    (row,) = parse_lines(b'{"key":"%s","state":{"a":"%s"}}' % (b"\\u0061" * 65_536, text), "keys")
     assert len(row.value) == STATE_BYTES_MAX
