@@ -135,3 +135,16 @@ def test_a_transaction_does_not_trust_a_copy_that_lags(replica):
             await edge.shop.visit("eve", "b@example.com")
 
     run_at_site(test)
+
+
+def test_a_site_writes_and_reads_large_records():
+    async def test(edge):
+        shop, records = edge.shop, [User(f"u{number}", "文" * 87_000 + str(number)) for number in range(5)]
+        for record in records:
+            await shop.visit(record.name, record.email)
+            record.visits = 1
+        for place in (edge.neighbor, edge.in_cell[0]):
+            assert await place.users.find() == records
+            assert await asyncio.gather(*(place.users.get(record.name) for record in records)) == records
+
+    run_at_site(test)

@@ -167,6 +167,8 @@ async def test_a_change_is_checked_and_logged_without_its_values(tmp_path, caplo
 
         await stored(cell, "club", members(2) | {"/other": '{"a":1}', "/long": json.dumps({"a": "x" * 270_000})})
         assert (await found("/long"))["digest"] is None, "the operator has not seen all of it"
+        await stored(cell, "club", {"/largest": (largest := '{"a":"%s"}' % ("x" * (262_144 - 8)))})
+        assert (await found("/largest"))["value"] == largest
         before = await found("/members/m00")
         for state, seen, named in (
             ("{", before["digest"], "JSON"),
