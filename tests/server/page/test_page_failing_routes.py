@@ -170,7 +170,7 @@ async def test_the_overview_has_the_finding(tmp_path):
     async with replica(tmp_path) as running, shop(running, in_fastapi(), key=KEY) as service, caller(service) as http:
         for _ in range(20):
             await http.get("/items/a")
-        await running.until("now", lambda now: "ZeroDivisionError" in json.dumps(now["troubles"]), after="0")
+        await running.until("now?after=0", lambda now: "ZeroDivisionError" in json.dumps(now["troubles"]))
 
 
 async def test_the_first_run_of_doctor_has_the_finding(tmp_path):

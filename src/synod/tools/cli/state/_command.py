@@ -175,7 +175,7 @@ def state(
     timeout: float,
     **limits: int | None,
 ) -> None:
-    """Inspect, query, correct, restore or move a service's state.
+    """Inspect, query, correct, restore or move a service's records and tasks.
 
     With only NAME, shows the number and size of the keys, responses and calls, and their limits. Moving or deleting a
     whole state requires that no instance of the service is running. If an import, a move or a deletion is interrupted,
