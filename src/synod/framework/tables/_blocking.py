@@ -12,7 +12,7 @@ from synod.framework._loops import refuse_event_loop, wait_on
 
 from ._catalog import Catalog
 from ._read_session import ReadSession
-from ._table import Omitted, OrderBy, RecordPage, Table, listed_ids
+from ._table import OrderBy, RecordPage, Table, listed_ids
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -86,7 +86,7 @@ class BlockingTable(Generic[T]):
         *,
         order_by: OrderBy = "",
         limit: int | str | None = None,
-        offset: int | str | Any = Omitted.OFFSET,  # noqa: ANN401 -- as a filter, it has the type of its field
+        offset: int | str | Any = ...,  # noqa: ANN401 -- as a filter, it has the type of its field
         **filters: object,
     ) -> list[T]:
         """Load all records that pass the filters: see `Table.find`."""

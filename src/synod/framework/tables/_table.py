@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import enum
 import re
 from asyncio import get_running_loop
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
@@ -42,15 +41,6 @@ _OFFSET_END: Final = 2**62
 """No table has so many records, and the databases can still add a limit to this number."""
 
 OrderBy = str | Sequence[str]
-
-
-class Omitted(enum.Enum):
-    """The default of `offset`. For a field of that name, 0 and None are filters."""
-
-    OFFSET = enum.auto()
-
-    def __repr__(self) -> str:
-        return "..."
 
 
 @dataclass
@@ -259,7 +249,7 @@ class Table(Generic[T]):
         *,
         order_by: OrderBy = "",
         limit: int | str | None = None,
-        offset: int | str | Any = Omitted.OFFSET,  # noqa: ANN401 -- as a filter, it has the type of its field
+        offset: int | str | Any = ...,  # noqa: ANN401 -- as a filter, it has the type of its field
         **filters: object,
     ) -> list[T]:
         """Load all records that pass the filters.
@@ -278,7 +268,7 @@ class Table(Generic[T]):
             BadQuery: A value, the order, the limit or the offset is invalid.
             UserError: The result has more than 10,000 records. Use `Table.page`.
         """
-        if "offset" in self._schema.spec.columns and offset is not Omitted.OFFSET:
+        if "offset" in self._schema.spec.columns and offset is not ...:  # 0 and None are filters too
             return await self._find(filters | {"offset": offset}, order_by, limit)
         return await self._find(filters, order_by, limit, _checked_offset(offset))
 
@@ -456,7 +446,7 @@ def listed_ids(ids: Iterable[K]) -> list[K]:
 
 
 def _checked_offset(offset: object) -> int:
-    if offset is None or offset is Omitted.OFFSET:
+    if offset is None or offset is ...:
         return 0
     if isinstance(offset, str) and re.fullmatch(r"[0-9]{1,100}", offset):
         offset = int(offset)

@@ -9,6 +9,7 @@ import datetime as dt
 import math
 import re
 from collections.abc import Callable
+from decimal import Decimal
 from typing import Any, Final
 
 from ._columns import TEXT_MAX, Column
@@ -63,8 +64,8 @@ def _int_addend(stored: object) -> str | None:
 
 def _real_addend(stored: object) -> str | None:
     if type(stored) is float:
-        return repr(stored) if math.isfinite(stored) else None
-    return stored if type(stored) is str and _DECIMAL.fullmatch(stored) else None
+        return str(Decimal(repr(stored))) if math.isfinite(stored) else None
+    return str(Decimal(stored)) if type(stored) is str and _DECIMAL.fullmatch(stored) else None
 
 
 def _microseconds(text: str) -> int | None:

@@ -126,8 +126,8 @@ class TableSpec(ViewSpec):
                 self.stored[f"{name}."] = column._replace(kind="any" if column.kind == "list" else "whole")
         self.numbers: dict[str, type[Number]] = {}
         for field in stored_fields(model):
-            if (number := number_type(field, self.columns[field.name])) is not None:
-                self.numbers[field.name] = number
+            if (result := number_type(field, self.columns[field.name])) is not None:
+                self.numbers[field.name] = result
                 self.stored[f"{field.name}+"] = self.columns[field.name]._replace(kind="addend")
 
     def indexable(self, field: ClassField) -> Column | None:
