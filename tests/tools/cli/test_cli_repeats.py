@@ -4,7 +4,6 @@ import click
 import pytest
 
 from synod.tools.cli._app import app
-from synod.tools.cli._repeats import HARMLESS, TUNING
 from synod.tools.cli._serve import plain
 
 
@@ -41,38 +40,31 @@ def outcome(parse, path, option):
     if option.is_flag:
         first, second = [name], option.secondary_opts
     assert parse(path, *first, *first)[1] == ""
-    try:
-        values, warning = parse(path, *first, *second)
-    except click.UsageError as error:
-        return "refuses" if "takes one value" in error.message else error.message
+    values, warning = parse(path, *first, *second)
     if "first" in repr(values[option.name]) and "second" in repr(values[option.name]):
         return "takes all"
     return "warns" if max(option.opts, key=len) in warning else "silent"
 
 
-def test_every_option_takes_all_values_or_warns_or_refuses(parse):
+def test_every_option_takes_all_values_or_warns(parse):
     outcomes = {
         f"{' '.join(path)} {max(option.opts, key=len)}": outcome(parse, path, option)
         for path, command in commands()
         for option in command.params
         if isinstance(option, click.Option) and (not option.is_flag or option.secondary_opts)
     }
-    assert set(outcomes.values()) == {"takes all", "warns", "refuses"}
+    assert set(outcomes.values()) == {"takes all", "warns"}
     for expected, names in {
         "takes all": ("state --drop", "state --retry", "services --drain", "plan --sites", "torment --faults"),
-        "warns": ("run --port", "run --access-log", "lock --timeout", "rm --timeout", "status --cell", "jobs --app"),
-        "refuses": ("rm --cell", "state --import", "state --expect", "restore --below", "backup --keep", "cron --file"),
+        "warns": ("run --port", "run --access-log", "lock --timeout", "rm --cell", "state --import", "backup --keep"),
     }.items():
         assert {name: outcomes[name] for name in names} == dict.fromkeys(names, expected)
-    assert {name.rpartition(" ")[2] for name in outcomes} >= TUNING
-    assert {name.rpartition(" ")[0] for name in outcomes} >= HARMLESS
 
 
 def test_an_override_wins_and_the_options_of_a_guarded_command_are_its_own(parse):
     assert parse(["run"], "shop:app", "--port=1", "--port", "2")[0]["port"] == "2"
     assert parse(["lock"], "/a", "--", "tool", "--cell", "a", "--cell", "b")[1] == ""
-    with pytest.raises(click.UsageError):
-        parse(["lock"], "--cell", "a", "/a", "--cell", "b", "--", "tool")
+    assert "--cell" in parse(["lock"], "--cell", "a", "/a", "--cell", "b", "--", "tool")[1]
 
 
 def test_a_setting_that_is_given_twice_warns(parse):

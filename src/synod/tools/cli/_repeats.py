@@ -1,52 +1,27 @@
 """Decides what happens if an option is given several times with different values. By itself, click keeps the last one.
 
-    the option                                                     several values
-    -------------------------------------------------------------  ---------------------------------------------
-    is declared with `multiple=True`                               all count; for one KEY of KEY=VALUE, a warning
-    takes a list, as its metavar `NAME,...` says                   all count
-    only tunes the command, or the command changes nothing         the last counts, with a warning
-    any other, since it may choose what is changed, or protect it  a usage error
+    the option                                     several values
+    ---------------------------------------------  ---------------------------------------------
+    is declared with `multiple=True`               all count; for one KEY of KEY=VALUE, a warning
+    takes a list, as its metavar `NAME,...` says   all count
+    any other                                      the last counts, with a warning
 
-The warning keeps a wrapper working that overrides its own default. Messages omit the values, which may be confidential.
+A refusal would break the wrappers that override their own default. Messages omit the values, which may be confidential.
 """
 
 from __future__ import annotations
 
 import copy
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
 import click
 
 from ._output import print_error
 
-TUNING: Final = frozenset(
-    {
-        *("--timeout", "--session-timeout", "--wait", "--time-limit", "--at-least", "--within", "--tz", "--why"),
-        *("-E", "--find", "--every", "--days", "--new-cell-within", "--max-sequence-gap"),
-        *("--host", "--port", "--client-port", "--internal-ports", "--root-path", "--instances", "--replicas"),
-        *("--log-level", "--access-log", "--linger", "--drain", "--start", "--hang-timeout"),
-        *("--limit-keys", "--limit-bytes", "--limit-responses", "--limit-response-bytes"),
-        *("--limit-calls", "--limit-call-bytes"),
-    }
-)
-"""The options that say how a command works, and not what it acts on."""
-
-HARMLESS: Final = frozenset(
-    {
-        *("get", "ls", "acl get", "status", "doctor", "stoppable", "routes", "jobs", "jobs history"),
-        *("settings list", "settings get", "settings history", "user list", "member list", "plan", "sim", "demo"),
-    }
-)
-"""The commands that change nothing of the user's."""
-
 
 def check_repeats(context: click.Context, words: Sequence[str]) -> dict[str, str]:
-    """Warn about the values that are overridden, and return the merged value of each repeated list by its parameter's name.
-
-    Raises:
-        click.UsageError: an option is repeated whose first value must not be dropped.
-    """
+    """Warn about the values that are overridden, and return the merged value of each repeated list by its parameter's name."""
     options = [each for each in context.command.params if isinstance(each, click.Option)]
     given = _all_values(context, words)
     merged, warnings = {}, []
@@ -60,11 +35,8 @@ def check_repeats(context: click.Context, words: Sequence[str]) -> dict[str, str
         elif (option.metavar or "").endswith(",..."):
             items = (item for value in values for item in value.split(",") if item)
             merged[option.name or ""] = ",".join(dict.fromkeys(items))
-        elif name in TUNING or _command_name(context) in HARMLESS:
-            warnings.append(name)
         else:
-            message = f"{name} takes one value, and was given {len(values)}. Nothing was done. Give it only once"
-            raise click.UsageError(message, context)
+            warnings.append(name)
     for name in warnings:
         print_error(f"warning: {name} was given several times, and only its last value counts. Give it only once.")
     return merged
@@ -83,7 +55,3 @@ def _all_values(context: click.Context, words: Sequence[str]) -> dict[str, Any]:
         option.multiple = True
     values, _, _ = click.Command(None, params=[*options]).make_parser(context).parse_args([*words])
     return values
-
-
-def _command_name(context: click.Context) -> str:
-    return context.command_path.removeprefix(f"{context.find_root().command_path} ")
