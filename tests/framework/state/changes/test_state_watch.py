@@ -217,7 +217,7 @@ async def test_keys_are_limited_and_closed_or_abandoned_iterators_leave_nothing(
     async with app:
         states = app.watch(KEY)
         assert await step(states) == await step(app.watch(KEY))
-        with pytest.raises(QuotaExceeded, match="different keys"):
+        with pytest.raises(QuotaExceeded, match="different records"):
             await step(app.watch("/items/2"))
         waiting = asyncio.create_task(step(states))
         await time_out(states)
