@@ -267,6 +267,67 @@ async def test_a_sum_refuses_what_is_no_number(options):
 
 
 @in_both
+async def test_a_sum_refuses_a_record_whose_value_only_the_model_knows(options):
+    class New(BaseModel):
+        id: int
+        units: int | None
+        gross: int = Field(default_factory=lambda data: data["units"] or 0)
+        fee: Decimal | None = Field(default_factory=lambda: Decimal(7))
+        tip: int | None = None
+
+    class Renamed(BaseModel):
+        id: int
+        amount: int | None
+
+    async def sum_beside_a_read():
+        await renamed.lines.delete(2)
+        with pytest.raises(synod.UserError):
+            await renamed.lines.get(1)
+        return await renamed.lines.sum("amount")
+
+    async with (old := with_lines(options)).app:
+        await add(old, Line(id=1, units=2), Line(id=2))
+    async with (renamed := with_lines(options, Renamed)).app.connect():
+        for attempt in lambda: renamed.lines.sum("amount"), lambda: renamed.transact(sum_beside_a_read):
+            with pytest.raises(synod.UserError, match=r"without that field.*Table\.migrate"):
+                await attempt()
+    async with (new := with_lines(options, New)).app:
+        await add(new, New(id=3, units=5, fee=None))
+        for name in "gross", "fee":
+            with pytest.raises(synod.UserError, match=r"without that field.*Table\.migrate"):
+                await new.lines.sum(name)
+        assert [await new.lines.sum(name, id=3) for name in ("gross", "fee")] == [5, 0]
+        assert [await new.lines.sum(name) for name in ("units", "tip")] == [7, 0]
+        await new.lines.migrate()
+        assert [await new.lines.sum(name) for name in ("gross", "fee")] == [7, 14]
+
+
+@in_both
+async def test_a_sum_refuses_a_stored_list_or_dict(options):
+    nested = dataclasses.make_dataclass("Nested", [("id", int), ("units", list[int]), ("price", dict[str, int])])
+    async with (old := with_lines(options, nested)).app:
+        await add(old, nested(1, [1], {"net": 1}))
+    async with (new := with_lines(options)).app.connect():
+        for name in "units", "price":
+            with pytest.raises(synod.UserError, match="not a finite"):
+                await new.lines.sum(name)
+
+
+@in_cell
+async def test_a_sum_blames_an_unsaved_value_on_its_transaction(library):
+    await library.put(Member(name="a"), Member(name="b"))
+
+    async def handler():
+        for name in "ab":
+            (await library.members.get(name)).credit = 2.5
+        await library.members.sum("credit")
+
+    with pytest.raises(synod.UserError, match="this transaction's record /members/a") as raised:
+        await library.transact(handler)
+    assert "migrate" not in str(raised.value)
+
+
+@in_both
 async def test_a_sum_includes_the_changes_of_its_transaction(library):
     await library.put(*[Member(name=name, credit=10**place) for place, name in enumerate("abcd")])
 

@@ -3,6 +3,7 @@
 A change joins the transaction of its request, so a restart undoes it, and a logout restarts the writes that have read the session.
 But Django also sends a session's cookie with an error response, whose transaction is rolled back. Such a request therefore repeats
 its changes to sessions in a transaction of their own. Each change checks its conditions again, so none revives a deleted session.
+An update is a function of the stored data, so that it can keep what other requests have committed since the session was loaded.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from typing import Final
 
 from synod.framework._loops import refuse_event_loop
 from synod.framework.state.location import TTL_S_MAX, TTL_S_MIN
-from synod.framework.tables import Catalog, ReadSession, Schema, Table, Transaction
+from synod.framework.tables import Catalog, Phase, ReadSession, Schema, Table, Transaction
 
 from ._table_functions import as_transaction
 from .asgi import layers
@@ -55,6 +56,22 @@ class DjangoSession:
         return min(max(math.ceil(self.remaining_s()), TTL_S_MIN), TTL_S_MAX)
 
 
+Revise = Callable[[str], DjangoSession]
+"""Takes a session's stored data, and returns its new record. It runs in a transaction, and may run again."""
+
+
+@dataclass(frozen=True)
+class SessionVersion:
+    """A session's data as a request has loaded or saved it, and the transaction in which it did so, if any."""
+
+    data: str
+    transaction: Transaction | None
+
+    def is_rolled_back(self) -> bool:
+        """Return whether that transaction has ended without a commit."""
+        return self.transaction is not None and self.transaction.phase is Phase.ROLLED_BACK
+
+
 def uses_session_engine(app: object) -> bool:
     """Return whether an application is a Django project whose settings name the engine."""
     handler = getattr(sys.modules.get("django.core.handlers.base"), "BaseHandler", ())
@@ -78,27 +95,34 @@ class SessionTable:
         record = self._records.get(_digest_of(session_key))
         return record.data if record is not None and record.remaining_s() > 0 else None
 
+    def version(self, data: str) -> SessionVersion:
+        """Return data that the calling code has loaded or saved, with its transaction."""
+        return SessionVersion(data, self._catalog.transaction())
+
     def create(self, record: DjangoSession) -> bool:
         """Store a new session. Return False if its key is in use."""
-        return self._apply(partial(self._put, record, must_exist=False))
+        return self._apply(partial(self._add, record))
 
-    def update(self, record: DjangoSession) -> bool:
-        """Replace a session. Return False if it was deleted."""
-        return self._apply(partial(self._put, record, must_exist=True))
-
-    def move(self, old_key: str, record: DjangoSession) -> bool:
-        """Give a session a new key. Return False if it was deleted."""
-        old_digest = _digest_of(old_key)
-        return self._apply(lambda: self._records.delete(old_digest) and self._put(record, must_exist=False))
+    def update(self, session_key: str, revise: Revise) -> bool:
+        """Replace a session with the record that `revise` returns, which may have a new key. Return False if it was deleted."""
+        return self._apply(partial(self._replace, _digest_of(session_key), revise))
 
     def delete(self, session_key: str) -> None:
         """Delete a session, if it exists."""
         self._apply(partial(self._records.delete, _digest_of(session_key)))
 
-    def _put(self, record: DjangoSession, *, must_exist: bool) -> bool:
-        exists = self._records.get(record.digest) is not None
-        if exists != must_exist:
+    def _add(self, record: DjangoSession) -> bool:
+        if self._records.get(record.digest) is not None:
             return False
+        self._records.put(record)
+        return True
+
+    def _replace(self, digest: str, revise: Revise) -> bool:
+        if (stored := self._records.get(digest)) is None:
+            return False
+        record = revise(stored.data)
+        if record.digest != digest:
+            return self._records.delete(digest) and self._add(record)
         self._records.put(record)
         return True
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ._django_sessions import DjangoSession, SessionTable
+from ._django_sessions import DjangoSession, SessionTable, SessionVersion
 from ._service import all_services, http_entry, models_of, session_table, spellings_of, stop_jobs, tables_of
 from ._state_reads import SLASH_HINT, StateReads
 from .hosting import PORT_SERVED, READY_PATH, served_directly
@@ -17,6 +17,7 @@ __all__ = [
     "DjangoSession",
     "Model",
     "SessionTable",
+    "SessionVersion",
     "StateReads",
     "all_services",
     "http_entry",

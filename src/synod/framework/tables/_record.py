@@ -246,6 +246,12 @@ class Record:
 
         return form_of
 
+    def addend(self, name: str) -> str | None:
+        """Return what the record adds to the sum of a field now. It must exist."""
+        if self.value is None or self._shared is not None:
+            return self.schema.spec.stored_addend(name, self.key, decode(self.state()))
+        return self.schema.spec.object_addend(name, self.key, self.forms_of(self.value)(name))
+
     def has(self, fields: tuple[str, ...], values: tuple[Hashable, ...]) -> bool:
         """Return whether the record has these unique values now. Each `add` asks every record, so the answers are kept."""
         for name, wanted in zip(fields, values, strict=True):

@@ -363,7 +363,8 @@ class Table(Generic[T]):
 
         Raises:
             BadQuery: A value is invalid.
-            UserError: The field has another type, or one of the records has a value that is not a finite number.
+            UserError: The field has another type, or one of the records has a value that is not a finite number. Or a
+                record was stored without the field, which has no constant default: run `Table.migrate` first.
         """
         spec = self._schema.spec
         spec.check_summable(field)

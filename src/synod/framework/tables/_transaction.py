@@ -21,7 +21,7 @@ from synod.formats.state import StoredCall
 from synod.framework.state import Conflict, unsaved
 from synod.framework.state.commit import CALL_BYTES_MAX, Collision, Commit, TableContended, Versioned, is_same_state
 from synod.framework.state.models import EMPTY, WorkingCopy, decode
-from synod.framework.state.queries import Selection, addend_of, exact_sum
+from synod.framework.state.queries import Selection, exact_sum
 
 from ._phase import Phase
 from ._read_session import RECORDS_PER_TURN, ReadSession
@@ -348,7 +348,7 @@ class Transaction:
         """Return the `exact_sum` of a field."""
         await self._note_repeat(_REPEATS_PER_QUERY)
         search = await self._search(schema, selection, Wanted(summed=name))
-        own = [addend_of(record.forms()(name)) for record in self._beside(schema, search)]
+        own = [record.addend(name) for record in self._beside(schema, search)]
         return exact_sum([search.total, *own])
 
     def _beside(self, schema: Schema, search: TableSearch) -> list[Record]:

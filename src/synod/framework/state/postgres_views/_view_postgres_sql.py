@@ -143,6 +143,15 @@ def _any(stored: str, *, allows_bytes: bool) -> str:
         WHEN 'boolean' THEN synod_v1_text({text}) WHEN 'number' THEN synod_v1_text({number}) ELSE {nested} END)"""
 
 
+def _addend(column: Column) -> str:
+    """Return the expression for a column of the kind "addend". An offset keeps the planner from computing a value for each use."""
+    stored = f"to_json({_id_text(column)})" if column.segment else _stored(column)
+    text = f"synod_v2_{column.spelling}(synod_v1_scalar(j))" if column.spelling else "synod_v1_scalar(j)"
+    return f"""(SELECT CASE WHEN json_typeof(j) IN ('array', 'object') OR length(t) > {NUMBER_CHARS_MAX} OR t !~ '^{NUMBER}$'
+        THEN '{NOT_A_NUMBER}' ELSE t::numeric END
+        FROM (SELECT j, ({text}) FROM (SELECT {stored} OFFSET 0) AS stored (j) OFFSET 0) AS addend (j, t))"""  # noqa: S608 -- from the declaration
+
+
 def expression_of(column: Column, items_max: int | None = None) -> str:
     """Return the expression that computes a column from `value`, or from `key`."""
     if column.kind == "list":
@@ -150,13 +159,12 @@ def expression_of(column: Column, items_max: int | None = None) -> str:
         return f"synod_v1_list({items}, {items_max or 'NULL'})"
     if column.kind == "any":
         return _any(_stored(column), allows_bytes=column.spelling == "bytes") + ' COLLATE "C"'
+    if column.kind == "addend":
+        return _addend(column)
     text = _id_text(column) if column.segment else f"synod_v1_scalar({_stored(column)})"
     if column.kind == "whole":
         return f'{text} COLLATE "C"'
     text = f"synod_v2_{column.spelling}({text})" if column.spelling else text
-    if column.kind == "addend":  # the offset keeps the planner from computing the text for each of its uses
-        return f"""(SELECT CASE WHEN length(t) > {NUMBER_CHARS_MAX} OR t !~ '^{NUMBER}$' THEN '{NOT_A_NUMBER}'
-            ELSE t::numeric END FROM (SELECT ({text}) OFFSET 0) AS addend (t))"""  # noqa: S608 -- from the declaration
     if column.kind == "number":
         return f"""(CASE WHEN length({text}) <= {NUMBER_CHARS_MAX} AND ({text}) ~ '^{NUMBER}$'
             THEN trim_scale(({text})::numeric)::text ELSE '' END) COLLATE "C\""""

@@ -25,7 +25,7 @@ from ._published_columns import published_columns
 from ._selection import Selection
 from ._selection_sql import count, duplicates, select, total
 from ._spellings import SPELLING_FUNCTIONS, respell
-from ._sums import addend_of, exact_sum
+from ._sums import exact_sum
 from ._table_spec import TableSpec, escape_id
 from ._unique_values import Claim, unique_claims
 from ._value_guards import IndexedTable, ValueGuards
@@ -55,7 +55,6 @@ __all__ = [
     "ValueGuards",
     "ViewSpec",
     "Views",
-    "addend_of",
     "count",
     "cursor_of",
     "duplicates",

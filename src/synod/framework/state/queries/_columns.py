@@ -71,8 +71,10 @@ def column_value(kind: str, stored: object) -> Any:  # noqa: ANN401 -- its type 
     """Return what is compared in place of a JSON value. A value that does not fit its kind counts as None."""
     if kind == "list":
         return {column_value("text", item) for item in stored} if isinstance(stored, list) else set()
-    if stored is None or isinstance(stored, list | dict):
-        return NESTED if kind == "any" and stored is not None else NONE.get(kind)
+    if stored is None:
+        return NONE.get(kind)
+    if isinstance(stored, list | dict):
+        return {"any": NESTED, "addend": NOT_A_NUMBER}.get(kind, NONE.get(kind))
     text = stored if isinstance(stored, str) else str(stored) if type(stored) is int else to_text(stored)  # for speed
     if kind == "text":
         text = text.replace("\0", "\1")

@@ -3,6 +3,7 @@
 Each numeric field has a column of the kind "addend": the text of its stored number, with all digits and trailing zeros. Addends are
 added as decimals, without rounding, even those of floats. So a total does not depend on the order of the rows, and a commit that
 repeats the query gets the same total. A stored value that is no number is `NOT_A_NUMBER`, and so is every total that includes it.
+So is a field that a record lacks, unless it has a constant default: only the model could tell its value.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import Final
 
 from synod.framework.conversion import ClassField
 
-from ._columns import Column, bases_of, column_value
+from ._columns import NOT_A_NUMBER, Column, bases_of, column_value
 from ._spellings import respell
 
 Number = int | float | Decimal
@@ -28,6 +29,13 @@ def number_type(field: ClassField, column: Column) -> type[Number] | None:
     if column.kind not in ("int", "float") or not bases <= {int, float, Decimal}:
         return None
     return Decimal if Decimal in bases else float if float in bases else int
+
+
+def addend_column(field: ClassField, column: Column) -> Column:
+    """Return the column of a field's addends. Unlike `column`, it tells an unknown default from a default of None."""
+    defaults_to_none = field.has_default and not field.has_factory and field.default() is None
+    is_unknown = column.default is None and not defaults_to_none
+    return column._replace(kind="addend", default=NOT_A_NUMBER if is_unknown else column.default)
 
 
 def addend_of(form: object) -> str | None:

@@ -24,7 +24,7 @@ from synod.framework.state.models import decode
 
 from ._columns import NONE, Column, bases_of, column_of, column_value, plain_column
 from ._spellings import respell, respell_text
-from ._sums import Number, as_number, number_type
+from ._sums import Number, addend_column, addend_of, as_number, number_type
 from ._unique_values import unique_value
 from ._view_query import ViewSpec, stored_columns
 
@@ -128,7 +128,7 @@ class TableSpec(ViewSpec):
         for field in stored_fields(model):
             if (result := number_type(field, self.columns[field.name])) is not None:
                 self.numbers[field.name] = result
-                self.stored[f"{field.name}+"] = self.columns[field.name]._replace(kind="addend")
+                self.stored[f"{field.name}+"] = addend_column(field, self.columns[field.name])
 
     def indexable(self, field: ClassField) -> Column | None:
         """Return the column of a field, unless it is a dict or a model."""
@@ -167,12 +167,26 @@ class TableSpec(ViewSpec):
                 f"{self.model.__name__} has {', '.join(self.numbers) or 'no such field'}."
             )
 
+    def stored_addend(self, name: str, key: str, state: dict[str, Any]) -> str | None:
+        """Return what a stored record adds to the sum of a field."""
+        column = self.stored[f"{name}+"]
+        return addend_of(_id_form(column, key) if column.segment else column.form(state))
+
+    def object_addend(self, name: str, key: str, form: object) -> str | None:
+        """Return what the field of a transaction's object adds to its sum, or raise `UserError`."""
+        if (addend := addend_of(form)) is not None and as_number(addend, self.numbers[name]) is None:
+            raise UserError(
+                f"cannot sum {self.model.__name__}.{name}, because its value in this transaction's record {key} is not "
+                f"a finite {self.numbers[name].__name__}. Assign a value of that type."
+            )
+        return addend
+
     def sum_of(self, name: str, total: str) -> Number:
         """Return the total of a field's addends in the type of that field, or raise `UserError`."""
         if (number := as_number(total, self.numbers[name])) is None:
             raise UserError(
-                f"cannot sum {self.model.__name__}.{name}, because a matching record has a value that is not a finite "
-                f"{self.numbers[name].__name__}. Repair the records with Table.migrate."
+                f"cannot sum {self.model.__name__}.{name}, because a matching record was stored without that field, or "
+                f"with a value that is not a finite {self.numbers[name].__name__}. Repair the records with Table.migrate."
             )
         return number
 
