@@ -72,8 +72,9 @@ def _stuck(row: Document) -> Iterator[Finding]:
 
 
 def _errors(row: Document, *, is_set_aside: bool) -> list[Sentence]:
+    """Name the function without the call's key, because `--retry` and `--drop` accept that name."""
     calls = [call for call in row["calls"] if call["failures"] and call.get("is_set_aside", False) == is_set_aside]
-    return [["The task {0} failed with: {1}", call["to"], call["error"]] for call in calls]
+    return [["A task of {0} failed with: {1}", call["to"].partition("/")[0], call["error"]] for call in calls]
 
 
 def _near_limit(row: Document) -> Iterator[Finding]:

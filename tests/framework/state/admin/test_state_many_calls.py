@@ -11,6 +11,7 @@ import pytest
 from framework.state.admin.call_commands import shop
 from framework.state.admin.exported_calls import zookeeper
 from framework.state.state_databases import server, sql, url
+from synod.admin.findings._calls import call_findings
 from synod.client import BlockingCell
 from synod.formats.state import CallSummary
 from synod.tools.cli.state import _records
@@ -66,6 +67,26 @@ def test_a_retry_of_a_function_asks_only_if_timers_would_run_early(shop):
     shop("--retry", "remind", "--yes")
     calls = json.loads(shop("--calls", "--json").stdout)["calls"]
     assert sorted(call["id"] for call in calls if call["due_ms"] <= 1000 * time.time() + 1) == IDS[:3]
+
+
+def test_only_the_failed_calls_of_a_function_can_be_chosen(shop):
+    shop.load(line(0, error="OSError: down") + line(1, "mail/a", "OSError: down") + line(2) + line(3, "remind"))
+    for action in "--retry", "--drop":
+        assert "only the 2 failed tasks, add --failed" in shop(action, "mail", code=2).stderr
+    assert "IDs" in shop("--drop", IDS[2], "--failed", code=2).stderr
+    assert "--failed needs" in shop("--calls", "--failed", code=2).stderr
+    assert "no failed task of remind" in shop("--drop", "mail,remind", "--failed", "--yes", code=1).stderr
+    assert sorted(json.loads(shop("--retry", "mail", "--failed", "--json").stdout)["ids"]) == IDS[:2]
+    assert "Drop 2 tasks" in shop("--drop", "mail", "--failed", code=2).stderr
+    shop("--drop", "mail", "--failed", "--yes")
+    assert shop.pending() == IDS[2:4]
+
+
+def test_a_finding_names_the_function_that_the_commands_accept():
+    calls = [{"to": "mail/5581e317ad4b2af0", "failures": 1, "error": "OSError: down"}]
+    row = {"name": "shop", "store": "cell", "pending": 1, "failing": 1, "overdue": 0, "usage": None, "calls": calls}
+    [finding] = call_findings([row])
+    assert ["A task of {0} failed with: {1}", "mail", "OSError: down"] in finding.details
 
 
 def test_calls_are_grouped_by_function_and_error_without_secrets(shop):

@@ -32,46 +32,58 @@ class Selection(NamedTuple):
     Attributes:
         names: the name of each call, by its ID.
         by_function: how many calls each named function has.
-        timers: how many of those have not failed and are not due yet.
+        failed: how many of those have failed.
+        timers: how many of the others are not due yet.
     """
 
     names: dict[str, str]
     by_function: Counter[str]
+    failed: int
     timers: int
 
 
-def change_calls(operator: Operator, words: Sequence[str], *, drops: bool, yes: bool) -> tuple[dict[str, Any], str]:
+def change_calls(
+    operator: Operator, words: Sequence[str], *, drops: bool, only_failed: bool, yes: bool
+) -> tuple[dict[str, Any], str]:
     """Retry or drop the calls that these IDs and names of functions stand for."""
-    chosen = operator.with_admin(partial(_select, [*dict.fromkeys(words)]))
+    if only_failed and any(map(StoredCall.is_id, words)):
+        raise UserError(f"--failed chooses among the tasks of a function, and cannot be combined with IDs. {UNCHANGED}")
+    chosen = operator.with_admin(partial(_select, [*dict.fromkeys(words)], only_failed=only_failed))
     if not yes and (question := _question(chosen, drops=drops)) and not operator.ask(question):
         raise UserError(f"{question} To confirm, add --yes. {UNCHANGED}")
     document, text = operator.with_admin(partial(_change, chosen.names, drops=drops))
     return document, text
 
 
-async def _select(words: Sequence[str], admin: StateAdmin) -> Selection:
+async def _select(words: Sequence[str], admin: StateAdmin, *, only_failed: bool) -> Selection:
     ids = [word for word in words if StoredCall.is_id(word)]
     functions = [word for word in words if not StoredCall.is_id(word)]
-    by_function, timers, now_ms = Counter[str](), 0, int(time.time() * 1000)
+    by_function, failed, timers, now_ms = Counter[str](), 0, 0, int(time.time() * 1000)
+    pending = set[str]()
     async with admin.changing_calls() as table:
         found = {call.id: call.name for call in await find_calls(table, set(ids))}
         if functions:
             async for call in all_calls(table):
-                if (fields := call.fields()) is not None and fields.function in functions:
+                if (fields := call.fields()) is None or fields.function not in functions:
+                    continue
+                pending.add(fields.function)
+                if fields.failures or not only_failed:
                     found[call.id] = call.name
                     by_function[fields.function] += 1
+                    failed += fields.failures > 0
                     timers += not fields.failures and call.due_ms > now_ms
     if idle := [function for function in functions if function not in by_function]:
         record, _ = await read_functions(admin.locator.cell, admin.name)
-        if unknown := [function for function in idle if function not in record.signatures]:
+        if unknown := [function for function in idle if function not in {*record.signatures, *pending}]:
             raise UserError(
                 f"{_listed(unknown)}: expected the name of a function, or an ID of 32 hex digits, as --calls shows "
                 f"them. {UNCHANGED}"
             )
-        raise NoNode(f"no task of {_listed(idle)} is pending. {UNCHANGED} To list the tasks, use --calls.")
+        task = "failed task" if only_failed else "task"
+        raise NoNode(f"no {task} of {_listed(idle)} is pending. {UNCHANGED} To list the tasks, use --calls.")
     if missing := [call_id for call_id in ids if call_id not in found]:
         raise NoNode(f"{_not_pending(missing)} {UNCHANGED} To list the tasks, use --calls.")
-    return Selection({call_id: found[call_id] for call_id in ids} | found, by_function, timers)
+    return Selection({call_id: found[call_id] for call_id in ids} | found, by_function, failed, timers)
 
 
 def _question(chosen: Selection, *, drops: bool) -> str:
@@ -79,10 +91,13 @@ def _question(chosen: Selection, *, drops: bool) -> str:
     tasks = counted(len(chosen.names), "task")
     if chosen.by_function:
         tasks += f" ({', '.join(f'{count:,} of {printable(name)}' for name, count in chosen.by_function.items())})"
+    hint = ""
+    if 0 < chosen.failed < chosen.by_function.total():
+        hint = f"To choose only the {counted(chosen.failed, 'failed task')}, add --failed. "
     if drops and (chosen.by_function or len(chosen.names) > UNCONFIRMED_MAX):
-        return f"Drop {tasks}, which cannot be undone?"
+        return f"{hint}Drop {tasks}, which cannot be undone?"
     if not drops and chosen.timers:
-        return f"Run {tasks} now, including {counted(chosen.timers, 'timer')} for a later time?"
+        return f"{hint}Run {tasks} now, including {counted(chosen.timers, 'timer')} for a later time?"
     return ""
 
 

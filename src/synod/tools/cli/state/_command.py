@@ -60,7 +60,7 @@ class _Size(click.ParamType):  # type: ignore[type-arg]  # generic only in recen
         "Export and import": "--export --snapshot --import --app --overwrite --missing-calls --ttl",
         "Models": "--check --accept-release",
         "Queries": "--sql --from",
-        "Tasks": "--calls --retry --drop",
+        "Tasks": "--calls --retry --drop --failed",
         "Limits": "--limit-keys --limit-bytes --limit-responses --limit-response-bytes --limit-calls --limit-call-bytes",
         "Move or delete": "--move-to --delete --forget-database --yes",
     },
@@ -96,6 +96,7 @@ class _Size(click.ParamType):  # type: ignore[type-arg]  # generic only in recen
     multiple=True,
     about="delete a task, or all tasks of a function, so that they are never applied; can be repeated",
 )
+@flag("--failed", about="with --retry or --drop FUNCTION: only the tasks that are failing or set aside")
 @flag("--export", about="print all records and tasks as JSON Lines")
 @flag("--snapshot", about="with --export: fail unless all records and tasks can be read at one moment")
 @option("--sql", metavar="QUERY", about="query one moment of the data; the records /items/{sku} are the table `items`")
@@ -156,6 +157,7 @@ def state(
     calls: bool,
     retry: tuple[str, ...],
     drop: tuple[str, ...],
+    failed: bool,
     export: bool,
     snapshot: bool,
     sql: str | None,
@@ -242,6 +244,7 @@ def state(
         (reads_all and backup is not None and database is not None, "--from and --database cannot be combined"),
         (file is None and app is not None and not check, "--app needs --import or --check"),
         (file is None and missing_calls, "--missing-calls needs --import"),
+        (failed and not tasks, "--failed needs --retry FUNCTION or --drop FUNCTION"),
         (not all(tasks), "expected the name of a function, or an ID of 32 hex digits, as --calls shows them"),
         (move_to and database is None, "--move-to needs --database URL"),
         (name is not None and not _is_name(name), "NAME must be the name of a service, or system:NAMESPACE"),
@@ -277,7 +280,7 @@ def state(
     if name is None:
         document, text = with_cell(cell, timeout, _overview.list_states)
     elif tasks:
-        document, text = _call_changes.change_calls(operator, tasks, drops=bool(drop), yes=yes)
+        document, text = _call_changes.change_calls(operator, tasks, drops=bool(drop), only_failed=failed, yes=yes)
     elif key and restore:
         source = _restore.Source(backup or "", moment, cell, timeout)
         document, text = _restore.restore(operator, key, source, expect, only_missing=only_missing, yes=yes)
