@@ -1,5 +1,6 @@
 """`synod.django.sessions` behaves like Django's own session engines, also in restarts, error responses and races."""
 
+import asyncio
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
@@ -14,7 +15,7 @@ from django.core.asgi import get_asgi_application
 from django.core.exceptions import ImproperlyConfigured
 from django.core.wsgi import get_wsgi_application
 from django.http import HttpResponse, JsonResponse
-from django.test import Client
+from django.test import Client, override_settings
 from django.urls import path
 from starlette.testclient import TestClient
 
@@ -23,6 +24,7 @@ from _waiting import wait_for
 from framework.django_urls import urlconf
 from synod.django.sessions import SessionStore
 from synod.framework.service import _service
+from synod.framework.service._internal import SessionTable
 
 SETTINGS = {
     "ALLOWED_HOSTS": ["*"],
@@ -230,6 +232,139 @@ def test_a_request_does_not_revive_a_session_after_a_logout(site, method, status
     response = site.ask(method, slow, status)
     assert (response.status_code, site.runs) == ((400, 1) if method == "GET" else (status, 2))
     assert site.stored() == []
+
+
+def commit(key, work):
+    """Change a session as another request would."""
+
+    def change():
+        work(session := SessionStore(key))
+        session.save()
+
+    apart(change)
+
+
+def check_out(session):
+    del session["cart"]
+    session["orders"] = 1
+
+
+def overtake(site, monkeypatch, method, work, other):
+    """Make a request that saves outside its own commit. `other` commits after its load, and before its last save."""
+    key = site.ask("POST", lambda session: session.update({"cart": ["tea"], "seen": [], "flag": 1})).cookies[
+        "sessionid"
+    ]
+    repeat, pending = SessionTable._repeat, [other]
+
+    async def repeat_late(*arguments):
+        if pending:
+            await asyncio.to_thread(commit, key, pending.pop())
+        await repeat(*arguments)
+
+    def view(session):
+        assert session["cart"] == ["tea"]
+        if method == "GET":
+            commit(key, pending.pop())
+        work(session)
+
+    monkeypatch.setattr(SessionTable, "_repeat", repeat_late)
+    status = 200 if method == "GET" else 422
+    response = site.ask(method, view, status)
+    assert (response.status_code, site.runs, pending) == (status, 1, [])
+    return response.cookies["sessionid"]
+
+
+def change_in_place(session):
+    session["seen"].append("tea")
+    session.modified = True
+
+
+def save_twice(session):
+    session.update({"flag": 2, 7: "a name that JSON converts"})
+    session.save()
+    session["flag"] = 3
+    del session[7]
+
+
+def cycle(session):
+    session["flag"] = 2
+    session.cycle_key()
+
+
+@pytest.mark.parametrize("method", ["GET", "POST"])
+@pytest.mark.parametrize(
+    ("work", "expected"),
+    [
+        pytest.param(lambda session: session.update({"new": None}), {"seen": [], "flag": 1, "new": None}, id="add"),
+        pytest.param(lambda session: session.pop("flag"), {"seen": []}, id="delete"),
+        pytest.param(change_in_place, {"seen": ["tea"], "flag": 1}, id="in-place"),
+        pytest.param(save_twice, {"seen": [], "flag": 3}, id="twice"),
+        pytest.param(cycle, {"seen": [], "flag": 2}, id="cycle"),
+        pytest.param(SessionStore.clear, {}, id="clear"),
+    ],
+)
+def test_a_save_keeps_what_another_request_has_committed(site, monkeypatch, caplog, method, work, expected):
+    key = overtake(site, monkeypatch, method, work, check_out)
+    assert SessionStore(key).load() == {**expected, "orders": 1}
+    assert "was dropped" not in caplog.text
+
+
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_the_first_change_of_a_member_wins(site, monkeypatch, caplog, method):
+    def add_to_cart(session):
+        session.update({"cart": [*session["cart"], "milk"], "flag": True})
+
+    session = SessionStore(overtake(site, monkeypatch, method, add_to_cart, check_out))
+    assert "cart" not in session
+    assert session["flag"] is True
+    assert "session['cart'] was dropped" in caplog.text
+
+
+def test_saving_every_request_keeps_the_expiry_that_another_request_has_set(site, monkeypatch, synod_cell):
+    with override_settings(SESSION_SAVE_EVERY_REQUEST=True):
+        key = overtake(site, monkeypatch, "GET", lambda _: None, lambda session: session.set_expiry(3600))
+    assert SessionStore(key).get_expiry_age() == 3600
+    synod_cell.clock.advance(days=1)
+    assert not SessionStore().exists(key)
+
+
+def test_a_second_save_does_not_repeat_the_first(site):
+    session = SessionStore(key := saved().session_key)
+    session["cart"] = ["tea"]
+    session.save()
+    commit(key, check_out)
+    session.load()
+    session.save()
+    assert SessionStore(key).load() == {"orders": 1}
+
+
+def test_clear_empties_a_session_that_was_not_loaded(site):
+    session = SessionStore(key := saved(user="ann").session_key)
+    session.clear()
+    session.save()
+    assert SessionStore(key).load() == {}
+
+
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_a_change_is_saved_again_after_its_save_was_rolled_back(synod_cell, urls, method):
+    site = Site(urls, get_asgi_application, None)
+    sessions = []
+
+    @site.app.transaction
+    def save_and_fail():
+        sessions[-1].save()
+        raise LookupError
+
+    def view(session):
+        sessions.append(session)
+        session["seen"] = True
+        with pytest.raises(LookupError):
+            save_and_fail()
+
+    with TestClient(site.app) as site.http:
+        key = site.log_in()
+        site.ask(method, view)
+        assert SessionStore(key).load() == {"user": "ann", "seen": True}
 
 
 def test_the_test_client_shares_its_session(synod_cell, urls):

@@ -3,10 +3,14 @@
     SESSION_ENGINE = "synod.django.sessions"
 
 The service declares that table when it sees this setting. `framework.service._django_sessions` has the records.
+
+A GET request, or one with an error response, saves its session in a transaction that has not loaded it. So a save is a three-way
+merge of the data that this request began with, the data that it has now, and the stored data. What is stored wins a conflict.
 """
 
 from __future__ import annotations
 
+import logging
 from importlib import import_module
 from typing import Any
 
@@ -17,9 +21,11 @@ from django.contrib.sessions.exceptions import SessionInterrupted
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
-from synod.framework.service._internal import DjangoSession, SessionTable, session_table
+from synod.framework.service._internal import DjangoSession, SessionTable, SessionVersion, session_table
 
 __all__ = ["SessionStore"]
+
+_log = logging.getLogger("synod.state")
 
 
 class SessionStore(SessionBase):
@@ -42,6 +48,7 @@ class SessionStore(SessionBase):
 
     def __init__(self, session_key: str | None = None) -> None:
         super().__init__(session_key)
+        self._versions: list[SessionVersion] = []
 
     def load(self) -> dict[str, Any]:
         """Read the session. An unknown or expired key is dropped, so that a client cannot choose its own key.
@@ -53,6 +60,8 @@ class SessionStore(SessionBase):
         if data is None:
             self._session_key = None
             return {}
+        if not hasattr(self, "_session_cache"):  # otherwise Django keeps the data that it has
+            self._versions = [_table().version(data)]
         session: dict[str, Any] = self.decode(data)
         return session
 
@@ -70,12 +79,14 @@ class SessionStore(SessionBase):
     def create(self) -> None:
         """Store the session under a new key."""
         self._get_session(no_load=True)
-        while not _table().create(self._record(key := self._get_new_session_key())):
+        while not self._add(key := self._get_new_session_key()):
             pass
         self._session_key, self.modified = key, True
 
     def save(self, must_create: bool = False) -> None:
         """Store the session's data and its expiry. A session without a valid key gets a new one.
+
+        A member that another request has changed since this session was loaded keeps that change.
 
         Args:
             must_create: Whether to create a session under the current key, instead of updating one.
@@ -88,9 +99,9 @@ class SessionStore(SessionBase):
         if self.session_key is None:
             self.create()
         elif must_create:
-            if not _table().create(self._record(self.session_key)):
+            if not self._add(self.session_key):
                 raise CreateError
-        elif not _table().update(self._record(self.session_key)):
+        elif not self._update(self.session_key, new_key=self.session_key):
             raise UpdateError
 
     def delete(self, session_key: str | None = None) -> None:
@@ -111,7 +122,7 @@ class SessionStore(SessionBase):
         self._get_session()
         if self.session_key is None:
             self.create()
-        elif _table().move(self.session_key, self._record(key := self._get_new_session_key())):
+        elif self._update(self.session_key, new_key=(key := self._get_new_session_key())):
             self._session_key, self.modified = key, True
         else:
             raise SessionInterrupted("The session was deleted during this request, perhaps by a logout.")
@@ -124,8 +135,62 @@ class SessionStore(SessionBase):
     def clear_expired(cls) -> None:
         """Do nothing, because the table deletes expired sessions by itself."""
 
-    def _record(self, session_key: str) -> DjangoSession:
-        return DjangoSession.of(session_key, self.encode(self._get_session()), self.get_expiry_date())
+    def _add(self, session_key: str) -> bool:
+        table, data = _table(), self.encode(self._get_session())
+        if not table.create(DjangoSession.of(session_key, data, self.get_expiry_date())):
+            return False
+        self._versions = [table.version(data)]
+        return True
+
+    def _update(self, session_key: str, *, new_key: str) -> bool:
+        table, ours = _table(), self.encode(self._get_session())
+        if not self._versions:  # `clear` does not load the session
+            if (loaded := table.load(session_key)) is None:
+                return False
+            self._versions = [table.version(loaded)]
+        first, *saves = self._versions
+        versions = [first, *(save for save in saves if not save.is_rolled_back())]
+        base = versions[-1].data
+
+        def revise(stored: str) -> DjangoSession:
+            # A version of this very transaction is not the latest if a nested function has saved, and then raised.
+            if stored == base or table.version(stored) in versions:
+                session = self.decode(ours)
+            else:
+                session = self._merge(base=self.decode(base), ours=self.decode(ours), stored=self.decode(stored))
+            expires_at = self.get_expiry_date(expiry=session.get("_session_expiry"))
+            return DjangoSession.of(new_key, self.encode(session), expires_at)
+
+        if not table.update(session_key, revise):
+            return False
+        saved = table.version(ours)
+        self._versions = [saved] if saved.transaction is None else [*versions, saved]
+        return True
+
+    def _merge(self, *, base: dict[str, Any], ours: dict[str, Any], stored: dict[str, Any]) -> dict[str, Any]:
+        """Return `stored` with the changes from `base` to `ours`, except in members that `stored` has changed too."""
+        merged = dict(stored)
+        for name in base | ours:
+            base_member, our_member, stored_member = (
+                self._serialize(session, name) for session in (base, ours, stored)
+            )
+            if our_member in (base_member, stored_member):
+                continue
+            if stored_member != base_member:
+                _log.warning(
+                    "A change to session[%r] was dropped, because another request changed that member first. "
+                    "To keep both changes, make them in write requests that respond with a status below 400.",
+                    name,
+                )
+            elif name in ours:
+                merged[name] = ours[name]
+            else:
+                del merged[name]
+        return merged
+
+    def _serialize(self, session: dict[str, Any], name: str) -> bytes | None:
+        """Return a member in a form to compare, or None if it is absent. `==` would confuse 1 and True, and fail for NaN."""
+        return self.serializer().dumps({name: session[name]}) if name in session else None
 
 
 def _table() -> SessionTable:
