@@ -76,7 +76,7 @@ RECORDS = [
         '{"store": "postgresql", "database": "h/d", "state_id": "7", "unfinished": "--import"}',
     ),
     (
-        CallSummary(3, 2, 1, [(7, 3)], [ListedCall("0a", 7, 1, "f/k", "é")]),
+        CallSummary(3, 2, 1, [(7, 3)], [ListedCall("0a", 7, 1, "f/k", "é")], groups=[]),
         (
             '{"pending":3,"overdue":2,"failing":1,"due":[{"due_ms":7,"count":3}],'
             '"calls":[{"id":"0a","due_ms":7,"failures":1,"to":"f/k","error":"é"}]}'
