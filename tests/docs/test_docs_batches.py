@@ -50,6 +50,14 @@ def test_members_are_imported_and_listed_and_their_loans_deleted(synod_cell, tmp
     parts = [example(TABLES, name) for name in ("library", "library-list", "library-delete")]
     (tmp_path / "library.py").write_text("\n".join(parts))
     rows = [f"m{number},{number}@example.com" for number in range(450)]
-    assert "Taken" in import_members([*rows[:210], "copy,1@example.com"]).stderr
+    for wrong, reason in (
+        ("copy,1@example.com", "Taken"),
+        ("long,long@example.com,more", "too many or too few columns"),
+        ("short", "too many or too few columns"),
+        ('open,"open@example.com', "unexpected end of data"),
+    ):
+        said = import_members([*rows[:210], wrong, rows[210]]).stderr
+        assert reason in said
+        assert "See line 212 of members.csv." in said
     for result in import_members([*rows, rows[-1]]), run(CHECK):
         assert result.returncode == 0, result.stderr
