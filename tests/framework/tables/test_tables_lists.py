@@ -71,6 +71,8 @@ async def test_get_many_refuses_what_is_no_list_of_ids(library, monkeypatch):
     for wrong in (("ann", 1), [["ann", 1]], [Loan("ann", 1)]):
         with pytest.raises(synod.UserError, match="consists of member, book"):
             await library.loans.get_many(wrong)
+    with pytest.raises(synod.UserError, match="as a tuple"):
+        await library.loans.get_many([["ann", 1]])
     monkeypatch.setattr(_table, "IDS_MAX", 3)
     assert await library.members.get_many(["a", "b", "c"]) == {}
     with pytest.raises(BadQuery, match="at most 3 IDs"):
