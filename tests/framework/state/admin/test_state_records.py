@@ -93,6 +93,18 @@ def answers(monkeypatch):
     return meanwhile
 
 
+@pytest.mark.parametrize("options", ["cell"], indirect=True)
+def test_a_difference_shortens_a_long_field_around_its_change(options):
+    old, new = (user(1, plan="x" * 50_000 + word + "y" * 50_000) for word in ("old", "new"))
+    with (state := Shop(**options)).started(old):
+        shown = state("/users/1", "--set", json.dumps(new)).stdout
+        assert len(shown) < 3000
+        assert all(part in shown for part in ("xoldy", "xnewy", "more characters"))
+        deleted = state("/users/1", "--delete", "--json")
+        assert len(deleted.stderr) < 3000
+        assert json.loads(deleted.stdout)["changes"] == [{"key": "/users/1", "before": new, "after": None}]
+
+
 @on_each_store
 @live_or_not
 def test_a_record_is_set_and_deleted_with_the_checks_of_its_table(options, is_live, tmp_path):

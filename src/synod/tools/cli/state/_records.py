@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 import click
 
-from synod.base import BadVersion, UserError, printable
+from synod.base import BadVersion, UserError, printable, shortened
 from synod.formats.state import digest_of
 from synod.framework.state import UNCHANGED
 from synod.framework.state.admin import KeyChange, StateAdmin, change_keys, parse_state
@@ -33,6 +33,9 @@ from ._snapshot import WithAdmin
 
 _TEXT_BYTES_MAX: Final = 4 * MIB
 """Far more than the largest state with indentation and escapes."""
+
+_WHOLE_CHARACTERS_MAX: Final = 2000
+"""A difference shortens a longer field. The JSON output has it whole."""
 
 
 class Operator(NamedTuple):
@@ -84,15 +87,23 @@ def kind_of(change: KeyChange) -> str:
 
 
 def _difference(change: KeyChange) -> Iterator[str]:
-    """Yield the key, and then the top-level fields that differ, in full: they may be the last copy of the old values."""
+    """Yield the key, and then the top-level fields that differ. A long field keeps its ends and its first change."""
     yield f"{kind_of(change).removesuffix('d')} {printable(change.key)}"
     old, new = decode(change.old), decode(change.new)
     for name in old | new:
         sides = [json.dumps({name: state[name]} if name in state else {}, sort_keys=True) for state in (old, new)]
-        for sign, state in (("-", old), ("+", new)) if sides[0] != sides[1] else ():
-            if name in state:
-                text = json.dumps(field := {name: state[name]}, ensure_ascii=False)
-                yield f"  {sign} {(text if text.isprintable() else json.dumps(field))[1:-1]}"
+        if sides[0] == sides[1]:
+            continue
+        texts = {sign: _field_text(name, state[name]) for sign, state in (("-", old), ("+", new)) if name in state}
+        same = len(os.path.commonprefix([texts.get("-", ""), texts.get("+", "")]))  # noqa: RUF071 -- these are no paths
+        for sign, text in texts.items():
+            is_long = len(text) > _WHOLE_CHARACTERS_MAX
+            yield f"  {sign} {shortened(text[:same]) + shortened(text[same:]) if is_long else text}"
+
+
+def _field_text(name: str, value: object) -> str:
+    text = json.dumps({name: value}, ensure_ascii=False)
+    return (text if text.isprintable() else json.dumps({name: value}))[1:-1]
 
 
 def set_key(operator: Operator, key: str, given: str | None, expected: str | None, *, yes: bool) -> tuple[object, str]:
