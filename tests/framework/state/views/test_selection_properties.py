@@ -212,3 +212,15 @@ async def test_the_queries_of_a_table_agree_with_plain_python(start, state, seed
         if number % 20 == 0:
             await world.change()
             await world.check_duplicates()
+
+
+async def test_a_decimal_beyond_the_range_of_a_float_is_none_in_a_list_of_values(start, state):
+    spec = TableSpec("/orgs/{}/records/{}", ("org", "id"), Record, ())
+    tables = await start(state, spec)
+    prices = {f"/orgs/a/records/{number}": price for number, price in enumerate(("1e999", "1e-999", None, "0", "1"))}
+    for key, price in prices.items():
+        await tables.put(key, {"price": price})
+    for given, expected in ([None], 3), ([None, "-0"], 4):
+        selection, keys = Selection(spec, {"price__in": given}), [*prices][:expected]
+        assert [key for key, _ in await select(tables.engine, selection, 10)] == keys
+        assert [key for key in prices if selection.matches(key, spec.forms(key, {"price": prices[key]}))] == keys

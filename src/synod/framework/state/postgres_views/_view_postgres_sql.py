@@ -167,7 +167,7 @@ def expression_of(column: Column, items_max: int | None = None) -> str:
     text = f"synod_v2_{column.spelling}({text})" if column.spelling else text
     if column.kind == "number":
         return f"""(CASE WHEN length({text}) <= {NUMBER_CHARS_MAX} AND ({text}) ~ '^{NUMBER}$'
-            THEN trim_scale(({text})::numeric)::text ELSE '' END) COLLATE "C\""""
+            AND synod_v1_float({text}) <> '-Infinity' THEN trim_scale(({text})::numeric)::text ELSE '' END) COLLATE "C\""""
     return f"synod_v1_{column.kind}({text})" + ' COLLATE "C"' * (column.kind == "text")
 
 

@@ -83,8 +83,8 @@ def column_value(kind: str, stored: object) -> Any:  # noqa: ANN401 -- its type 
         return text.replace("\0", "\1")
     if kind == "any" and isinstance(stored, Base64):
         return column_value("text", f"b{stored}")
-    if kind == "number":
-        return _all_digits(text)
+    if kind == "number":  # it refines the column of the kind "float", so both count the same values as None
+        return NONE[kind] if column_value("float", text) == NONE["float"] else _all_digits(text)
     if kind == "addend":
         return text if len(text) <= NUMBER_CHARS_MAX and re.fullmatch(NUMBER, text) else NOT_A_NUMBER
     if kind == "any":
