@@ -72,6 +72,22 @@ async def test_save_keeps_a_change_of_a_request_that_is_then_rejected(library, r
     assert await library.credits() == {"ann": 11}
 
 
+async def test_a_request_that_has_saved_does_not_run_again_after_a_conflict(library, rival):
+    await library.put(Member(name="ann"), Member(name="bob"))
+    rivals = [Member(name="bob", credit=10)]
+
+    async def handler():
+        (await library.members.get("ann")).credit += 1
+        await synod.current_run().save()
+        (await library.members.get("bob")).credit += 1
+        if rivals:
+            await rival.put(rivals.pop())
+
+    response = await library.request(handler)
+    assert (response.status_code, response.json()["applied"]) == (503, "perhaps")
+    assert await library.credits() == {"ann": 1, "bob": 10}
+
+
 @in_cell
 async def test_a_nested_transaction_that_raises_is_undone_in_place(library):
     await library.put(Member(name="ann"), Member(name="bob"), Member(name="cat"), Member(name="dan"))

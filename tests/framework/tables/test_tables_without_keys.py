@@ -89,6 +89,43 @@ async def test_a_retry_does_not_repeat_the_keyed_function_of_another_service(fai
         assert (await items.values("a"), await billing.values(["wallet"])) == ([2], [2])
 
 
+async def test_a_restart_does_not_repeat_the_keyed_function_of_another_service(synod_cell):
+    api = FastAPI()
+    items, billing = WithTables(api), WithKeys(None, "billing")
+
+    @billing.function
+    async def charge(sku: str):
+        return await billing.bump(sku)
+
+    @api.post("/items/{sku}")
+    async def buy(sku: str):
+        await items.bump(sku)
+        return await charge("wallet")
+
+    synod_cell.restart_transactions()
+    async with billing.service, serving(items.service) as client:
+        assert (await client.post("/items/a")).json() == 1
+
+
+async def test_a_task_that_changes_nothing_runs_once():
+    api, runs = FastAPI(), []
+    items = WithTables(api)
+
+    @items.service.task
+    async def mail():
+        assert not runs
+        runs.append("mail")
+
+    @api.post("/items/{sku}")
+    async def order():
+        mail.send_after(60)
+
+    async with serving(items.service) as client:
+        await client.post("/items/a")
+        assert [await items.service.run_calls(within_s=120) for _ in range(2)] == [1, 0]
+    assert runs == ["mail"]
+
+
 async def test_a_task_that_is_retried_does_not_repeat_the_keyed_function_of_another_service():
     api, errors = FastAPI(), [ValueError()]
     items, billing = WithTables(api), WithKeys(None, "billing")
