@@ -99,7 +99,7 @@ def test_the_steps_erase_a_persons_records_and_tasks(app):
         remind.send_after(3600, email)
 
     def step(name, task=""):
-        return run(*shlex.split(example(RECORDS, f"erase-{name}").replace(" ID", f" {task}"))[1:])
+        return run(*shlex.split(example(RECORDS, name).replace(" ID", f" {task}"))[1:])
 
     def find():
         export, _, search = example(RECORDS, "erase-find").partition("|")
@@ -112,11 +112,11 @@ def test_the_steps_erase_a_persons_records_and_tasks(app):
         run("backup", "before.synod")
         record, task = find()
         assert record["key"] == "/users/1"
-        step("task", task["call"])
-        step("record")
+        step("erase-task", task["call"])
+        step("erase-record")
         assert find() == []
-        step("check")
-        step("backup")
+        step("erase-check")
+        step("erase-backup")
     assert b"ada@example.com" in Path("before.synod").read_bytes()
     assert b"ada@example.com" not in Path("erased.synod").read_bytes()
     assert b"bob@example.com" in Path("erased.synod").read_bytes()

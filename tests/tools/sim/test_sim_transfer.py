@@ -470,7 +470,8 @@ def test_a_damaged_snapshot_is_written_again_only_after_a_pause_while_there_is_n
 
 
 def test_a_damaged_snapshot_of_the_last_slot_is_written_again(monkeypatch) -> None:
-    """An idle cell has no later slot to take a snapshot of."""
+    """An idle cell has no later slot to take a snapshot of. Here it does not ask for one for its timed snapshots either."""
+    monkeypatch.setattr("synod.core.replica._erasure.ASK_AFTER_MAX", 3_600 * SECOND)
     world = with_real_chunks(monkeypatch)
     away = behind_a_large_state(world)
     source = world.machines[leader(world)]

@@ -23,7 +23,8 @@ from synod.framework.service.tasks import _release_check
 from synod.framework.service.tasks._call_codec import CallCodec
 from synod.framework.state.admin import StateAdmin, drop_call
 from synod.framework.state.commit import read_functions
-from synod.tools.cli.state._calls import drop, retry, show_calls
+from synod.tools.cli.state._call_changes import _change, _select
+from synod.tools.cli.state._calls import show_calls
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 
@@ -231,7 +232,10 @@ async def test_a_secret_argument_is_hidden_in_the_key_and_the_error_too(attempts
         admin, [call] = StateAdmin(world.app.cell, "calls"), await world.pending()
         world.outbox.stop()
         listed = describe_call(*call, (await read_functions(world.app.cell, "calls"))[0])
-        outputs = [await show_calls(admin), await retry(admin, call.id), await drop(admin, call.id)]
+        outputs = [await show_calls(admin)]
+        for drops in (False, True):
+            chosen = await _select([call.id], admin, only_failed=False)
+            outputs.append(await _change(chosen.names, admin, drops=drops))
         assert await world.pending() == []
     lines = [line for line in caplog.messages if said in line]
     for output in (listed, lines, *(part for pair in outputs for part in pair)):
