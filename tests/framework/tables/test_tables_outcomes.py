@@ -108,6 +108,15 @@ class Share(BaseModel):
         return self
 
 
+class Incomparable(int):
+    """Makes the search for changes raise an exception that is not synod's own."""
+
+    __hash__ = int.__hash__
+
+    def __eq__(self, other):
+        raise ArithmeticError
+
+
 @in_cell
 @pytest.mark.parametrize("ending", ["no response", "exception", "exception after the headers", "validator", "encoder"])
 async def test_a_plain_application_runs_again_however_it_fails(options, ending):
@@ -127,7 +136,7 @@ async def test_a_plain_application_runs_again_however_it_fails(options, ending):
             if ending == "validator":
                 share.parts = 0
             elif ending == "encoder":
-                del share.parts
+                share.parts = Incomparable(2)
             else:
                 raise KeyError
         await send(start)
