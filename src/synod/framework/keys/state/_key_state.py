@@ -156,7 +156,7 @@ def state(model: type[T] | None = None) -> T | dict[str, Any]:
             place. A new key has the defaults of the class. Stored fields that the class does not declare are kept.
 
     Returns:
-        A dict that may hold JSON data of up to 64 KiB, or the object. Every such call in one request returns the same one.
+        A dict that may hold JSON data of up to 256 KiB, or the object. Every such call in one request returns the same one.
 
     Raises:
         UserError: The calling code is not handling a request with a key, the request has ended, its service or
