@@ -45,3 +45,8 @@ def take_abandoned_sockets() -> list[str]:
                 with socket.socket(fileno=os.dup(key.fd)) as copy:
                     descriptions.append(f"{copy}, watched by {key.data}")
     return descriptions
+
+
+def count_watched() -> int:
+    """Count the files that the running event loop watches, without its own wake-up socket."""
+    return len(asyncio.get_running_loop()._selector.get_map()) - 1

@@ -12,6 +12,8 @@ import pytest
 from psycopg.pq import Conninfo
 
 import synod
+from _abandoned_sockets import count_watched
+from _waiting import wait_until
 from framework.state.postgres.state_pgbouncer import pgbouncer
 from framework.state.state_databases import server
 from synod.framework.state.location import options_of
@@ -46,8 +48,11 @@ def show(places, server, monkeypatch, tmp_path):
     monkeypatch.setenv("SSL_CERT_FILE", f"{server}/root.pem")
 
     async def setting(url, name="statement_timeout"):
-        with contextlib.closing(Database(options_of(url.format(**places), None).url)) as database:
-            return (await database.read("SELECT current_setting($1)", name))[0][0]
+        try:
+            with contextlib.closing(Database(options_of(url.format(**places), None).url)) as database:
+                return (await database.read("SELECT current_setting($1)", name))[0][0]
+        finally:  # asyncpg ends a rejected TLS connection in the background
+            await wait_until(lambda: count_watched() == 0)
 
     return setting
 
@@ -129,7 +134,7 @@ def test_no_parameter_of_libpq_is_taken_for_a_setting():
 async def test_a_plus_sign_in_a_password_has_both_readings(show, user):
     url = "postgresql://127.0.0.1:{port}/postgres?user=" + user
     with pytest.raises(synod.SynodError, match="authentication failed"):
-        await show(url + "&password=a+c")  # first, because asyncpg ends a rejected TLS connection in the background
+        await show(url + "&password=a+c")
     assert await show(url + "&password=a+b") == "3s"
 
 
