@@ -184,7 +184,7 @@ async def test_a_stream_that_has_begun_can_send_within_the_limits_of_one_write(k
         yield "first"
         for _ in range(most):
             world.count.send_after(LATER_S, "b", "x" * padding)
-        with pytest.raises(synod.UserError, match="can send 100 calls with 65,536 bytes"):
+        with pytest.raises(synod.UserError, match="can send 100 tasks with 65,536 bytes"):
             world.count.send_after(LATER_S, "b", "x" * padding)
         yield str(len(await world.pending()))
 

@@ -128,9 +128,9 @@ class Saves:
             size = sum([len(other.value) for other in self.calls], len(call.value))
             if len(self.calls) >= CALLS_MAX or size > CALL_BYTES_MAX:
                 raise UserError(
-                    f"one write can send {CALLS_MAX} calls with {CALL_BYTES_MAX:,} bytes in all, and this would be call "
-                    f"{len(self.calls) + 1} with {size:,} bytes. The call was not sent. Pass IDs instead of large "
-                    "values, or send one call that sends the rest."
+                    f"one write can send {CALLS_MAX} tasks with {CALL_BYTES_MAX:,} bytes in all, and this would be task "
+                    f"{len(self.calls) + 1} with {size:,} bytes. The task was not sent. Pass IDs instead of large "
+                    "values, or send one task that sends the rest."
                 )
             self.calls.append(call)  # before the check, because `save` takes the lock only if there are calls
             if self.is_over or not self.can_send:

@@ -179,15 +179,15 @@ def state(
 ) -> None:
     """Inspect, query, correct, restore or move a service's records and tasks.
 
-    With only NAME, shows the number and size of the keys, responses and calls, and their limits. Moving or deleting a
-    whole state requires that no instance of the service is running. If an import, a move or a deletion is interrupted,
+    With only NAME, shows the number and size of the records, stored responses and tasks, and their limits. Moving or
+    deleting all data requires that no instance of the service is running. If an import, a move or a deletion is interrupted,
     run it again. A long export, import or move reports its progress on standard error.
 
-    --set, --edit, --restore and --delete with KEY print the difference, and change nothing if the key has changed since
+    --set, --edit, --restore and --delete with KEY print the difference, and change nothing if the record has changed since
       they read it. On a terminal, all but --edit ask first. Otherwise, only --restore needs --yes or --expect.
 
-    --calls lists the earliest 20 calls of each status. A call is failing if an attempt has failed, and overdue if it
-      was due more than 60 seconds ago. It also counts all calls by function and error. More than five messages of one
+    --calls lists the earliest 20 tasks of each status. A task is failing if an attempt has failed, and overdue if it
+      was due more than 60 seconds ago. It also counts all tasks by function and error. More than five messages of one
       type of error form one group.
 
     --retry and --drop also take a list with commas. They change nothing if an ID or a function has no pending task. They
