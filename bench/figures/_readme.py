@@ -17,7 +17,7 @@ With everything on {cores} cores, three instances and three compiled replicas se
 PostgreSQL server, the same route serves {orm} with SQLAlchemy, and {sql} with plain SQL. synod stores three copies of the data, and that server stores one.
 
 synod is slower than plain SQL in every test of tables. It is also slower than SQLAlchemy for sign-ups with a unique address ({sign_ups} per second
-against {orm_sign_ups}), and for transactions that query a table which others keep changing.
+against {orm_sign_ups}), and for transactions that contain a query.
 
 With TLS, the replicas alone commit {writes} durable writes per second from 64 clients, where ZooKeeper commits {zookeeper}. Writes resume {killed} s after the
 leader is killed, or {frozen} s after it freezes. With default timeouts, a dead holder's lock is free after {lock} s, and a dead machine's

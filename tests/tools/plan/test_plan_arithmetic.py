@@ -96,9 +96,7 @@ def test_a_lone_request_waits_for_no_other():
 
 def test_observers_share_the_reads():
     """The plan has as many as keep each replica below 60 % of a core, and spreads them over the sites."""
-    few, many = (
-        make_plan(Requirements(sites=tuple("ABC"), round_trips_ms=THREE, reads_per_s=n)) for n in (1.2e4, 4.6e4)
-    )
+    few, many = (make_plan(Requirements(sites=tuple("ABC"), round_trips_ms=THREE, reads_per_s=n)) for n in (2e4, 7.7e4))
     assert [site.observers for site in few.sites] == [0, 0, 0]
     assert sorted(site.observers for site in many.sites) == [1, 2, 2]
     assert many.load.core_share <= 0.6

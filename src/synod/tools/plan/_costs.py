@@ -21,22 +21,22 @@ from synod.core.paxos import PaxosOptions, slots_for
 
 from ._requirements import ContendedLock, Requirements
 
-PROCESSOR: Final = "Intel Xeon at 2.0 GHz"
+PROCESSOR: Final = "AMD EPYC"
 """The processor on which the CPU times were measured."""
 
-SLOT_US: Final = 650.0
-WRITE_US: Final = 65.0
-READ_US: Final = 100.0
+SLOT_US: Final = 400.0
+WRITE_US: Final = 30.0
+READ_US: Final = 60.0
 """CPU time of the leader for a slot, for a write, and for a read by one of its own clients."""
 
-BYTE_US: Final = 0.017
+BYTE_US: Final = 0.009
 MEASURED_VALUE_BYTES: Final = 100
 """CPU time of the leader for each byte of a written value beyond the size with which `WRITE_US` was measured."""
 
 CORE_SHARE_MAX: Final = 0.6
 """The share of a core above which a replica has too little headroom for bursts."""
 
-EMPTY_BYTES: Final = 46 << 20
+EMPTY_BYTES: Final = 48 << 20
 LOG_BYTES: Final = 36 << 20
 ZNODE_BYTES: Final = 440
 SESSION_BYTES: Final = 2_300
