@@ -47,10 +47,11 @@ class _Outermost:
         self._transaction = Transaction(self._engine, context, self._contention)
         return self._transaction.root
 
-    async def end(self, *, has_raised: bool) -> bool:
+    async def end(self, error: BaseException | None) -> bool:
         """Return False if the function must run again. An exception may come from states that never existed together."""
         transaction, reason = self._transaction, "conflict"
         assert transaction is not None
+        has_raised = error is not None
         try:
             await transaction.seal()
             if self._restarts_for_test():
@@ -123,10 +124,12 @@ class _Joined:
     def _other_changes(self) -> object:
         return self._transaction.other_changes and self._transaction.other_changes()
 
-    async def end(self, *, has_raised: bool) -> bool:
+    async def end(self, error: BaseException | None) -> bool:
         async with self._level.lock:
-            if not has_raised:
+            if error is None:
                 self._mark = None
+            else:
+                self._transaction.note_function_raised(error)
         self.close()
         return True
 
@@ -171,11 +174,11 @@ async def run_transaction(
             try:
                 with catalog.entered(nesting):
                     result = await function()
-            except ENDINGS:
-                if await on_loop(attempts.loop, attempts.end(has_raised=True)):
+            except ENDINGS as error:
+                if await on_loop(attempts.loop, attempts.end(error)):
                     raise
             else:
-                if await on_loop(attempts.loop, attempts.end(has_raised=False)):
+                if await on_loop(attempts.loop, attempts.end(None)):
                     return result
     finally:
         _close(attempts)
@@ -200,11 +203,11 @@ def run_transaction_blocking(
             try:
                 with catalog.entered(nesting):
                     result = function()
-            except ENDINGS:
-                if wait_on(attempts.loop, attempts.end(has_raised=True)):
+            except ENDINGS as error:
+                if wait_on(attempts.loop, attempts.end(error)):
                     raise
             else:
-                if wait_on(attempts.loop, attempts.end(has_raised=False)):
+                if wait_on(attempts.loop, attempts.end(None)):
                     return result
 
 

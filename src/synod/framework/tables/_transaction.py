@@ -140,6 +140,7 @@ class Transaction:
         self._records: dict[str, Record] = {}
         self._searches: list[TableSearch] = []
         self._claimed: set[tuple[Schema, Claim]] = set()
+        self._function_errors: list[BaseException] = []
 
     # -- records --------------------------------------------------------------------------------------
 
@@ -438,6 +439,14 @@ class Transaction:
         """Return whether one of these objects is a record of the attempt, or a part of one."""
         return bool(objects) and not self._contents().objects.keys().isdisjoint(map(id, objects))
 
+    def note_function_raised(self, error: BaseException) -> None:
+        """Remember an exception for which the changes of a joined function were undone."""
+        self._function_errors.append(error)
+
+    def has_function_raised(self, error: BaseException) -> bool:
+        """Return whether an exception has come out of a joined function. If it is not caught, a commit would save a half."""
+        return any(error is raised for raised in self._function_errors)
+
     def roll_back(self, mark: Mark) -> None:
         """Undo the changes and the calls since a mark. What was read meanwhile is still checked."""
         mark.contents.restore()
@@ -608,7 +617,7 @@ class Transaction:
                     (self.engine.unsaved.add if outer is None else outer.keep)(record.schema, record.value)
         self._records, self._searches, self.calls, self.expected, self.failure = {}, [], [], [], None
         self.own = self.other_changes = self._collision = None
-        self.after_error_response = []
+        self.after_error_response, self._function_errors = [], []
         if self._ended is not None:
             self._ended.set()
 

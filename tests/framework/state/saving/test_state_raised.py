@@ -84,7 +84,6 @@ async def test_a_view_that_raises_saves_nothing(kind, make, way, urls, caplog): 
 @pytest.mark.parametrize(("make", "way"), [app for app in APPS if not app.id.startswith("django")])
 @atomic_kinds
 async def test_a_raised_redirect_saves_unless_it_comes_out_of_a_function(kind, make, way, caplog):
-    """With tables, only the changes of that function are undone, and the redirect saves those of the view."""
     site = Site()
     api, routes = make(site, way)
     bank = Bank(kind, api)
@@ -104,7 +103,43 @@ async def test_a_raised_redirect_saves_unless_it_comes_out_of_a_function(kind, m
             for route in routes:
                 bank.error = site.http_error(303)
                 assert (await client.post(f"/items/{sku}/{route}")).status_code < 400, route
-        assert await bank.values("abc") == [len(routes), len(routes) if kind.has_tables else 0, 0]
+        assert await bank.values("abc") == [len(routes), 0, 0]
+
+
+@pytest.mark.parametrize("route", ["async", "blocking"])
+@pytest.mark.parametrize("atomic", [False, True])
+async def test_a_redirect_out_of_a_transaction_function_saves_no_half_of_a_transfer(atomic, route, caplog):
+    class Entry(BaseModel):
+        name: str
+
+    api = FastAPI()
+    service = synod.Service("bank", api, state=True, atomic=atomic)
+    entries = service.table("/entries/{name}", Entry)
+
+    @service.transaction
+    async def credit():
+        await entries.add(Entry(name="credit"))
+        raise HTTPException(303, headers={"Location": "/verify"})
+
+    @service.transaction
+    def credit_blocking():
+        entries.blocking.add(Entry(name="credit"))
+        raise HTTPException(303, headers={"Location": "/verify"})
+
+    @api.post("/async")
+    async def transfer():
+        await entries.add(Entry(name="debit"))
+        await credit()
+
+    @api.post("/blocking")
+    def transfer_blocking():
+        entries.blocking.add(Entry(name="debit"))
+        credit_blocking()
+
+    async with serving(service) as client:
+        assert (await client.post(f"/{route}")).status_code == 303
+        assert await entries.find() == []
+    assert WARNING in caplog.text
 
 
 async def test_a_pipelined_write_that_raises_leaves_its_neighbors_alone(monkeypatch):

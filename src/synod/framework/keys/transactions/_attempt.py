@@ -169,6 +169,8 @@ class KeyedAttempt:
         self._function_errors += (error,)
 
     def has_function_raised(self, error: BaseException) -> bool:
+        if self.transaction is not None and self.transaction.has_function_raised(error):
+            return True
         return any(error is raised for raised in self._function_errors)
 
     def idempotency_key_for(self, function: str, key: str) -> str | None:

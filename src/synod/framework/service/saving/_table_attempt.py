@@ -49,8 +49,8 @@ class TableAttempt:
     def note_read(self) -> None:
         self._has_looked = True
 
-    def has_function_raised(self, error: BaseException) -> bool:  # noqa: ARG002 -- no keyed function can join
-        return False
+    def has_function_raised(self, error: BaseException) -> bool:
+        return self.transaction.has_function_raised(error)
 
     # -- the commit -----------------------------------------------------------------------------------
 

@@ -50,7 +50,7 @@ class Attempt(Protocol):
         """Remember that the handler has read something that no commit checks."""
 
     def has_function_raised(self, error: BaseException) -> bool:
-        """Return whether an exception has come out of a keyed function that had joined."""
+        """Return whether an exception has come out of a function that had joined."""
 
     async def seal(self) -> None:
         """Prepare the commit of a successful response: wait for the functions that have begun, and admit no others."""
