@@ -20,8 +20,8 @@ synod is slower than plain SQL in every test of tables. It is also slower than S
 against {orm_sign_ups}), and for transactions that contain a query.
 
 With TLS, the replicas alone commit {writes} durable writes per second from 64 clients, where ZooKeeper commits {zookeeper}. Writes resume {killed} s after the
-leader is killed, or {frozen} s after it freezes. With default timeouts, a dead holder's lock is free after {lock} s, and a dead machine's
-keys are served again after {keys} s. See [performance](docs/reference/performance.md).
+leader is killed, or {frozen} s after it freezes. With default timeouts, a dead holder's lock is free after {lock} s.
+See [performance](docs/reference/performance.md).
 
 ![Throughput, failover time and memory of synod and its peers]({chart})"""
 
@@ -39,7 +39,6 @@ def headline(parts: Mapping[str, Part]) -> dict[str, str]:
         "killed": parts["leader"].median("killed: synod", "seconds"),
         "frozen": parts["leader"].median("frozen: synod", "seconds"),
         "lock": parts["lock"].median("holder", "seconds"),
-        "keys": parts["owners"].median("machine", "seconds"),
     }
     cores = str(parts["cell"].conditions["machine"]["cores"])
     return {"chart": CHART, "cores": cores} | {name: two_digits(value) for name, value in figures.items()}
