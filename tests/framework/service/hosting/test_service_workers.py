@@ -48,7 +48,8 @@ WORKERS = {
     "uvicorn": "uvicorn shop:app --workers 2 --port PORT",
     "gunicorn": "gunicorn shop:app --preload --workers 2 -k uvicorn_worker.UvicornWorker --bind 127.0.0.1:PORT",
     "hypercorn": "hypercorn shop:app --workers 2 --bind 127.0.0.1:PORT",
-    "granian": "granian --interface asgi --workers 2 --port PORT shop:app",
+    # A worker of granian misses a SIGTERM that arrives while it starts.
+    "granian": "granian --interface asgi --workers 2 --workers-kill-timeout 5 --port PORT shop:app",
 }
 
 
