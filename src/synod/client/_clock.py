@@ -38,7 +38,10 @@ class SystemClock:
 
 
 _ahead_ms = 0
-_told: Final[weakref.WeakKeyDictionary[asyncio.Event, asyncio.AbstractEventLoop]] = weakref.WeakKeyDictionary()
+_told: Final[weakref.WeakKeyDictionary[asyncio.Event, weakref.ref[asyncio.AbstractEventLoop]]] = (
+    weakref.WeakKeyDictionary()
+)
+"""The loops are weak too: a simulated loop leads back to its events, which would keep each finished simulation in memory."""
 
 
 def set_when_clock_moves(event: asyncio.Event) -> None:
@@ -46,16 +49,17 @@ def set_when_clock_moves(event: asyncio.Event) -> None:
 
     Call it on the event loop that waits for the event.
     """
-    _told[event] = asyncio.get_running_loop()
+    _told[event] = weakref.ref(asyncio.get_running_loop())
 
 
 def advance_wall(milliseconds: int) -> None:
     """Move the wall clock of this process's clients, for tests. Safe in any thread."""
     global _ahead_ms
     _ahead_ms += milliseconds
-    for event, loop in tuple(_told.items()):
-        with contextlib.suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(event.set)
+    for event, loop_ref in tuple(_told.items()):
+        if (loop := loop_ref()) is not None:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(event.set)
 
 
 def clock_here() -> Clock:

@@ -131,7 +131,7 @@ class EmptyDirectories:
     def __init__(self, cell: Cell) -> None:
         self._cell = ref(cell)
         self._made: OrderedDict[str, tuple[float, int]] = OrderedDict()  # time of the last use, in order, and czxid
-        self._timer: asyncio.TimerHandle | None = None
+        self._has_timer = False  # its handle would lead to the event loop, and so could keep the client alive
         self._never_used: dict[str, int] = {}  # and their czxids
 
     @classmethod
@@ -146,7 +146,7 @@ class EmptyDirectories:
         """Note a directory that this client has just created."""
         self._made[path] = (asyncio.get_running_loop().time(), czxid)
         self._made.move_to_end(path)
-        if self._timer is None:
+        if not self._has_timer:
             self._wait(IDLE_S)
 
     def made_in_vain(self, path: str, czxid: int) -> None:
@@ -179,11 +179,12 @@ class EmptyDirectories:
             await asyncio.wait({cell.run_in_background(_delete_idle(cell, directories))}, timeout=REPLY_GRACE_S)
 
     def _wait(self, seconds: float) -> None:
-        self._timer = asyncio.get_running_loop().call_later(seconds, self._sweep)
+        self._has_timer = True
+        asyncio.get_running_loop().call_later(seconds, self._sweep)
 
     def _sweep(self) -> None:
         """Delete the directories that were unused for long enough, and schedule the next sweep for the others."""
-        self._timer = None
+        self._has_timer = False
         cell = self._cell()
         if cell is None or cell.state == "closed":
             return

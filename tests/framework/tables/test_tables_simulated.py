@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import math
+import subprocess
+import sys
 from collections import Counter
+from pathlib import Path
 
 import pytest
 
@@ -161,6 +164,26 @@ def test_tables_are_serializable_in_300_histories():
     assert min(seen[situation] for situation in WANTED) >= 10
     assert seen[NARROW] > seen[WIDE] / 2
     assert {*FAULTS, *KINDS, *STEPS, *ITEM_STEPS, "call", "read", "join", "undo", "reject"} <= seen.keys()
+
+
+COUNT_WORLDS = """
+import gc
+from framework.tables.table_scenarios import run_random
+from synod.sim import World
+
+run_random(1, rounds=())
+gc.collect()
+gc.collect()  # the values of weak dictionaries become garbage only after their keys
+print(sum(type(found) is World for found in gc.get_objects()))
+"""
+
+
+@pytest.mark.slow
+def test_a_finished_history_is_freed():
+    """Otherwise hundreds of seeds take gigabytes. It needs its own process, because pytest keeps logged tracebacks."""
+    command = [sys.executable, "-c", COUNT_WORLDS]
+    done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True)
+    assert done.stdout == "0\n", done.stderr
 
 
 @pytest.mark.thorough
