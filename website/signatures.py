@@ -74,7 +74,8 @@ def _declaration(found: griffe.Object, name: str, *, constructor: bool = True) -
         keyword = "async def" if "async" in found.labels else "def"
         decorators = [str(decorator.value).rpartition(".")[2] for decorator in found.decorators]
         shown = "".join(f"@{decorator}\n" for decorator in decorators if decorator in DECORATORS)
-        return shown + _call(f"{keyword} {name}", _parameters(found), f" -> {found.returns}" if found.returns else "")
+        returns = str(found.returns or "").removeprefix("keys.")  # an internal package
+        return shown + _call(f"{keyword} {name}", _parameters(found), f" -> {returns}" if returns else "")
     if found.is_attribute:
         return f"{name}: {found.annotation}" if found.annotation else ""
     if not found.is_class:

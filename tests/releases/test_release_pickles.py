@@ -6,7 +6,7 @@ import typing
 import pytest
 
 from releases.processes import NEW, Site, thorough
-from synod.service import LockInfo, Node, Request, RequestOutcome
+from synod.service import LockInfo, Node, Request, RequestOutcome, Service, View
 
 DUMP = """
 import pathlib, pickle, synod
@@ -92,3 +92,9 @@ def test_a_class_with_a_released_module_name_can_be_inspected(kind):
     """Pydantic and FastAPI resolve a dataclass's annotations in the module that the class names."""
     assert typing.get_type_hints(kind).keys() == kind.__annotations__.keys()
     assert "distributed_system" in inspect.getfile(kind)
+
+
+def test_the_annotations_of_the_older_modes_can_be_resolved():
+    """A service imports these classes only when they are needed."""
+    assert typing.get_origin(typing.get_type_hints(Service.view)["return"]) is View
+    assert typing.get_type_hints(Service.writes)["return"].__name__ == "FunctionDecorator"

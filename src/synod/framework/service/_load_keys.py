@@ -28,3 +28,12 @@ def load_keys() -> Keys:
     from synod.framework import keys
 
     return keys
+
+
+class LazyKeys:
+    """Stands for that package in annotations, so that `typing.get_type_hints` can resolve them."""
+
+    def __getattr__(self, name: str) -> object:
+        if name.startswith("_"):  # `inspect` and `doctest` probe every global of a module
+            raise AttributeError(name)
+        return getattr(load_keys(), name)

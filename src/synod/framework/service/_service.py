@@ -31,7 +31,7 @@ from ._calls import Calls
 from ._dispatcher import Dispatcher
 from ._django_sessions import DEFAULT_TTL_S, TEMPLATE, DjangoSession, SessionTable, uses_session_engine
 from ._instance_maker import InstanceMaker
-from ._load_keys import load_keys
+from ._load_keys import LazyKeys, load_keys
 from ._service_keys import RouteKey, ServiceKeys
 from ._service_lifespan import ServiceLifespan
 from ._service_state import ServiceState
@@ -66,10 +66,9 @@ from .tasks import CallLimits, run_calls
 from .transactions import without_saves
 
 if TYPE_CHECKING:
-    from synod.framework.keys import FunctionDecorator, KeyedFunction, KeyReads, View
-
-    from ._state_changes import StateChanges
-    from ._state_watch import StateWatch
+    from synod.framework import keys
+else:
+    keys = LazyKeys()
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -264,7 +263,7 @@ class Service:
         name: str | None = None,
         concurrency: int | None = None,
         attempts: int | None = None,
-    ) -> FunctionDecorator:
+    ) -> keys.FunctionDecorator:
         """Turn a function into a keyed function, whose calls run one at a time for each key.
 
         You can call the function in any instance, in a job, or inside `Service.connect`. It runs in the instance that
@@ -316,13 +315,13 @@ class Service:
         keyed = Keyed(key, busy, wait_s, run_s, read_only).checked()
         limits = CallLimits(concurrency, attempts).checked()
 
-        def add(function: Callable[P, Any]) -> KeyedFunction[P, Any]:
+        def add(function: Callable[P, Any]) -> keys.KeyedFunction[P, Any]:
             if self._maker.has_started:
                 raise UserError(
                     f"cannot add {function.__name__}: the service {self.name} has already started. Decorate all "
                     "functions before the service starts."
                 )
-            made: KeyedFunction[P, Any] = load_keys().KeyedFunction(self._calls, function, keyed, name, limits)
+            made: keys.KeyedFunction[P, Any] = load_keys().KeyedFunction(self._calls, function, keyed, name, limits)
             self._keys.functions.add(made.stored)
             self._maker.revise_keys()
             return made
@@ -516,7 +515,7 @@ class Service:
     # -- state ----------------------------------------------------------------------------------------
 
     @cached_property
-    def _key_reads(self) -> KeyReads:
+    def _key_reads(self) -> keys.KeyReads:
         return load_keys().KeyReads(self._reads)
 
     @overload
@@ -668,7 +667,7 @@ class Service:
         """
         return self._reads.changes(prefix, known)
 
-    def view(self, key: str, model: type[R], *, index: Sequence[str | Sequence[str]] = ()) -> View[R]:
+    def view(self, key: str, model: type[R], *, index: Sequence[str | Sequence[str]] = ()) -> keys.View[R]:
         """Declare filtered, sorted and paged lists of the keys that have one template.
 
         With state in the cell, each instance keeps a copy of these keys in memory, and `Service.connect` loads one at
