@@ -50,3 +50,14 @@ def _timed_out(condition: Callable[[], object], what: str, patience_s: float, fo
     code = getattr(condition, "__code__", None)
     what = what or (f"the condition at {code.co_filename}:{code.co_firstlineno}" if code else repr(condition))
     return AssertionError(f"timed out after {patience_s:g} s waiting for {what}; the last result was {found!r}")
+
+
+async def cancel_after(task: asyncio.Task[Any], steps: int) -> bool:
+    """Cancel a task once, after so many steps of the event loop. Return whether that has ended it."""
+    for _ in range(steps):
+        await asyncio.sleep(0)
+    task.cancel()
+    await asyncio.wait([task], timeout=PATIENCE_S)
+    has_ended = task.cancelled()
+    await wait_until(lambda: not task.cancel(), "the end of the task")  # or the event loop could not be closed
+    return has_ended

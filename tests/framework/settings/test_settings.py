@@ -16,10 +16,11 @@ from typing_extensions import TypeAliasType
 
 import synod
 from _cells import synod as synod_command
-from _waiting import wait_until
+from _waiting import cancel_after, wait_until
 from synod.base import LocalProtocolError, NoAuth, NotApplied, UserError
 from synod.client import ACL, PERM_ALL, PERM_READ, CellHandle
 from synod.core.replica import digest_identity
+from synod.framework.settings import _trials
 from synod.framework.settings._model import Model
 from synod.settings import Editor, Settings, SettingsChanged, Version, try_elsewhere
 
@@ -611,3 +612,19 @@ async def test_a_running_instance_tries_what_a_command_proposes(cell):
             "sale",
             "",
         ]
+
+
+@pytest.mark.parametrize("steps", range(6))
+async def test_settings_stop_while_the_cell_refuses_their_entry(cell, monkeypatch, steps):
+    """The refusal is retried, unless a stop arrives at the same moment."""
+    refused = asyncio.Event()
+
+    async def refuse(*_):
+        refused.set()
+        raise NoAuth(PATH)
+
+    monkeypatch.setattr(_trials, "store_fields", refuse)
+    async with synod.connect(cell.hosts) as client:
+        serving = asyncio.create_task(_trials.SettingsInstance(client, PATH, Model(Shop).shape, print).serve())
+        await refused.wait()
+        assert await cancel_after(serving, steps)

@@ -26,6 +26,7 @@ from synod.base import NoAuth, NodeExists, NoNode, NotApplied, SynodError, UserE
 from synod.client import PERM_DELETE, PERM_READ, PERM_WRITE, Cell, claims
 from synod.formats import read_object
 from synod.formats.settings import SettingsEntry, Version, paths
+from synod.framework._task_group import run_together
 
 from ._acl import child_acl
 from ._known_fields import entries, store_fields
@@ -114,9 +115,7 @@ class SettingsInstance:
         pause = REPORT_S
         while True:
             try:
-                async with asyncio.TaskGroup() as both:
-                    both.create_task(self._stay())
-                    both.create_task(self._answer(both))
+                await run_together(self._stay(), self._answer())
             except* SynodError as failures:
                 if pause == REPORT_S:
                     _log.warning(
@@ -162,15 +161,16 @@ class SettingsInstance:
                 if change.stat is None:
                     break  # the session has ended
 
-    async def _answer(self, tasks: asyncio.TaskGroup) -> None:
+    async def _answer(self) -> None:
         """Answer proposals concurrently, since a new one may arrive while this process waits to answer an earlier one."""
         directory = await self._directory("trials")
         seen: set[str] = set()
-        async for change in self._cell.watch(directory, children=True):
-            names = set(change.children or ())
-            for name in sorted(names - seen):
-                tasks.create_task(self._answer_one(f"{directory}/{name}"))
-            seen = names
+        async with asyncio.TaskGroup() as tasks:
+            async for change in self._cell.watch(directory, children=True):
+                names = set(change.children or ())
+                for name in sorted(names - seen):
+                    tasks.create_task(self._answer_one(f"{directory}/{name}"))
+                seen = names
 
     async def _answer_one(self, proposal: str) -> None:
         try:

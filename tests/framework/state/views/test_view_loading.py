@@ -8,6 +8,7 @@ import dataclasses
 import pytest
 
 import synod
+from _waiting import cancel_after
 from framework.state.views.table_world import start
 from synod.formats.state import Layout, StateValue
 from synod.framework.state.cell._key_listing import take_names
@@ -169,3 +170,27 @@ def test_a_listing_yields_exactly_the_names_with_a_prefix(start_of_name, longest
         assert take_names(start_of_name, Reader(vector)) == sorted(
             one for one in ordered if one.startswith(start_of_name)
         )
+
+
+@pytest.mark.parametrize("steps", range(8))
+async def test_an_instance_stops_while_its_copy_fails(synod_cell, monkeypatch, steps):
+    """The stop cancels the copy so many steps of the event loop after the failure, which is otherwise retried."""
+    run, running, failed = _view_sqlite.SqliteViews.run, [], asyncio.Event()
+
+    async def note_task(views):
+        running.append(asyncio.current_task())
+        await run(views)
+
+    async def fail(*_):
+        failed.set()
+        raise ValueError("a damaged record")
+
+    monkeypatch.setattr(_view_sqlite.SqliteViews, "run", note_task)
+    monkeypatch.setattr(_view_sqlite.LockedTables, "put", fail)
+    app = synod.Service("shop")
+    app.table("/items/{id}", Item, index=["size"])
+    async with app:
+        filling = asyncio.create_task(fill(synod_cell.hosts, ["/items/1"]))
+        await failed.wait()
+        assert await cancel_after(running[0], steps)
+        await filling

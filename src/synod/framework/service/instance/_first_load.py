@@ -141,7 +141,8 @@ class FirstLoad:
         """Wait for a moment, and report the progress unless the load has ended."""
         engine = self._views.engine
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(engine.is_loaded.wait(), _STEP_S)
+            async with asyncio.timeout(_STEP_S):
+                await engine.is_loaded.wait()
         progress = engine.progress
         # A load that fails starts again at 0. That is no progress, or one that keeps failing would never stall.
         if progress.steps > self._steps or self._views.is_loaded:

@@ -19,6 +19,7 @@ from typing import Any, Final
 from synod.base import SynodError, measure
 from synod.client import Cell, Unavailable
 from synod.client._internal import barrier, check_served, silence_of
+from synod.framework._task_group import run_together
 from synod.framework.state.changes import CopyFeed
 from synod.framework.state.location import StateOptions
 
@@ -135,11 +136,7 @@ class SqliteViews:
             self._indexes_built = 0
             self._has_feed.set()
             try:
-                async with asyncio.TaskGroup() as tasks:
-                    tasks.create_task(self._apply_all(feed))
-                    tasks.create_task(self._preload_all(feed))
-            except ExceptionGroup as errors:
-                raise errors.exceptions[0] from errors.exceptions[0].__cause__
+                await run_together(self._apply_all(feed), self._preload_all(feed))
             finally:
                 self.is_loaded.clear()
                 self._has_feed.clear()
