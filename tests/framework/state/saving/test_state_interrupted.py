@@ -246,12 +246,22 @@ async def test_a_shutdown_waits_for_a_write_and_cancels_it_after_the_drain_time(
             assert not (await asyncio.wait([closing], timeout=0.1))[0], "the handler is still running"
         held.release.set()
         await closing
-        status = (await request).status_code
-    # A thread cannot be interrupted, so its handler may still finish.
-    assert status in ({"loop": [503], "thread": [200, 503]}[place] if is_late else [200])
+        response = await request
+    # A thread cannot be interrupted, so its handler may still finish. The cancellation can then arrive during its commit.
+    assert response.status_code in ({"loop": [503], "thread": [200, 503]}[place] if is_late else [200])
     successor = Held(kind, place)
-    async with successor.service:
-        assert await successor.outcome() == ([1, 1] if status == 200 else [0, 0])
+    successor.release.set()
+    async with serving(successor.service) as client:
+        outcome = await successor.outcome()
+        if response.status_code == 200:
+            assert outcome == [1, 1]
+        elif place == "loop":
+            assert outcome == [0, 0]
+        else:
+            assert problem(response) == (503, "perhaps")
+            assert outcome in ([0, 0], [1, 1])
+        assert (await client.post("/items/a", headers=once())).status_code == 200
+        assert await successor.outcome() == [1, 1], "after a retry, the write is applied exactly once"
 
 
 @both_kinds
