@@ -13,6 +13,7 @@ import pytest
 import synod
 from _cells import http
 from _waiting import PATIENCE_S, wait_for
+from client.client_systems import wait_until
 from synod.service import supervisor
 from synod.tools.runner import _instance, _unavailable
 from synod.tools.runner._instance import Instance, config_for
@@ -67,6 +68,27 @@ async def test_an_unused_connection_delays_the_shutdown_only_for_a_while(monkeyp
     monkeypatch.setattr(_instance, "HEAD_S", 0.05)
     async with leaving(monkeypatch) as (reader, _, _):
         assert await reader.read() == b""
+
+
+@pytest.mark.parametrize("turns", range(6))
+async def test_a_request_that_arrives_while_the_last_instance_closes_the_port_is_served(monkeypatch, turns):
+    """asyncio takes several turns of its loop to accept a connection. The port closes after each of them."""
+    monkeypatch.setattr(type(supervisor), "is_leaving", True)
+    listening = socket.create_server(("127.0.0.1", 0))
+    config = config_for(hello)
+    config.lifespan = "off"
+    instance = Instance(synod.Service("shop", hello, key="/items/{sku}"), config, listening, linger_s=0.0)
+    serving = asyncio.create_task(instance.serve([listening]))
+    await wait_until(lambda: instance.started)
+    with socket.create_connection(listening.getsockname(), PATIENCE_S) as caller:
+        caller.sendall(REQUEST)
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        await instance._close_port()
+        response = await asyncio.to_thread(caller.recv, 100)
+    instance.should_exit = True
+    await serving
+    assert response.startswith(b"HTTP/1.1 200")
 
 
 @pytest.mark.slow

@@ -33,6 +33,7 @@ import uvicorn
 
 from synod.framework.service import Service, supervisor, with_true_end
 from synod.framework.service._internal import http_entry, served_directly, stop_jobs
+from synod.system.listeners import finish_accepting
 from synod.system.platform import after_fork_in_child
 
 from ._application import load, other_services
@@ -245,6 +246,7 @@ class Instance(uvicorn.Server):
 
     async def _close_port(self) -> None:
         """Accept no more connections. If no other instance does, take those that wait: the kernel would break them off."""
+        await finish_accepting(self.servers)
         waiting: list[socket.socket] = []
         if supervisor.is_leaving:
             with contextlib.suppress(OSError):  # no more wait

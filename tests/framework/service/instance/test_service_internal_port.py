@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import socket
 
@@ -13,7 +14,7 @@ from framework.service.peers.peer_world import SECRET, body_of, echo, exchange, 
 from synod.base import UserError
 from synod.framework.service.instance import _internal_port
 from synod.framework.service.instance._internal_port import InternalPort, needs_tls
-from synod.framework.service.peers import _client
+from synod.framework.service.peers import FAREWELL, _client
 from synod.framework.service.peers._client import Broken, NotSent, Peer
 
 
@@ -277,3 +278,16 @@ async def test_an_error_after_the_answer_does_not_end_the_next_request(caplog):
         assert await ask(sender, port.peer) == (200, b"done")
         async with await sender.request(port.peer, "POST", b"/next", body=b"") as answer:
             assert (answer.status, await answer.read()) == (200, b"done")
+
+
+@pytest.mark.parametrize("turns", range(6))
+async def test_a_connection_that_arrives_while_the_port_closes_is_ended(turns, monkeypatch):
+    """asyncio takes several turns of its loop to accept a connection. The port closes after each of them."""
+    monkeypatch.setattr(_internal_port, "FAREWELL_S", 0.0)
+    async with port_of(echo) as port:
+        host, _, number = port.peer.address.rpartition(":")
+        caller = socket.create_connection((host, int(number)), timeout=10)
+        for _ in range(turns):
+            await asyncio.sleep(0)
+    with caller, caller.makefile("rb") as received, contextlib.suppress(ConnectionResetError):  # it was not accepted
+        assert received.read() == FAREWELL

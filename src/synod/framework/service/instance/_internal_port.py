@@ -49,6 +49,7 @@ from synod.framework.service.peers import (
     restore_caller,
 )
 from synod.system.http_protocol import HEAD_BYTES_MAX, LimitedProtocol
+from synod.system.listeners import finish_accepting
 from synod.system.platform import IS_POSIX
 from synod.system.uvicorn_internals import ServerState
 
@@ -170,11 +171,12 @@ class InternalPort:
         """
         if self._server is None:
             return
-        self._server.close()
         serving = self._serving
         serving.is_closing = True
         for connection in serving.opened():
             connection.shutdown()
+        with contextlib.closing(self._server):
+            await finish_accepting([self._server])
         if serving.tasks:
             await asyncio.wait(serving.tasks, timeout=drain_s)
         for connection in serving.opened():
