@@ -12,20 +12,29 @@ import os
 import selectors
 import socket
 import stat
+from asyncio.selector_events import _SelectorTransport
 
-_kept: list[selectors.SelectorKey] = []
-"""What closed event loops were still watching. A key keeps its transport or listening socket alive."""
+_kept: list[object] = []
+"""What closed event loops have left open: transports, and the callbacks of other sockets. Each keeps its socket alive."""
 
-_unreported: list[tuple[selectors.SelectorKey, os.stat_result]] = []
+_unreported: list[tuple[int, os.stat_result, object]] = []
 
 
 class _Selector(selectors.DefaultSelector):
+    def __init__(self) -> None:
+        super().__init__()
+        self.transports: dict[int, _SelectorTransport] = {}
+        """The open transports. The selector does not watch one that is paused, has read to the end, or never started."""
+
     def close(self) -> None:
-        for key in self.get_map().values():
+        users = {key.fd: key.data for key in self.get_map().values()}
+        for transport in self.transports.values():
+            users[transport.get_extra_info("socket").fileno()] = (transport, transport.get_protocol())
+        for fd, user in users.items():
             with contextlib.suppress(OSError):  # its owner has closed it
-                if stat.S_ISSOCK((status := os.fstat(key.fd)).st_mode):
-                    _kept.append(key)
-                    _unreported.append((key, status))
+                if stat.S_ISSOCK((status := os.fstat(fd)).st_mode):
+                    _kept.append(user)
+                    _unreported.append((fd, status, user))
         super().close()
 
 
@@ -33,17 +42,39 @@ def watch_event_loops() -> None:
     """Watch each of asyncio's own event loops that is created from now on."""
     create = asyncio.SelectorEventLoop.__init__
     asyncio.SelectorEventLoop.__init__ = lambda loop, selector=None: create(loop, selector or _Selector())
+    _track_transports()
+
+
+def _track_transports() -> None:
+    create, end = _SelectorTransport.__init__, _SelectorTransport._call_connection_lost
+
+    def transports_of(loop):
+        return getattr(getattr(loop, "_selector", None), "transports", {})
+
+    def create_tracked(transport, loop, sock, protocol, extra=None, server=None):
+        if server is not None and not server.is_serving() and isinstance(protocol, asyncio.StreamReaderProtocol):
+            # asyncio would leak this connection: see `finish_accepting`. Only the mock servers of tests use streams.
+            sock.close()
+            raise ConnectionAbortedError("the server has closed")
+        transports_of(loop)[sock.fileno()] = transport
+        create(transport, loop, sock, protocol, extra, server)
+
+    def end_tracked(transport, error):
+        transports_of(transport._loop).pop(transport._sock_fd, None)
+        end(transport, error)
+
+    _SelectorTransport.__init__, _SelectorTransport._call_connection_lost = create_tracked, end_tracked
 
 
 def take_abandoned_sockets() -> list[str]:
     """Describe the sockets that were abandoned since the last call, and that are still open."""
     descriptions = []
     while _unreported:
-        key, status = _unreported.pop()
+        fd, status, user = _unreported.pop()
         with contextlib.suppress(OSError):  # its owner has closed it since
-            if os.path.samestat(os.fstat(key.fd), status):
-                with socket.socket(fileno=os.dup(key.fd)) as copy:
-                    descriptions.append(f"{copy}, watched by {key.data}")
+            if os.path.samestat(os.fstat(fd), status):
+                with socket.socket(fileno=os.dup(fd)) as copy:
+                    descriptions.append(f"{copy}, used by {user}")
     return descriptions
 
 
