@@ -29,13 +29,24 @@ class _Selector(selectors.DefaultSelector):
     def close(self) -> None:
         users = {key.fd: key.data for key in self.get_map().values()}
         for transport in self.transports.values():
-            users[transport.get_extra_info("socket").fileno()] = (transport, transport.get_protocol())
+            fd = transport.get_extra_info("socket").fileno()
+            users[fd] = (transport, transport.get_protocol())
+            if _is_of_mock_server(transport):
+                _kept.append(users.pop(fd))
         for fd, user in users.items():
             with contextlib.suppress(OSError):  # its owner has closed it
                 if stat.S_ISSOCK((status := os.fstat(fd)).st_mode):
                     _kept.append(user)
                     _unreported.append((fd, status, user))
         super().close()
+
+
+def _is_of_mock_server(transport: _SelectorTransport) -> bool:
+    """Whether a test's own server has accepted this connection: synod has no server with streams.
+
+    A client can connect just as such a server closes. That is no fault, and the client's end is still checked.
+    """
+    return transport._server is not None and isinstance(transport.get_protocol(), asyncio.StreamReaderProtocol)
 
 
 def watch_event_loops() -> None:
@@ -51,13 +62,9 @@ def _track_transports() -> None:
     def transports_of(loop):
         return getattr(getattr(loop, "_selector", None), "transports", {})
 
-    def create_tracked(transport, loop, sock, protocol, extra=None, server=None):
-        if server is not None and not server.is_serving() and isinstance(protocol, asyncio.StreamReaderProtocol):
-            # asyncio would leak this connection: see `finish_accepting`. Only the mock servers of tests use streams.
-            sock.close()
-            raise ConnectionAbortedError("the server has closed")
-        transports_of(loop)[sock.fileno()] = transport
-        create(transport, loop, sock, protocol, extra, server)
+    def create_tracked(transport, loop, sock, *arguments):
+        transports_of(loop)[sock.fileno()] = transport  # first, because the constructor fails if the server has closed
+        create(transport, loop, sock, *arguments)
 
     def end_tracked(transport, error):
         transports_of(transport._loop).pop(transport._sock_fd, None)

@@ -28,6 +28,7 @@ from _waiting import PATIENCE_S, wait_until
 from synod.base import SECOND, NoNode, SynodError
 from synod.client import Cell, connect
 from synod.client._threads import _Outcome
+from synod.system.listeners import finish_accepting
 
 SYSTEMS = (
     "local",
@@ -264,7 +265,7 @@ class Relay:
         host, _, port = hosts.partition(",")[0].rpartition(":")
         self._to = (host, int(port))
         self._server: asyncio.Server | None = None
-        self._pairs: list[tuple[asyncio.StreamWriter, asyncio.StreamWriter]] = []
+        self._pairs: list[list[asyncio.StreamWriter]] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._whole = True
         self._answers = asyncio.Event()
@@ -278,6 +279,7 @@ class Relay:
 
     async def __aexit__(self, *_error: object) -> None:
         assert self._server is not None
+        await finish_accepting([self._server])
         self._server.close()
         self.cut()
         for task in self._tasks:
@@ -305,27 +307,33 @@ class Relay:
         """Deliver the delayed answers, and all later ones."""
         self._answers.set()
 
-    async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def _spawn(self, work) -> None:
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if not self._whole:
             writer.transport.abort()
             return
+        pair = [writer]  # a cut also breaks a connection whose other half is still missing
+        self._pairs.append(pair)
+        self._spawn(self._connect(reader, pair))
+
+    async def _connect(self, reader: asyncio.StreamReader, pair: list[asyncio.StreamWriter]) -> None:
         cell_reader, cell_writer = await asyncio.open_connection(*self._to)
-        if not self._whole:
-            writer.transport.abort()
+        if pair not in self._pairs:
             cell_writer.transport.abort()
             return
-        pair = (writer, cell_writer)
-        self._pairs.append(pair)
-        for source, sink, answers in ((reader, cell_writer, False), (cell_reader, writer, True)):
-            task = asyncio.get_running_loop().create_task(self._carry(source, sink, pair, answers=answers))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+        pair.append(cell_writer)
+        self._spawn(self._carry(reader, cell_writer, pair, answers=False))
+        self._spawn(self._carry(cell_reader, pair[0], pair, answers=True))
 
     async def _carry(
         self,
         source: asyncio.StreamReader,
         sink: asyncio.StreamWriter,
-        pair: tuple[asyncio.StreamWriter, asyncio.StreamWriter],
+        pair: list[asyncio.StreamWriter],
         *,
         answers: bool,
     ) -> None:
