@@ -8,6 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from _docs import example, page
+from synod.framework.service import _service
 from synod.tools.cli._app import app
 
 GUIDE = page("guide/keys")
@@ -20,6 +21,7 @@ def run(tmp_path, monkeypatch):
     """Return a function that runs the command for a module's source."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(_service, "_services", {})  # `--name` would find an earlier test's service of that name
 
     def invoke(source, *options):
         (tmp_path / "store.py").write_text(source)
