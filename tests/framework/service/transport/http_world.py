@@ -7,6 +7,8 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 
+from synod.framework.distributed_system.nodes._sender import _HttpCall
+
 
 @dataclass
 class Asked:
@@ -87,3 +89,18 @@ async def instance_of(answer: Answer | bytes) -> AsyncIterator[Instance]:
         for task in serving:
             task.cancel()
         await asyncio.gather(*serving, return_exceptions=True)
+
+
+def manual_timeout(monkeypatch) -> Callable[[], None]:
+    """Return a function that makes the latest request of a `DistributedSystem` time out.
+
+    On a busy machine, a short timeout could expire before the request has come as far as the test needs.
+    """
+    limits, follow = [], _HttpCall.follow
+
+    def note_and_follow(call, *arguments):
+        limits.append(call.limit)
+        return follow(call, *arguments)
+
+    monkeypatch.setattr(_HttpCall, "follow", note_and_follow)
+    return lambda: limits[-1].reschedule(0)

@@ -13,7 +13,7 @@ import httpx2
 import pytest
 
 from client.client_systems import wait_until
-from framework.service.transport.http_world import Asked, answer_of, instance_of
+from framework.service.transport.http_world import Asked, answer_of, instance_of, manual_timeout
 from synod.balance import HealthState, Outcome
 from synod.base import BadArguments, NotApplied, OutcomeUnknown
 from synod.framework.service.transport._outcomes import MEANINGS
@@ -262,36 +262,40 @@ async def test_a_302_to_another_page_may_come_after_the_work(method, to, cell):
         assert len(one.seen) == 1
 
 
-async def test_a_write_is_applied_even_if_its_result_is_not_read_in_time(cell):
+async def test_a_write_is_applied_even_if_its_result_is_not_read_in_time(cell, monkeypatch):
     """After a 303 only a read is left. If its time runs out, the write is neither reported as lost nor sent elsewhere."""
+    time_out = manual_timeout(monkeypatch)
 
     async def answer(asked: Asked) -> bytes:
         if asked.method == "GET":
+            time_out()
             await asyncio.sleep(60)
         return answer_of(303, b"done", location="/result")
 
     async with (
         instance_of(answer) as one,
         instance_of(answer) as two,
-        AsyncDistributedSystem([one.url, two.url], cell, request_timeout=0.3) as system,
+        AsyncDistributedSystem([one.url, two.url], cell) as system,
     ):
         assert (await system.process_request(Request("write", "k"))).value == b"done"
         assert [asked.method for asked in one.seen + two.seen] == ["PUT", "GET"]
 
 
-async def test_a_write_is_applied_even_if_no_connection_is_left_for_its_result(cell):
+async def test_a_write_is_applied_even_if_no_connection_is_left_for_its_result(cell, monkeypatch):
     """The time runs out before the read is sent. That says nothing about the write, which no other instance may get."""
+    time_out = manual_timeout(monkeypatch)
 
     async def answer(request):
         await request.extensions["trace"]("connection.connect_tcp.started", {})
         if request.method == "GET":
+            time_out()
             await asyncio.sleep(60)
         seen.append(request.method)
         await request.extensions["trace"]("http11.send_request_headers.started", {})
         return httpx2.Response(303, content=b"done", headers={"location": "/result"})
 
     seen: list[str] = []
-    async with AsyncDistributedSystem(["http://a", "http://b"], cell, request_timeout=0.3) as system:
+    async with AsyncDistributedSystem(["http://a", "http://b"], cell) as system:
         system._connection.sender._client = make_client(httpx2, httpx2.MockTransport(answer))
         assert (await system.process_request(Request("write", "k"))).value == b"done"
         assert seen == ["PUT"]
