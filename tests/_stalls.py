@@ -7,6 +7,7 @@ services of whichever test is running would lose their keys. Other clients have 
 from __future__ import annotations
 
 import ctypes
+import gc
 
 import pytest
 
@@ -16,6 +17,21 @@ from synod.framework.shards import KeyTurn
 
 LONG_SESSION_MS = 60_000
 """The longest session that a cell grants by default."""
+
+FULL_COLLECTION_AFTER = 30
+"""Collections of the middle generation after which a full one is due."""
+
+
+def collect_between_tests() -> None:
+    """Run a full garbage collection if one is due, so that the next test need not.
+
+    On a busy machine it stalls a worker for about a second, which is all the time that an instance has to connect to
+    another. Only a test that keeps millions of objects still gets a full collection while it runs.
+    """
+    young, middle, _ = gc.get_threshold()
+    gc.set_threshold(young, middle, 10 * FULL_COLLECTION_AFTER)
+    if gc.get_count()[2] >= FULL_COLLECTION_AFTER:
+        gc.collect()
 
 
 class _Default(int):

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 
 import httpx2
 import pytest
 from fastapi import FastAPI
 
 import synod
-from _stalls import LONG_SESSION_MS, stall_first_handler
+from _stalls import FULL_COLLECTION_AFTER, LONG_SESSION_MS, collect_between_tests, stall_first_handler
 
 
 def shop(hosts: str, **options) -> synod.Service:
@@ -35,3 +36,14 @@ async def test_a_write_outlasts_a_stall_that_is_longer_than_the_default_session(
 async def test_only_the_default_session_is_lengthened(synod_cell, chosen, granted):
     async with shop(synod_cell.hosts, session_timeout_ms=chosen) as service:
         assert service.cell.session_timeout_ms == granted
+
+
+def test_a_full_collection_waits_for_the_end_of_a_test():
+    gc.collect()
+    before = gc.get_stats()[2]["collections"]
+    young, middle, _ = gc.get_threshold()
+    kept = [[] for _ in range(2 * young * middle * FULL_COLLECTION_AFTER)]
+    assert gc.get_stats()[2]["collections"] == before
+    del kept
+    collect_between_tests()
+    assert gc.get_stats()[2]["collections"] == before + 1

@@ -562,8 +562,6 @@ async def test_every_session_of_a_killed_instance_is_ended():
 
 def test_a_service_is_found_after_gc_freeze():
     first, second = synod.Service("frozen-orders"), synod.Service("frozen-users")
-    gc.freeze()
-    try:
-        assert second in other_services(first)
-    finally:
-        gc.unfreeze()
+    gc.collect()
+    gc.freeze()  # not undone: `unfreeze` would add all imported tests to each later collection of this worker
+    assert second in other_services(first)
