@@ -7,6 +7,7 @@ care when. So one worker runs only the latter, at a low priority, in the time th
 from __future__ import annotations
 
 import functools
+import itertools
 import os
 import re
 from pathlib import Path
@@ -64,15 +65,36 @@ class Scheduling(LoadScopeScheduling):
         return path if _has_module_fixtures(self.config.rootpath / path) else nodeid
 
     def _assign_work_unit(self, node: WorkerController) -> None:
-        """Give a worker the next tests of its kind. The others help the background worker when they have none left."""
-        in_background = node.gateway.id == _BACKGROUND_WORKER
-        scope = next((scope for scope in self.workqueue if scope.startswith(_COMPUTING) == in_background), None)
-        if scope is not None:
-            self.workqueue.move_to_end(scope, last=False)
-        elif in_background:
+        scope = self._next_scope(node.gateway.id)
+        if scope is None:
             node.shutdown()
             return
+        self.workqueue.move_to_end(scope, last=False)
         super()._assign_work_unit(node)
+
+    def _next_scope(self, worker: str) -> str | None:
+        """Choose the next tests of a worker's kind. The others help the background worker when they have none left."""
+        in_background = worker == _BACKGROUND_WORKER
+        of_its_kind = (scope for scope in self.workqueue if scope.startswith(_COMPUTING) == in_background)
+        return next(of_its_kind, None if in_background else next(iter(self.workqueue), None))
+
+
+class RepeatableScheduling(Scheduling):
+    """All tests are dealt out at the start, so the tests that precede one in its process do not depend on timing."""
+
+    @functools.cached_property
+    def _owners(self) -> dict[str, str]:
+        workers = {node.gateway.id for node in self.nodes}
+        turns = itertools.cycle(sorted(workers - {_BACKGROUND_WORKER}))
+        return {
+            scope: _BACKGROUND_WORKER if _BACKGROUND_WORKER in workers and scope.startswith(_COMPUTING) else next(turns)
+            for scope in self.workqueue
+        }
+
+    def _next_scope(self, worker: str) -> str | None:
+        """Choose the worker's next tests, or those of a worker that has crashed."""
+        others = {node.gateway.id for node in self.nodes} - {worker}
+        return next((scope for scope in self.workqueue if self._owners[scope] not in others), None)
 
 
 @functools.cache

@@ -97,3 +97,34 @@ def test_a_stale_entry_fails_a_parallel_run(tmp_path: Path) -> None:
     code, _, output = run_tier(tmp_path, "--tier=quick", "--numprocesses=1", named="test_renamed")
     assert code != 0
     assert re.search("select no test.*test_renamed", output)
+
+
+UNEVEN = """
+import os, pathlib, pytest
+from _waiting import wait_for
+
+@pytest.mark.parametrize("number", range(20))
+def test_record(number, worker_id):
+    logs = pathlib.Path(os.environ["LATE_WORKER"])
+    if worker_id == logs.name:
+        wait_for(lambda: sum(len(log.read_text().split()) for log in logs.iterdir()) >= 10, "the other worker's half")
+    with (logs / worker_id).open("a") as log:
+        print(number, file=log)
+"""
+
+
+@pytest.mark.slow
+def test_a_fixed_order_gives_a_worker_the_same_tests_however_late_it_is(tmp_path, monkeypatch):
+    """Otherwise a test that depends on an earlier one of its process fails only in some runs of a commit."""
+    (tmp_path / "tests").mkdir()
+    (tmp_path / "tests" / "test_uneven.py").write_text(UNEVEN)
+    monkeypatch.setenv("TEST_ORDER", "1")
+
+    def tests_by_worker(late):
+        (tmp_path / late).mkdir()
+        monkeypatch.setenv("LATE_WORKER", late)
+        code, passed, output = run_tier(tmp_path, "--tier=rest", "--numprocesses=2", "tests/test_uneven.py")
+        assert (code, len(passed)) == (0, 20), output
+        return {log.name: log.read_text().split() for log in (tmp_path / late).iterdir()}
+
+    assert tests_by_worker(late="gw0") == tests_by_worker(late="gw1")
