@@ -91,6 +91,11 @@ class RepeatableScheduling(Scheduling):
             for scope in self.workqueue
         }
 
+    def _assign_work_unit(self, node: WorkerController) -> None:
+        """Send a worker all its tests. One that replaces a crashed worker would not ask for more."""
+        while not node.shutting_down:
+            super()._assign_work_unit(node)
+
     def _next_scope(self, worker: str) -> str | None:
         """Choose the worker's next tests, or those of a worker that has crashed."""
         others = {node.gateway.id for node in self.nodes} - {worker}

@@ -128,3 +128,22 @@ def test_a_fixed_order_gives_a_worker_the_same_tests_however_late_it_is(tmp_path
         return {log.name: log.read_text().split() for log in (tmp_path / late).iterdir()}
 
     assert tests_by_worker(late="gw0") == tests_by_worker(late="gw1")
+
+
+CRASHING = """
+import os, pytest
+
+@pytest.mark.parametrize("number", range(20))
+def test_crash(number, worker_id):
+    if (number, worker_id) == (8, "gw0"):
+        os._exit(1)
+"""
+
+
+@pytest.mark.slow
+def test_a_crashed_worker_fails_the_run_and_its_tests_still_run(tmp_path, monkeypatch):
+    (tmp_path / "tests").mkdir()
+    (tmp_path / "tests" / "test_crashing.py").write_text(CRASHING)
+    monkeypatch.setenv("TEST_ORDER", "1")
+    code, passed, output = run_tier(tmp_path, "--tier=rest", "--numprocesses=2", "tests/test_crashing.py")
+    assert (code, len(passed)) == (1, 20), output
