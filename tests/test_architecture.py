@@ -37,6 +37,19 @@ PROGRAMS = {
 """Modules that are found by name: with `python -m`, by `synod run`, by Django, or by a pickle."""
 INTERNAL = {"synod.base._internal", "synod.client._internal", "synod.framework.service._internal"}
 """What public packages share with other packages, without publishing it."""
+TESTS_WITHOUT_A_PACKAGE = {
+    "bench",
+    "core/model",
+    "dependencies",
+    "deploy",
+    "docs",
+    "examples",
+    "interop",
+    "mutants",
+    "platforms",
+    "releases",
+}
+"""Folders of `tests` whose subject is outside the source, or is all of it."""
 
 
 @cache
@@ -185,6 +198,13 @@ def test_the_core_reads_no_set_in_its_own_order() -> None:
                 assert node.func.id not in {"hash", "id"}, f"{path.relative_to(ROOT)}:{node.lineno}"
             if isinstance(node, ast.Import):
                 assert not {alias.name for alias in node.names} & {"locale", "random", "time"}
+
+
+def test_the_folders_of_tests_mirror_the_source() -> None:
+    """When a package is moved or renamed, its tests follow it."""
+    tests = ROOT / "tests"
+    folders = {path.parent.relative_to(tests).as_posix() for path in tests.rglob("test_*.py")}
+    assert {folder for folder in folders if not (SOURCE / folder).is_dir()} == TESTS_WITHOUT_A_PACKAGE
 
 
 def test_no_test_module_is_imported() -> None:

@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterator
 import pytest
 
 import synod
+from framework.keys.saving.state_history import Request
 from framework.service.shop_world import SHARDS, repeatable, until
-from framework.state.saving.state_history import Request
 from synod.base import SECOND, STATE_BUCKETS
 from synod.framework.service.asgi import UNAPPLIED
 from synod.framework.service.instance._internal_port import InternalPort

@@ -25,8 +25,8 @@ from starlette.routing import Mount, Route
 
 import synod
 from framework.django_urls import urls
+from framework.keys.state.pipeline_world import Shop, outcomes
 from framework.service_kinds import both_kinds
-from framework.state.saving.pipeline_world import Shop, outcomes
 from framework.state.state_world import once, problem, serving, shop, shop_api
 
 pytestmark = pytest.mark.usefixtures("synod_cell")

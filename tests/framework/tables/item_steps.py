@@ -20,7 +20,7 @@ from typing import NamedTuple
 from uuid import UUID
 
 import synod
-from framework.state.saving.state_history import EMPTY
+from framework.keys.saving.state_history import EMPTY
 from framework.tables.item_values import (
     DEFAULTS,
     VALUES,

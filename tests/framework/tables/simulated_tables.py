@@ -58,12 +58,12 @@ from dataclasses import dataclass
 import pytest
 
 import synod
+from framework.keys.saving.simulated_world import INSTANCES
+from framework.keys.saving.state_history import EMPTY, Attempt, Request
+from framework.keys.transactions.simulated_transactions import DeclinedError, Hook, Network
 from framework.service.shop_world import SHARDS, until
-from framework.state.saving.simulated_world import INSTANCES
-from framework.state.saving.state_history import EMPTY, Attempt, Request
+from framework.service.tasks.simulated_bank import DRAIN_S, _use_one_bucket_per_shard
 from framework.state.simulated_service import Instances, postpone_faults, repeatable_writes, until_no_call_is_stored
-from framework.state.stored_calls.simulated_bank import DRAIN_S, _use_one_bucket_per_shard
-from framework.state.transactions.simulated_transactions import DeclinedError, Hook, Network
 from framework.tables.item_steps import CURRENT, ITEM_STEPS, ItemSteps, Release
 from framework.tables.table_history import EXPIRING, LIFETIME_S, TAKEN, Fields, TableTransaction, violation_in
 from synod.base import STATE_BUCKETS

@@ -23,9 +23,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from framework.state.saving.state_history import EMPTY, Attempt, Request
-from framework.state.transactions import transaction_history
-from framework.state.transactions.transaction_history import Transaction
+from framework.keys.saving.state_history import EMPTY, Attempt, Request
+from framework.keys.transactions import transaction_history
+from framework.keys.transactions.transaction_history import Transaction
 from framework.tables.item_values import ITEMS, matches
 
 EXPIRING = "l"

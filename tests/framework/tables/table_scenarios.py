@@ -19,11 +19,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 
 import synod
+from framework.keys.saving.simulated_world import CALM_CELL, INSTANCES, SESSION_MS
+from framework.keys.saving.state_history import Attempt, Request
+from framework.keys.transactions.transaction_scenarios import _inject
 from framework.service.shop_world import until
-from framework.state.saving.simulated_world import CALM_CELL, INSTANCES, SESSION_MS
-from framework.state.saving.state_history import Attempt, Request
 from framework.state.simulated_service import print_failures
-from framework.state.transactions.transaction_scenarios import _inject
 from framework.tables.index_rounds import ITEM_KEYS, Rounds, draw_rounds, random_fields
 from framework.tables.simulated_tables import BEFORE_WRITE, NAME, POINTER, REACTIONS, RELAYED, Hall, run_hall
 from framework.tables.table_history import EXPIRY_S, TAKEN, Fields

@@ -8,8 +8,8 @@ import pytest
 
 import synod
 from framework.service.shop_world import until
-from framework.service.writes import edge_world
-from framework.service.writes.edge_world import VOTER, run_at_site
+from framework.service.steps import edge_world
+from framework.service.steps.edge_world import VOTER, run_at_site
 from synod.framework.service.instance import _edge
 
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from framework.state.saving.simulated_world import CALM_CELL, SEQUENTIAL_CELL, SESSION_MS
-from framework.state.saving.state_history import EMPTY, Attempt, Request
+from framework.keys.saving.simulated_world import CALM_CELL, SEQUENTIAL_CELL, SESSION_MS
+from framework.keys.saving.state_history import EMPTY, Attempt, Request
 from framework.tables import table_scenarios as scenarios
 from framework.tables.index_rounds import DEPARTURES, EPISODES
 from framework.tables.item_steps import ITEM_STEPS

@@ -9,8 +9,8 @@ from dataclasses import dataclass, replace
 
 import synod
 from framework.service.shop_world import SHARDS, until
+from framework.service.tasks.simulated_bank import _use_one_bucket_per_shard
 from framework.state.simulated_service import repeatable_writes
-from framework.state.stored_calls.simulated_bank import _use_one_bucket_per_shard
 from synod.base import STATE_BUCKETS
 from synod.framework.state.changes import _feed_marks
 from synod.sim import Plan, run

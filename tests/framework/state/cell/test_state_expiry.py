@@ -9,8 +9,8 @@ import pytest
 import synod
 from _peers import JVM, ZooKeeper
 from client.client_systems import PATIENCE_S, wait_until
+from framework.keys.transactions.transactions_world import bump, running
 from framework.state.state_world import problem, serving, shop, shop_api
-from framework.state.transactions.transactions_world import bump, running
 from synod.core.tree import _reaper
 from synod.formats.state import Layout
 from synod.framework.state.admin import StateAdmin

@@ -13,8 +13,8 @@ import httpx2
 import pytest
 
 import synod
+from framework.keys.saving.simulated_world import CALM_CELL, SESSION_MS, _use_one_bucket
 from framework.service import shop_world
-from framework.state.saving.simulated_world import CALM_CELL, SESSION_MS, _use_one_bucket
 from framework.state.simulated_service import Instances, repeatable_writes
 from synod.framework.keys.transactions import _attempt as _transaction
 from synod.framework.service.peers import BODY_BYTES_MAX, PeerClient
