@@ -41,7 +41,16 @@ for path in sorted(pathlib.Path().glob("*.pickle")):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("writer", "reader"),
-    [("0.4.0", NEW), (NEW, "0.4.0"), thorough("0.5.0", NEW), thorough(NEW, "0.5.0"), ("0.6.0", NEW), (NEW, "0.6.0")],
+    [
+        ("0.4.0", NEW),
+        (NEW, "0.4.0"),
+        thorough("0.5.0", NEW),
+        thorough(NEW, "0.5.0"),
+        thorough("0.6.0", NEW),
+        thorough(NEW, "0.6.0"),
+        ("0.7.0", NEW),
+        (NEW, "0.7.0"),
+    ],
 )
 def test_a_pickle_loads_in_the_other_release(writer, reader, tmp_path):
     site = Site(tmp_path)

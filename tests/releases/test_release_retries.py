@@ -47,7 +47,15 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 @pytest.mark.parametrize("state", [True, False])
-@pytest.mark.parametrize("release", ["0.3.0", pytest.param("0.5.0", marks=pytest.mark.thorough), "0.6.0"])
+@pytest.mark.parametrize(
+    "release",
+    [
+        "0.3.0",
+        pytest.param("0.5.0", marks=pytest.mark.thorough),
+        pytest.param("0.6.0", marks=pytest.mark.thorough),
+        "0.7.0",
+    ],
+)
 async def test_an_old_owner_changes_state_once_and_still_runs_two_final_blocks(synod_cell, tmp_path, release, state):
     program = tmp_path / "shop.py"
     program.write_text(f"CELL, STATE = {synod_cell.hosts!r}, {state}\n{PROGRAM}")
