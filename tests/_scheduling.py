@@ -1,107 +1,75 @@
-"""Decide which worker of a parallel run gets which test.
+"""Decide which worker of a parallel run gets which file of tests.
 
-Many tests wait for real processes, which must get the CPU when they need it. Others compute in virtual time, and do not
-care when. So one worker runs only the latter, at a low priority, in the time that the others leave.
+A file's worker depends only on that file. So a test follows the same tests in every run, and a new test gives no new neighbors to
+the tests of other workers. Some workers finish early in return, which `WorkerTimes` shows.
 """
 
 from __future__ import annotations
 
 import functools
-import itertools
-import os
 import re
-from pathlib import Path
+import time
+import zlib
+from collections.abc import Iterable
 
-from xdist.scheduler import LoadScopeScheduling
+import pytest
+from xdist.scheduler import LoadFileScheduling
 from xdist.workermanage import WorkerController
 
-_COMPUTING = (
-    *(f"tests/core/{package}/" for package in ("model", "paxos", "replica", "tree")),
-    *(f"tests/{package}/" for package in ("framework/balance", "framework/shards", "tools/sim", "wire")),
-)
+_FOLDERS_WITH_SERVERS = ("tests/interop/", "tests/framework/stores/")
 
-_BACKGROUND_WORKER = "gw5"
-"""The sixth worker: a run with fewer workers has none to spare."""
-
-_BACKGROUND_NICENESS = 10
-"""Leaves it a tenth of a busy core, so that its tests end within their timeout."""
-
-_OF_REAL_SYSTEMS = re.compile(r"[\[-](cell|zookeeper)[\]-]")
-
-_OF_POSTGRES = re.compile(r"postgres|psycopg|asyncpg")
+_CASE_ON_ZOOKEEPER = re.compile(r"[\[-]zookeeper[\]-]")
 
 
-def take_priority() -> None:
-    """Lower the priority of this process if it is the background worker."""
-    if os.environ.get("PYTEST_XDIST_WORKER") == _BACKGROUND_WORKER:
-        os.nice(_BACKGROUND_NICENESS)
+def group_of(path: str, tests: Iterable[str]) -> str:
+    """Return the name whose hash chooses a file's worker. Files that share a server have one name, so that it starts once."""
+    for folder in _FOLDERS_WITH_SERVERS:
+        if path.startswith(folder):
+            return folder
+    if any(map(_CASE_ON_ZOOKEEPER.search, tests)):
+        return "client_systems"
+    return path
 
 
-class FixedScheduling(LoadScopeScheduling):
-    """Each table of `quick.toml` runs on one worker, so a test of the quick tier always follows the same tests."""
-
-    def _split_scope(self, nodeid: str) -> str:
-        return self.config.pluginmanager.get_plugin("tier").worker_of(nodeid)
-
-
-class Scheduling(LoadScopeScheduling):
-    """Each test goes to whichever worker is free, but tests that share something costly stay together on one worker.
-
-    So a cell of a module, each system that interop tests compare, and each image of a machine is made once in a run, and
-    not once for each worker. What stays together begins first, in the order of its size: only short tests come last. (A
-    group marker cannot say this: the scheduler knows a test only by its id.)
-    """
-
-    def _split_scope(self, nodeid: str) -> str:
-        path, _, name = nodeid.partition("::")
-        if path.startswith("tests/interop/"):
-            return "tests/interop/"
-        if path.startswith(
-            ("tests/client/", "tests/framework/distributed_system/", "tests/framework/service/")
-        ) and _OF_REAL_SYSTEMS.search(name):
-            return "tests of client_systems"
-        if path.startswith("tests/framework/stores/") and _OF_POSTGRES.search(nodeid):
-            return "tests of PostgreSQL"
-        return path if _has_module_fixtures(self.config.rootpath / path) else nodeid
-
-    def _assign_work_unit(self, node: WorkerController) -> None:
-        scope = self._next_scope(node.gateway.id)
-        if scope is None:
-            node.shutdown()
-            return
-        self.workqueue.move_to_end(scope, last=False)
-        super()._assign_work_unit(node)
-
-    def _next_scope(self, worker: str) -> str | None:
-        """Choose the next tests of a worker's kind. The others help the background worker when they have none left."""
-        in_background = worker == _BACKGROUND_WORKER
-        of_its_kind = (scope for scope in self.workqueue if scope.startswith(_COMPUTING) == in_background)
-        return next(of_its_kind, None if in_background else next(iter(self.workqueue), None))
-
-
-class RepeatableScheduling(Scheduling):
-    """All tests are dealt out at the start, so the tests that precede one in its process do not depend on timing."""
+class Scheduling(LoadFileScheduling):
+    """Runs each file on the worker that its hash chooses, or in the quick tier on that of its table in `quick.toml`."""
 
     @functools.cached_property
     def _owners(self) -> dict[str, str]:
-        workers = {node.gateway.id for node in self.nodes}
-        turns = itertools.cycle(sorted(workers - {_BACKGROUND_WORKER}))
-        return {
-            scope: _BACKGROUND_WORKER if _BACKGROUND_WORKER in workers and scope.startswith(_COMPUTING) else next(turns)
-            for scope in self.workqueue
-        }
+        return {path: f"gw{self._number_of(path) % self.numnodes}" for path in self.workqueue}
+
+    def _number_of(self, path: str) -> int:
+        if self.config.getoption("tier") == "quick":
+            return self.config.pluginmanager.get_plugin("tier").table_of(path)
+        return zlib.crc32(group_of(path, self.workqueue[path]).encode())
 
     def _assign_work_unit(self, node: WorkerController) -> None:
-        """Send a worker all its tests. One that replaces a crashed worker would not ask for more."""
-        while not node.shutting_down:
+        """Send a worker its next file, or that of a worker that has crashed.
+
+        A worker runs all that it was sent, so `--maxfail` could not stop one that had all its files. But it needs two tests,
+        because it starts a test only when it knows the next one.
+        """
+        others = {other.gateway.id for other in self.nodes if other is not node}
+        for path in list(self.workqueue):
+            if self._owners[path] in others:
+                continue
+            self.workqueue.move_to_end(path, last=False)
             super()._assign_work_unit(node)
-
-    def _next_scope(self, worker: str) -> str | None:
-        """Choose the worker's next tests, or those of a worker that has crashed."""
-        others = {node.gateway.id for node in self.nodes} - {worker}
-        return next((scope for scope in self.workqueue if self._owners[scope] not in others), None)
+            if self._pending_of(self.assigned_work[node]) >= 2:
+                return
+        node.shutdown()
 
 
-@functools.cache
-def _has_module_fixtures(path: Path) -> bool:
-    return 'scope="module"' in path.read_text()
+class WorkerTimes:
+    """A pytest plugin that prints when each worker has finished."""
+
+    def __init__(self) -> None:
+        self._started_at = time.monotonic()
+        self._seconds: dict[str, float] = {}
+
+    def pytest_testnodedown(self, node: WorkerController) -> None:
+        self._seconds[node.gateway.id] = time.monotonic() - self._started_at
+
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
+        times = ", ".join(f"{worker} after {seconds:.0f} s" for worker, seconds in self._seconds.items())
+        terminalreporter.write_line(f"Workers finished: {times}")

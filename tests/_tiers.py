@@ -16,10 +16,10 @@ _NEVER_QUICK = ("thorough", "requires", "skipif")
 """Markers of tests that take long, or that depend on the machine."""
 
 
-def quick_entries(root: Path) -> dict[str, str]:
-    """Return each entry of the quick tier, a file or a test, with the name of its worker."""
-    workers = tomllib.loads((root / "tests" / "quick.toml").read_text())
-    return {entry: worker for worker, features in workers.items() for entries in features.values() for entry in entries}
+def quick_entries(root: Path) -> dict[str, int]:
+    """Return each entry of the quick tier, a file or a test, with the number of its table."""
+    tables = tomllib.loads((root / "tests" / "quick.toml").read_text()).values()
+    return {entry: number for number, table in enumerate(tables) for entries in table.values() for entry in entries}
 
 
 class Tier:
@@ -30,9 +30,9 @@ class Tier:
         self._entries = quick_entries(root)
         self._files = {root / entry.partition("::")[0] for entry in self._entries}
 
-    def worker_of(self, nodeid: str) -> str:
-        """Return the name of the worker that runs a test of the quick tier."""
-        return self._entries[self._entry_for(nodeid)]
+    def table_of(self, path: str) -> int:
+        """Return the number of the first table that names a file or one of its tests."""
+        return next(number for entry, number in self._entries.items() if entry.partition("::")[0] == path)
 
     def _entry_for(self, nodeid: str) -> str | None:
         names = (nodeid, nodeid.partition("[")[0], nodeid.partition("::")[0])
