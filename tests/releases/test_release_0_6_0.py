@@ -1,7 +1,7 @@
 """The tables of 0.6.0 open whole in this version and back, and transactions of both versions are serializable together.
 
 The frozen release writes the data: records, guards, claims for turns, cursors, lifetimes, indexes, published schemas, edits,
-stored responses, and pending tasks and timers.
+stored responses, and pending tasks and timers. The latest release runs the same program.
 """
 
 # ruff: noqa: F401, F811 -- imported fixtures
@@ -18,7 +18,7 @@ from _waiting import wait_for
 from framework.state.state_commands import run
 from framework.state.state_databases import server, sql, url
 from releases.fleet import Fleet, under_load
-from releases.processes import NEW, PATIENCE_S, state_command, thorough
+from releases.processes import LATEST, NEW, PATIENCE_S, state_command, thorough
 from releases.stores import POSTGRES, STORES, site, view_objects
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(600)]
@@ -27,9 +27,12 @@ OLD = "0.6.0"
 SERVICE = Path(__file__).with_name("service_0_6_0.py")
 DEPLOYS = [
     pytest.param("cell", OLD, NEW, id="cell-upgrade"),
-    pytest.param("cell", NEW, OLD, id="cell-rollback"),
+    thorough("cell", NEW, OLD, id="cell-rollback"),
+    thorough("cell", LATEST, NEW, id="cell-upgrade-latest"),
+    pytest.param("cell", NEW, LATEST, id="cell-rollback-latest"),
     pytest.param("postgres", OLD, NEW, id="postgres-upgrade", marks=POSTGRES),
     pytest.param("postgres", NEW, OLD, id="postgres-rollback", marks=[POSTGRES, pytest.mark.thorough]),
+    pytest.param("postgres", LATEST, NEW, id="postgres-upgrade-latest", marks=[POSTGRES, pytest.mark.thorough]),
 ]
 
 ACCOUNTS = [
@@ -211,7 +214,8 @@ def check_retries(one, other, key):
 
 
 @pytest.mark.parametrize("store", STORES)
-def test_both_versions_see_each_others_conflicts_responses_and_turns(site, synod_cell):
+@pytest.mark.parametrize("release", [thorough(OLD), LATEST])
+def test_both_versions_see_each_others_conflicts_responses_and_turns(site, synod_cell, release):
     """Guards, sealed responses and claims only work across versions if both name and encode them alike."""
 
     def claimed_items(slow, fast):
@@ -221,7 +225,7 @@ def test_both_versions_see_each_others_conflicts_responses_and_turns(site, synod
 
     cell = synod_cell.connect_blocking()
     with Fleet(site, SERVICE) as fleet:
-        old, new = fleet.start(OLD), fleet.start(NEW)
+        old, new = fleet.start(release), fleet.start(NEW)
         check_conflicts(old, new, "x")
         check_conflicts(new, old, "y")
 
@@ -237,7 +241,9 @@ def test_both_versions_see_each_others_conflicts_responses_and_turns(site, synod
 
 
 @pytest.mark.parametrize("store", STORES)
-@pytest.mark.parametrize(("service", "command"), [(OLD, NEW), thorough(NEW, OLD)])
+@pytest.mark.parametrize(
+    ("service", "command"), [(OLD, NEW), thorough(NEW, OLD), thorough(LATEST, NEW), thorough(NEW, LATEST)]
+)
 def test_the_command_of_one_version_edits_the_records_of_the_other(site, service, command):
     """A running instance checks an edit. Without one, the command uses the schemas that the instance has published."""
 
@@ -300,7 +306,8 @@ class Races:
 
 @pytest.mark.parametrize("store", STORES)
 @pytest.mark.parametrize(("instances", "races_per_step"), [(1, 8), thorough(2, 100)])
-def test_a_rolling_upgrade_and_its_rollback_keep_values_unique(site, instances, races_per_step):
+@pytest.mark.parametrize("release", [thorough(OLD), LATEST])
+def test_a_rolling_upgrade_and_its_rollback_keep_values_unique(site, release, instances, races_per_step):
     """Each race has one winner, whose sent call runs once. Payments between two other accounts continue meanwhile."""
     payments = []
 
@@ -321,11 +328,11 @@ def test_a_rolling_upgrade_and_its_rollback_keep_values_unique(site, instances, 
     with Fleet(site, SERVICE) as fleet, ThreadPoolExecutor(Races.CALLERS) as pool:
         races = Races(fleet, pool)
         for _ in range(instances):
-            http = fleet.start(OLD)
+            http = fleet.start(release)
         for name in ("left", "right"):
             put(http, name=name, balance=100)
         with under_load(races.run, pay) as wait_for_calls:
-            for version in [NEW] * instances + [OLD] * instances:
+            for version in [NEW] * instances + [release] * instances:
                 http = fleet.start(version)
                 wait_for_calls(races_per_step)
                 fleet.stop_oldest()
@@ -334,7 +341,7 @@ def test_a_rolling_upgrade_and_its_rollback_keep_values_unique(site, instances, 
         wait_for(lambda: len(get(http, "/journal")) >= len(races.winners), "the sent calls", PATIENCE_S)
         assert sorted(get(http, "/journal")) == sorted(races.winners)
 
-    assert races.versions_that_met == {frozenset(versions) for versions in ([OLD], [OLD, NEW], [NEW])}
+    assert races.versions_that_met == {frozenset(versions) for versions in ([release], [release, NEW], [NEW])}
     rows = export(site, NEW)
     assert [row for row in rows if "call" in row] == []
     held = [(row["state"]["email"], row["state"]["name"]) for row in rows if row["state"].get("email")]

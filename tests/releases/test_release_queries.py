@@ -1,4 +1,4 @@
-"""In PostgreSQL, a commit that repeats its query and a commit of 0.6.0 wait for each other, and only one takes a unique value."""
+"""In PostgreSQL, a commit that repeats its query and a commit of a release wait for each other, and only one takes a unique value."""
 
 # ruff: noqa: F401, F811 -- imported fixtures
 
@@ -16,19 +16,19 @@ from releases.stores import POSTGRES, site
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), POSTGRES, pytest.mark.timeout(600)]
 
-OLD = "0.6.0"
 SERVICE = Path(__file__).with_name("service_0_6_0.py")
 
 
 @pytest.mark.parametrize("store", ["postgres"])
-def test_a_commit_sees_a_write_of_the_other_version_that_was_in_flight(site, url):
+@pytest.mark.parametrize("release", ["0.6.0", "0.7.0"])
+def test_a_commit_sees_a_write_of_the_other_version_that_was_in_flight(site, url, release):
     """The first commit holds the guard while it waits for a locked record. The second has found the address free by then."""
 
     def wait_for_waiters(count):
         wait_for(lambda: len(sql(url, "SELECT 1 FROM pg_locks WHERE NOT granted")) >= count, "a commit", PATIENCE_S)
 
     with Fleet(site, SERVICE) as fleet, ThreadPoolExecutor(2) as pool:
-        old, new = fleet.start(OLD), fleet.start(NEW)
+        old, new = fleet.start(release), fleet.start(NEW)
         for number, http in enumerate([old, new]):  # each has run its first query
             http.post(f"/accounts/{number}/open", params={"email": f"{number}@x"}).raise_for_status()
         for first, second in [(old, new), (new, old)]:
