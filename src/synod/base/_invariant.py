@@ -9,7 +9,7 @@ from __future__ import annotations
 from ._errors import InvariantViolation
 
 
-def invariant(holds: bool, fact: str) -> None:
+def invariant(holds: object, fact: str) -> None:
     """Stop the replica when a fact that must hold does not hold.
 
     The check also runs in production: a replica in a wrong state must not answer.

@@ -7,6 +7,7 @@ from typing import Final
 
 from synod.base import LocalProtocolError, RemoteProtocolError
 
+from ._buffers import Buffer, bytes_of
 from ._codes import FRAME_BYTES_MAX
 
 _LENGTH: Final = struct.Struct(">i")
@@ -34,12 +35,14 @@ class FrameSplitter:
         """Number of bytes of the incomplete frame."""
         return self._held
 
-    def feed(self, data: bytes) -> list[bytes]:
+    def feed(self, data: Buffer) -> list[bytes]:
         """Take received bytes. Returns the frames that are complete now.
 
         Raises:
             RemoteProtocolError: a length is negative or over the limit. The caller must close the connection.
         """
+        if not isinstance(data, bytes):
+            data = bytes_of(data)
         if self._held + len(data) < self._wanted:
             if data:
                 self._parts.append(data)
@@ -68,12 +71,14 @@ class FrameSplitter:
         return frames
 
 
-def framed(record: bytes) -> bytes:
+def framed(record: Buffer) -> bytes:
     """Put the length before a record.
 
     Raises:
         LocalProtocolError: the record is over the frame limit; nothing was sent.
     """
+    if not isinstance(record, bytes):
+        record = bytes_of(record)
     if len(record) > FRAME_BYTES_MAX:
         raise LocalProtocolError(
             f"a frame of {len(record)} bytes exceeds the limit of {FRAME_BYTES_MAX}. Nothing was sent."

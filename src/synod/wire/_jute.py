@@ -2,15 +2,21 @@
 
 A length of -1 means null. A `Reader` never reads past the end of its bytes, and raises RemoteProtocolError for
 malformed input.
+
+The compiled build enforces an annotation such as `int` or `bytes` at run time, and the pure build does not. Users' values
+reach these functions, so their parameters have wider types, and both builds accept the same values.
 """
 
 from __future__ import annotations
 
 import struct
+from collections import UserString
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, SupportsIndex
 
 from synod.base import LocalProtocolError, RemoteProtocolError
+
+from ._buffers import Buffer, bytes_of
 
 _INT: Final = struct.Struct(">i")
 _LONG: Final = struct.Struct(">q")
@@ -19,7 +25,7 @@ NULL: Final = _INT.pack(-1)
 """The length of a null buffer, string or vector."""
 
 
-def pack_int(value: int) -> bytes:
+def pack_int(value: SupportsIndex) -> bytes:
     """Encode a signed 32-bit integer.
 
     Raises:
@@ -31,7 +37,7 @@ def pack_int(value: int) -> bytes:
         raise LocalProtocolError(f"{value} does not fit the protocol's 32 bits. Nothing was sent.") from broken
 
 
-def pack_long(value: int) -> bytes:
+def pack_long(value: SupportsIndex) -> bytes:
     """Encode a signed 64-bit integer.
 
     Raises:
@@ -43,17 +49,20 @@ def pack_long(value: int) -> bytes:
         raise LocalProtocolError(f"{value} does not fit the protocol's 64 bits. Nothing was sent.") from broken
 
 
-def pack_bool(value: bool) -> bytes:
+def pack_bool(value: object) -> bytes:
     """Encode a boolean as one byte."""
     return b"\x01" if value else b"\x00"
 
 
-def pack_buffer(value: bytes | None) -> bytes:
+def pack_buffer(value: Buffer | None) -> bytes:
     """Encode a buffer after its length; None is null."""
-    return NULL if value is None else _INT.pack(len(value)) + value
+    if value is None:
+        return NULL
+    data = value if isinstance(value, bytes) else bytes_of(value)
+    return _INT.pack(len(data)) + data
 
 
-def pack_string(value: str | None) -> bytes:
+def pack_string(value: str | UserString | None) -> bytes:
     """Encode a string as UTF-8 after its length; None is null.
 
     Raises:
@@ -68,7 +77,7 @@ def pack_string(value: str | None) -> bytes:
     return _INT.pack(len(data)) + data
 
 
-def pack_strings(values: Sequence[str]) -> bytes:
+def pack_strings(values: Sequence[str | UserString]) -> bytes:
     """Encode a vector of strings."""
     return _INT.pack(len(values)) + b"".join([pack_string(value) for value in values])
 
@@ -84,8 +93,8 @@ class Reader:
 
     __slots__ = ("at", "data")
 
-    def __init__(self, data: bytes, at: int = 0) -> None:
-        self.data = data
+    def __init__(self, data: Buffer, at: int = 0) -> None:
+        self.data = data if isinstance(data, bytes) else bytes_of(data)
         self.at = at
 
     def take_int(self) -> int:

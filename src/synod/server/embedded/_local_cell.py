@@ -64,6 +64,7 @@ class LocalCell:
 
     def __init__(self, directory: str | None = None, *, session_timeout_ms_min: int = 1_000) -> None:
         refuse_without_checks()
+        session_timeout_ms_min = arguments.milliseconds(session_timeout_ms_min, "`session_timeout_ms_min`")
         fs: FileSystem = MemoryFileSystem() if directory is None else RealFileSystem()
         path = "/local" if directory is None else str(Path(directory).resolve())
         configuration = Configuration(secrets.token_hex(16), (Member(1, "127.0.0.1:1"),), backup=BY_CLOCK)

@@ -5,6 +5,7 @@ Ref: Groce et al. 2012 (swarm testing: leaving features out finds more than usin
 
 from __future__ import annotations
 
+import math
 import random
 from dataclasses import dataclass, fields, replace
 from typing import Any, Final
@@ -234,6 +235,13 @@ class Plan:
     restores: bool = False
     looks: bool = False
     replacements: bool = False
+
+    def __post_init__(self) -> None:
+        # A duration such as `0.05 * SECOND` is a float, which the compiled core would refuse.
+        for field in fields(self):
+            value = getattr(self, field.name)
+            if field.type in ("int", "Micros") and isinstance(value, float) and math.isfinite(value):
+                object.__setattr__(self, field.name, round(value))
 
     @classmethod
     def draw(cls, rng: random.Random) -> Plan:
