@@ -1,4 +1,4 @@
-"""`.ci/run` drops no check, and leaves out the tests of the builds only if they have passed with the same files.
+"""`.ci/run` drops no check, and fails if any of them fails.
 
 The script runs in a copy, with stand-ins for `make`, `apt-get` and `synod` that only record their arguments.
 """
@@ -7,27 +7,23 @@ from __future__ import annotations
 
 import os
 import re
-import runpy
 import subprocess
 import sys
 from pathlib import Path
 
-import grimp
-import hatch_build
 import pytest
 
 ROOT = Path(__file__).parent.parent
-BUILDS = runpy.run_path(str(ROOT / ".ci" / "builds.py"))
 
-DEFAULT = {"demo", "lint", "types", "docs", "test", "test-rest"}
-RELEASE = DEFAULT | {"test-builds", "machines", "platforms", "bench-smoke", "readme", "mutants-sample"}
+DEFAULT = {"demo", "lint", "types", "docs", "test", "test-builds", "test-rest"}
+RELEASE = DEFAULT | {"machines", "platforms", "bench-smoke", "readme", "mutants-sample"}
 RELEASE |= {"test-lowest", "test-newest", "test-latest"}
 
 STAND_IN = """#!/bin/sh
 call="${0##*/} $*"
 echo "$call" >>"$CALLS"
 test "$call" != "$FAILING" || exit 1
-echo "examples $TEST_EXAMPLES, order $TEST_ORDER"
+echo "examples $TEST_EXAMPLES, order $TEST_ORDER, options $TEST_OPTIONS"
 """
 
 
@@ -35,10 +31,7 @@ class Clone:
     def __init__(self, root: Path) -> None:
         self.root = root
         self.calls: list[str] = []
-        for name in ("run", "builds.py"):
-            self.write(f".ci/{name}", (ROOT / ".ci" / name).read_text())
-        for name in ("src/synod/core/paxos/_paxos.py", "pyproject.toml"):
-            self.write(name, "")
+        self.write(".ci/run", (ROOT / ".ci" / "run").read_text())
         for name in ("bin/make", "bin/apt-get", "bin/dpkg-query", "bin/promtool", ".venv/bin/synod"):
             self.write(name, STAND_IN).chmod(0o755)
 
@@ -47,9 +40,6 @@ class Clone:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
         return path
-
-    def record(self) -> None:
-        self.write(".ci/builds.sha256", runpy.run_path(str(self.root / ".ci" / "builds.py"))["digest"]() + "\n")
 
     def run(self, *options: str, failing: str = "") -> subprocess.CompletedProcess[str]:
         calls = self.write("calls", "")
@@ -69,20 +59,18 @@ class Clone:
 
 @pytest.fixture
 def clone(tmp_path: Path) -> Clone:
-    clone = Clone(tmp_path)
-    clone.record()
-    return clone
+    return Clone(tmp_path)
 
 
-def test_the_default_run_has_the_demo_and_the_suite(clone):
+def test_the_default_run_has_the_demo_the_suite_and_the_builds(clone):
     assert clone.targets() == DEFAULT
-    assert "make test-rest WITHOUT=needs_build needs_machines" in clone.calls
+    assert "make test-rest WITHOUT=needs_build needs_machines tooling" in clone.calls
     assert clone.calls.index("make demo") < clone.calls.index("make .venv/.tests")
     assert clone.calls.index("make test") < clone.calls.index("make .venv/.browser")
 
 
 @pytest.mark.parametrize("options", ["--release", "--thorough", "--release --thorough", "--thorough --release"])
-def test_a_release_has_every_check_whatever_is_recorded(clone, options):
+def test_a_release_has_every_check(clone, options):
     assert clone.targets(*options.split()) == RELEASE | ({"thorough"} if "--thorough" in options else set())
     assert set(re.findall(r"^([\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)) >= RELEASE
     assert clone.calls.index("make machines") < clone.calls.index("make test-rest WITHOUT=needs_build")
@@ -102,31 +90,6 @@ def test_a_failure_fails_the_run_also_in_a_pipe_or_in_the_background(clone, fail
     assert clone.run("--release", failing=f"make {failing}").returncode == 1
 
 
-@pytest.mark.parametrize(
-    ("name", "text"),
-    [
-        ("src/synod/core/paxos/_paxos.py", "changed"),
-        ("src/synod/core/paxos/_paxos.py", None),
-        ("src/synod/wire/_new.py", ""),
-        ("pyproject.toml", "changed"),
-        ("hatch_build.py", "changed"),
-        (".ci/builds.sha256", None),
-        (".ci/builds.sha256", ""),
-        (".ci/builds.py", "raise SystemExit(1)"),
-    ],
-)
-def test_a_change_or_a_doubt_runs_the_tests_of_the_builds(clone, name, text):
-    path = clone.write(name, text or "")
-    if text is None:
-        path.unlink()
-    assert clone.targets() == DEFAULT | {"test-builds"}
-
-
-def test_a_change_of_the_framework_does_not_run_them(clone):
-    clone.write("src/synod/framework/_new.py", "")
-    assert clone.targets() == DEFAULT
-
-
 def test_the_commit_determines_the_examples_and_not_the_order(clone):
     def seeds():
         return re.search(r"examples (\d+), order (\d+)", clone.run().stdout).groups()
@@ -141,40 +104,23 @@ def test_the_commit_determines_the_examples_and_not_the_order(clone):
     assert (next_examples == examples, next_order) == (False, order)
 
 
-def test_the_digest_covers_the_compiled_modules_and_all_that_they_import():
-    source = ROOT / "src" / "synod"
-    [patterns] = re.findall(r"^hot := \$\(wildcard (.*)\)", (ROOT / "Makefile").read_text(), re.MULTILINE)
-    hot = {path for pattern in patterns.split() for path in ROOT.glob(pattern)}
-    compiled = {source / module for module in hatch_build.HOT_MODULES}
-    compiled |= {path for package in hatch_build.HOT_PACKAGES for path in (source / package).glob("_[!_]*.py")}
-    assert compiled <= hot <= set(BUILDS["files"]())
-
-    graph = grimp.build_graph("synod", cache_dir=None)
-    modules = [".".join(path.relative_to(source.parent).with_suffix("").parts) for path in compiled]
-    imported = {name.split(".")[1] for module in modules for name in graph.find_upstream_modules(module)}
-    assert imported <= set(BUILDS["PACKAGES"]), "add these to .ci/builds.py"
+def commands_of(*arguments: str) -> list[str]:
+    """Return what the real Makefile would run."""
+    command = ["make", "--dry-run", *arguments]
+    printed = subprocess.check_output(command, cwd=ROOT, env={"PATH": os.environ["PATH"]}, text=True)
+    return printed.replace("\\\n", "").splitlines()
 
 
-def test_each_pattern_of_the_digest_matches_a_file():
-    assert [pattern for pattern in (*BUILDS["PACKAGING"], *BUILDS["TESTS"]) if not any(ROOT.glob(pattern))] == []
+def test_each_run_of_pytest_stops_early_and_names_its_slow_tests(clone):
+    options = re.search(r"options (.+)", clone.run().stdout)[1]
+    assert {"--maxfail=3", "--durations=100"} <= set(options.split())
+    for target in ("test", "test-builds", "test-rest"):
+        runs = [line for line in commands_of(target, f"TEST_OPTIONS={options}") if "--numprocesses" in line]
+        assert {options in line for line in runs} == {True}
 
 
-def test_make_records_the_digest_only_after_the_tests_have_passed(clone):
-    """The real Makefile, with its environments up to date, and stand-ins for pytest and for its calls of `make`."""
-    clone.write("Makefile", (ROOT / "Makefile").read_text())
-    clone.write(".venv/bin/pytest", STAND_IN.replace('"$call" != "$FAILING"', '-z "$BROKEN"')).chmod(0o755)
-    (clone.root / ".venv" / "bin" / "python").symlink_to(sys.executable)
-    record = clone.root / ".ci" / "builds.sha256"
-    record.unlink()
-
-    def passes(**variables):
-        environment = {"PATH": os.environ["PATH"], "CALLS": os.devnull, **variables}
-        command = ["make", "--old-file=.venv/.collected", f"MAKE={clone.root / 'bin' / 'make'}", "test-builds"]
-        return not subprocess.run(command, cwd=clone.root, env=environment, capture_output=True, check=False).returncode
-
-    assert not passes(FAILING="make --no-print-directory dist")
-    assert not passes(FAILING="make --no-print-directory test-compiled")
-    assert not passes(BROKEN="1")
-    assert not record.exists()
-    assert passes()
-    assert clone.targets() == DEFAULT
+def test_the_quick_tier_runs_on_a_compiled_wheel_of_the_whole_source():
+    """A change outside the compiled modules must reach the wheel too."""
+    assert any(".venv-compiled/bin/python" in line and "--tier quick" in line for line in commands_of("test-builds"))
+    [rule] = [line for line in commands_of("--print-data-base") if line.startswith(".venv-compiled/.wheel:")]
+    assert {str(path.relative_to(ROOT)) for path in ROOT.glob("src/**/*.py")} <= set(rule.split())

@@ -25,6 +25,7 @@ def shop(hosts: str, **options) -> synod.Service:
 
 
 @pytest.mark.slow
+@pytest.mark.tooling
 async def test_a_write_outlasts_a_stall_that_is_longer_than_the_default_session(monkeypatch):
     with synod.local() as cell:
         async with shop(cell.hosts) as service, httpx2.AsyncClient(transport=httpx2.ASGITransport(service)) as client:

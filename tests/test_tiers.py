@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import re
 import subprocess
@@ -87,63 +88,93 @@ def run_tier(root: Path, *options: str, named: str = "test_named") -> tuple[int,
 
 
 @pytest.mark.slow
+@pytest.mark.tooling
 def test_the_tiers_run_every_test_and_repeat_only_properties(tmp_path: Path) -> None:
     assert run_tier(tmp_path, "--tier=quick")[:2] == (0, ["named", "plain", "property"])
     assert run_tier(tmp_path, "--tier=rest")[:2] == (0, ["slow", "requires", "property", "new"])
 
 
 @pytest.mark.slow
+@pytest.mark.tooling
 def test_a_stale_entry_fails_a_parallel_run(tmp_path: Path) -> None:
     code, _, output = run_tier(tmp_path, "--tier=quick", "--numprocesses=1", named="test_renamed")
     assert code != 0
     assert re.search("select no test.*test_renamed", output)
 
 
-UNEVEN = """
-import os, pathlib, pytest
-from _waiting import wait_for
+def write_files(root: Path, text: str, names: str = "abcdefgh") -> None:
+    (root / "tests").mkdir(exist_ok=True)
+    for name in names:
+        (root / "tests" / f"test_{name}.py").write_text(text)
 
-@pytest.mark.parametrize("number", range(20))
+
+RECORDING = """
+import pytest
+
+@pytest.mark.parametrize("number", range({count}))
 def test_record(number, worker_id):
-    logs = pathlib.Path(os.environ["LATE_WORKER"])
-    if worker_id == logs.name:
-        wait_for(lambda: sum(len(log.read_text().split()) for log in logs.iterdir()) >= 10, "the other worker's half")
-    with (logs / worker_id).open("a") as log:
-        print(number, file=log)
+    with open(f"{{worker_id}}.log", "a") as log:
+        print(__name__, file=log)
 """
 
 
 @pytest.mark.slow
-def test_a_fixed_order_gives_a_worker_the_same_tests_however_late_it_is(tmp_path, monkeypatch):
-    """Otherwise a test that depends on an earlier one of its process fails only in some runs of a commit."""
-    (tmp_path / "tests").mkdir()
-    (tmp_path / "tests" / "test_uneven.py").write_text(UNEVEN)
-    monkeypatch.setenv("TEST_ORDER", "1")
+@pytest.mark.tooling
+def test_a_file_keeps_its_worker_and_its_place_whatever_is_added(tmp_path):
+    """Otherwise a new test gives thousands of tests new neighbors, and fails one that depends on them."""
 
-    def tests_by_worker(late):
-        (tmp_path / late).mkdir()
-        monkeypatch.setenv("LATE_WORKER", late)
-        code, passed, output = run_tier(tmp_path, "--tier=rest", "--numprocesses=2", "tests/test_uneven.py")
-        assert (code, len(passed)) == (0, 20), output
-        return {log.name: log.read_text().split() for log in (tmp_path / late).iterdir()}
+    def files_by_worker():
+        code, _, output = run_tier(tmp_path, "--tier=rest", "--numprocesses=2")
+        assert code == 0, output
+        assert re.search(r"Workers finished: gw\d after \d+ s, gw\d after \d+ s", output)
+        files = []
+        for log in (tmp_path / "gw0.log", tmp_path / "gw1.log"):
+            files.append([name for name, _ in itertools.groupby(log.read_text().split())])
+            log.unlink()
+        return files
 
-    assert tests_by_worker(late="gw0") == tests_by_worker(late="gw1")
+    write_files(tmp_path, RECORDING.format(count=3))
+    before = files_by_worker()
+    assert sorted(before[0] + before[1]) == [f"test_{name}" for name in "abcdefgh"]
+    write_files(tmp_path, "def test_added(): pass", names="0")
+    write_files(tmp_path, RECORDING.format(count=10), names="g")
+    assert files_by_worker() == before
+
+
+FAILING = """
+import pathlib, pytest
+from _waiting import wait_for
+
+@pytest.mark.parametrize("number", range(3))
+def test_fail(number, worker_id):
+    assert worker_id != "gw0"
+    wait_for(pathlib.Path("stopped").exists, "the end of the failing worker")
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.tooling
+def test_failures_stop_the_other_workers_after_their_current_file(tmp_path):
+    write_files(tmp_path, FAILING)
+    (tmp_path / "conftest.py").write_text("def pytest_testnodedown(): open('stopped', 'w').close()")
+    code, passed, output = run_tier(tmp_path, "--tier=rest", "--numprocesses=2", "--maxfail=1")
+    assert (code, passed) == (pytest.ExitCode.INTERRUPTED, ["fail"] * 3), output
 
 
 CRASHING = """
 import os, pytest
 
-@pytest.mark.parametrize("number", range(20))
+@pytest.mark.parametrize("number", range(3))
 def test_crash(number, worker_id):
-    if (number, worker_id) == (8, "gw0"):
+    if (number, worker_id) == (2, "gw0"):
         os._exit(1)
 """
 
 
 @pytest.mark.slow
-def test_a_crashed_worker_fails_the_run_and_its_tests_still_run(tmp_path, monkeypatch):
-    (tmp_path / "tests").mkdir()
-    (tmp_path / "tests" / "test_crashing.py").write_text(CRASHING)
-    monkeypatch.setenv("TEST_ORDER", "1")
-    code, passed, output = run_tier(tmp_path, "--tier=rest", "--numprocesses=2", "tests/test_crashing.py")
-    assert (code, len(passed)) == (1, 20), output
+@pytest.mark.tooling
+@pytest.mark.parametrize("workers", [1, 2])
+def test_a_crashed_worker_fails_the_run_and_its_tests_still_run(tmp_path, workers):
+    write_files(tmp_path, CRASHING)
+    code, passed, output = run_tier(tmp_path, "--tier=rest", f"--numprocesses={workers}")
+    assert (code, passed.count("crash")) == (1, 24), output

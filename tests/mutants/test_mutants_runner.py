@@ -105,12 +105,14 @@ def check(root: Path, cases: dict[str, tuple[str, ...]], *options: str) -> int:
 
 
 @pytest.mark.slow
+@pytest.mark.tooling
 def test_verdicts(tmp_path: Path) -> None:
     """An outdated name is noticed wherever its exception ends up, and no mutant affects the next one."""
     assert check(tmp_path, CASES) == 1
 
 
 @pytest.mark.slow
+@pytest.mark.tooling
 @pytest.mark.parametrize(("raises", "verdict", "code"), [("", "broken", 1), ("Timeout", "killed", 0)])
 def test_a_hang_kills_only_if_it_is_declared(tmp_path: Path, raises: str, verdict: str, code: int) -> None:
     """A slow machine must not kill mutants."""
