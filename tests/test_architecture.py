@@ -88,8 +88,8 @@ def imports(*, with_annotations: bool) -> list[tuple[str, str, str]]:
 
 def test_every_contract_of_the_import_linter_is_kept() -> None:
     """Imports run downward, and the core imports no clock, no randomness and no I/O."""
-    linter = Path(sys.executable).with_name("lint-imports")
-    done = subprocess.run([linter, "--no-cache", "--no-logo"], cwd=ROOT, capture_output=True, text=True, check=False)
+    script = "from importlinter.cli import lint_imports; raise SystemExit(lint_imports(no_cache=True))"
+    done = subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout
 
 
