@@ -18,6 +18,8 @@ from xdist.workermanage import WorkerController
 
 _FOLDERS_WITH_SERVERS = ("tests/interop/", "tests/framework/stores/")
 
+_FOLDERS_OF_CLIENT_SYSTEMS = ("tests/client/", "tests/framework/distributed_system/", "tests/framework/service/")
+
 _CASE_ON_ZOOKEEPER = re.compile(r"[\[-]zookeeper[\]-]")
 
 
@@ -26,7 +28,7 @@ def group_of(path: str, tests: Iterable[str]) -> str:
     for folder in _FOLDERS_WITH_SERVERS:
         if path.startswith(folder):
             return folder
-    if any(map(_CASE_ON_ZOOKEEPER.search, tests)):
+    if path.startswith(_FOLDERS_OF_CLIENT_SYSTEMS) and any(map(_CASE_ON_ZOOKEEPER.search, tests)):
         return "client_systems"
     return path
 

@@ -1,6 +1,6 @@
 """Keep tests independent of a stalled worker, and stall one on purpose: `pytest --stall 3.5`.
 
-A service's session lasts 4 s by default. Six workers share two cores, so a worker sometimes stands still for 3 s, and the
+A service's session lasts 4 s by default. Several workers share two cores, so a worker sometimes stands still for 3 s, and the
 services of whichever test is running would lose their keys. Other clients have sessions of 10 s, which last through 7 s.
 """
 
