@@ -15,7 +15,8 @@ from _cells import SYNOD, config_document, synod, write_config
 from _certificates import CELL_ID, replica_files
 from _tls import client_context, user_files
 from _waiting import PATIENCE_S, wait_for
-from releases import RELEASES, unpacked
+from releases import unpacked
+from releases.processes import ONE_OF_EACH_LEVEL
 from synod.admin import REQUEST_ERRORS, AdminClient, ChangedMembers, ReplicaStatus, probe
 from synod.base import parse_address
 from synod.server import free_ports
@@ -37,7 +38,7 @@ def objects(annotation: Any, value: Any) -> Iterator[tuple[set[str], set[str]]]:
             yield from objects(argument, value)
 
 
-@pytest.mark.parametrize("version", [*RELEASES, None])
+@pytest.mark.parametrize("version", [*ONE_OF_EACH_LEVEL, None])
 def test_every_operation_works_with_every_release(version, tmp_path, request) -> None:
     """The replica uses TLS if its version can, and gets a peer, so that the nested documents are covered."""
     document, tls, login = config_document(tmp_path), None, {}

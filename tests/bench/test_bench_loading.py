@@ -14,7 +14,7 @@ def test_the_figures_are_differences_per_record():
     assert markdown({"new": empty}, {"new": full}, 100_000).endswith("\n| new | 30 | 600 | 0.50 | 0.50 | 0.60 |")
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_the_benchmark_runs(capsys):
     main(["--records", "300", "--turns", "1"])

@@ -146,7 +146,7 @@ def trade(clients, user, stop):
             assert clients.bid(auction["id"], user, amount) in (204, 402, 403, 409)
 
 
-@pytest.mark.sampled(every=2)
+@pytest.mark.sampled(every=3)
 def test_the_books_balance_through_kills_and_a_release(tmp_path, store):
     stop = threading.Event()
     limits = httpx.Limits(max_keepalive_connections=0)  # so that requests reach every instance

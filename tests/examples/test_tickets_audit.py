@@ -57,6 +57,7 @@ def post(http, path):
     return response.is_success
 
 
+@pytest.mark.sampled(every=2)
 def test_the_books_balance_after_a_kill(tmp_path, store):
     """The mail server is down until the kill, so the killed instance leaves emails behind as well as timers."""
     deposits = {f"buyer-{number}": 1000 * PRICE for number in range(5)} | {"poor": PRICE - 1}

@@ -34,6 +34,7 @@ WRITES = 30
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.requires("namespaces", "tun")
+@pytest.mark.thorough
 def test_distant_frozen_and_offline_sites_stop_nothing_and_catch_up(tmp_path: Path) -> None:
     """One site has a round trip of 200 ms and loses 1% of its packets. A client writes without a pause throughout."""
     (tmp_path / "shop.py").write_text(FEW_SHARDS + SHOP + ROUTES)

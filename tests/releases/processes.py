@@ -39,6 +39,10 @@ def thorough(*values, **options):
     return pytest.param(*values, marks=pytest.mark.thorough, **options)
 
 
+ONE_OF_EACH_LEVEL = [version if version in ("0.1.0", "0.2.0", LATEST) else thorough(version) for version in LEVELS]
+"""A case for each release. Only the long run includes more than one release of a feature level."""
+
+
 @functools.cache
 def _bytecode_cache():
     """Return variables with which each module is compiled once, even where Python is told to write no bytecode."""

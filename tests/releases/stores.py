@@ -8,6 +8,8 @@ from releases.processes import PATIENCE_S, Site
 
 POSTGRES = pytest.mark.requires("postgres")
 STORES = ["cell", pytest.param("postgres", marks=POSTGRES)]
+CELL_FIRST = ["cell", pytest.param("postgres", marks=[POSTGRES, pytest.mark.thorough])]
+"""For a test of what instances do together, where another test covers what each store holds."""
 
 
 @pytest.fixture

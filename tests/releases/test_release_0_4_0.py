@@ -53,7 +53,7 @@ def run_calls(http, *, days):
         pytest.param(OLD, NEW, id="upgrade"),
         thorough(NEW, OLD, id="rollback"),
         thorough(LATEST, NEW, id="upgrade-latest"),
-        pytest.param(NEW, LATEST, id="rollback-latest"),
+        thorough(NEW, LATEST, id="rollback-latest"),
     ],
 )
 def test_one_version_finishes_what_the_other_has_begun(site, first, second):

@@ -22,7 +22,7 @@ from _waiting import wait_for
 from framework.state.state_commands import run
 from framework.state.state_databases import server, url
 from releases.processes import LATEST, NEW, PATIENCE_S, SYNOD, Site, state_command, thorough
-from releases.stores import POSTGRES, STORES, site, view_objects
+from releases.stores import CELL_FIRST, POSTGRES, STORES, site, view_objects
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(600)]
 
@@ -33,7 +33,7 @@ DIRECTIONS = [
     UPGRADE,
     thorough(NEW, OLD, id="rollback"),
     thorough(LATEST, NEW, id="upgrade-latest"),
-    pytest.param(NEW, LATEST, id="rollback-latest"),
+    thorough(NEW, LATEST, id="rollback-latest"),
 ]
 LARGE = b"x" * 100_000
 """A body that is forwarded by HTTP, and not on the link."""
@@ -94,7 +94,7 @@ def check_calls(http, account_at, *, source, target):
     assert entries(http, payer, payee) == [[(-5, source), (-7, source)], [(5, source), (7, target)]]
 
 
-@pytest.mark.parametrize("store", STORES)
+@pytest.mark.parametrize("store", CELL_FIRST)
 @pytest.mark.parametrize("release", [thorough(OLD), LATEST])
 def test_both_versions_forward_lend_call_and_send_to_each_other(site, synod_cell, release):
     """Each kind of write arrives at each version, for keys of each version. Every change is made once."""
@@ -127,7 +127,7 @@ def test_a_live_change_waits_for_the_end_of_the_upgrade(site):
         assert amounts(new, "ann") == [[]]
 
 
-@pytest.mark.parametrize("store", ["cell", pytest.param("postgres", marks=[POSTGRES, pytest.mark.thorough])])
+@pytest.mark.parametrize("store", CELL_FIRST)
 @pytest.mark.parametrize(("first", "second"), DIRECTIONS)
 def test_a_rolling_deploy_fails_no_write_and_keeps_responses_and_timers(site, synod_cell, first, second):
     """Writes without an `Idempotency-Key` continue while one version leaves. The other version then gets the retries."""
@@ -169,7 +169,7 @@ def test_a_rolling_deploy_fails_no_write_and_keeps_responses_and_timers(site, sy
         assert amounts(staying, payer, payee) == [[-10, -20, -30, 100], [10, 30]]
 
 
-@pytest.mark.parametrize("store", ["cell", pytest.param("postgres", marks=[POSTGRES, pytest.mark.thorough])])
+@pytest.mark.parametrize("store", CELL_FIRST)
 @pytest.mark.parametrize(("dying", "surviving"), DIRECTIONS)
 def test_the_other_version_finishes_the_writes_of_a_crashed_instance_once(site, synod_cell, dying, surviving):
     """The instance dies as a borrower, as a lender, in a stored call, and between a commit and its response."""

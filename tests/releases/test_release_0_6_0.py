@@ -19,7 +19,7 @@ from framework.state.state_commands import run
 from framework.state.state_databases import server, sql, url
 from releases.fleet import Fleet, under_load
 from releases.processes import LATEST, NEW, PATIENCE_S, state_command, thorough
-from releases.stores import POSTGRES, STORES, site, view_objects
+from releases.stores import CELL_FIRST, POSTGRES, STORES, site, view_objects
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(600)]
 
@@ -240,7 +240,7 @@ def test_both_versions_see_each_others_conflicts_responses_and_turns(site, synod
         assert get(old, "/journal").count("slow") == 2
 
 
-@pytest.mark.parametrize("store", STORES)
+@pytest.mark.parametrize("store", CELL_FIRST)
 @pytest.mark.parametrize(
     ("service", "command"), [(OLD, NEW), thorough(NEW, OLD), thorough(LATEST, NEW), thorough(NEW, LATEST)]
 )
@@ -304,7 +304,7 @@ class Races:
             assert get(http, "/holders", email=email) == [winner]
 
 
-@pytest.mark.parametrize("store", STORES)
+@pytest.mark.parametrize("store", [thorough("cell"), pytest.param("postgres", marks=POSTGRES)])
 @pytest.mark.parametrize(("instances", "races_per_step"), [(1, 8), thorough(2, 100)])
 @pytest.mark.parametrize("release", [thorough(OLD), LATEST])
 def test_a_rolling_upgrade_and_its_rollback_keep_values_unique(site, release, instances, races_per_step):

@@ -16,7 +16,7 @@ import pytest
 from framework.state.state_databases import server, sql, url
 from releases.fleet import Fleet, under_load
 from releases.processes import NEW, state_command
-from releases.stores import POSTGRES, site, view_objects
+from releases.stores import CELL_FIRST, POSTGRES, site, view_objects
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(600)]
 
@@ -111,7 +111,7 @@ def test_both_versions_define_the_functions_of_commits_alike(site, url):
     assert created_by(NEW) == released
 
 
-@pytest.mark.parametrize("store", ["cell", pytest.param("postgres", marks=[POSTGRES, pytest.mark.thorough])])
+@pytest.mark.parametrize("store", CELL_FIRST)
 def test_a_user_stays_logged_in_through_a_rolling_upgrade_and_its_rollback(site):
     """Each upload changes the session and a long record at one instance, and the next instance shows both."""
     versions = set()

@@ -11,7 +11,7 @@ import pytest
 import synod
 from framework.state.state_databases import server, url
 from releases import service_with_calls
-from releases.processes import NEW, PATIENCE_S, SYNOD, Site
+from releases.processes import NEW, PATIENCE_S, SYNOD, Site, thorough
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure", "postgres"), pytest.mark.timeout(600)]
 
@@ -35,7 +35,7 @@ async def upgrade(old, database):
         assert [state async for _, state in app.states()] == [{"credited by": [NEW]}] * len(WALLETS)
 
 
-@pytest.mark.parametrize("store", ["cell", "postgresql"])
+@pytest.mark.parametrize("store", ["cell", thorough("postgresql")])
 def test_a_rolling_upgrade_applies_each_call_once_and_old_commands_refuse(store, synod_cell, url, tmp_path):
     site, database = Site(tmp_path), "" if store == "cell" else url
     site.variables["SYNOD_CELL"] = synod_cell.hosts

@@ -73,7 +73,7 @@ for number, value in enumerate(values):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("writer", "reader"), [("0.6.0", NEW), (NEW, "0.6.0"), ("0.7.0", NEW), (NEW, "0.7.0")])
+@pytest.mark.parametrize(("writer", "reader"), [("0.6.0", NEW), thorough(NEW, "0.6.0"), ("0.7.0", NEW), (NEW, "0.7.0")])
 def test_a_pickle_of_a_service_loads_in_the_other_release(writer, reader, tmp_path):
     site = Site(tmp_path)
     written = site.run(writer, "-c", DUMP_OF_SERVICES)

@@ -39,7 +39,10 @@ async def add(sku: str):
 """
 
 
-@pytest.mark.parametrize("server", ["synod run --instances=1", "synod run --instances=2", "uvicorn"])
+@pytest.mark.parametrize(
+    "server",
+    [pytest.param("synod run --instances=1", marks=pytest.mark.thorough), "synod run --instances=2", "uvicorn"],
+)
 def test_a_migration_and_a_run_at_shutdown_complete(server, local_hosts, unique, tmp_path):
     (tmp_path / "shop.py").write_text(APP)
     with socket.create_server(("127.0.0.1", 0)) as probe:

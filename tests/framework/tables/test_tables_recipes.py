@@ -132,7 +132,7 @@ async def test_renaming_a_field_with_an_alias(fleet):
     [
         pytest.param(RENAME, "cell", id="rename-cell"),
         pytest.param(RETYPE, "cell", id="retype-cell"),
-        pytest.param(RENAME, "postgres", id="rename-postgres", marks=needing("postgres").marks),
+        pytest.param(RENAME, "postgres", id="rename-postgres", marks=THOROUGH),
         pytest.param(RETYPE, "postgres", id="retype-postgres", marks=THOROUGH),
     ],
     indirect=["options"],

@@ -344,6 +344,7 @@ def test_tables_refuse_pipelining():
         synod.Service("library", state=True, pipelined=True).table("/members/{name}", Member)
 
 
+@pytest.mark.sampled(every=2)
 async def test_a_commit_has_room_for_a_thousand_records_and_names_its_limit(library):
     async def add(count, note):
         for book in range(count):

@@ -199,7 +199,7 @@ class World:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 20))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 20))])
 async def test_the_queries_of_a_table_agree_with_plain_python(start, state, seed):
     if state is not True:  # left to itself, the planner would use few indexes of so small a table
         state += "&jit=off" + "&enable_seqscan=off" * (seed % 2)
