@@ -455,14 +455,16 @@ async def test_a_cancelled_request_closes_its_connection(where):
 
 async def test_closing_ends_requests_under_way():
     """They fail at once instead of waiting for an answer that no one reads."""
+    requests = []
 
     async def silent(reader, writer):
+        requests.append(await reader.readuntil(b"\r\n\r\n"))
         await reader.read()
 
     async with scripted(silent) as peer:
         sender = PeerClient()
         asking = asyncio.ensure_future(ask(sender, peer.peer))
-        await wait_until(lambda: open_connections(sender), "a connection")
+        await wait_until(lambda: requests, "the request")
         await sender.aclose()
         with pytest.raises(Broken):
             await asking
