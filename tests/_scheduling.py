@@ -43,7 +43,7 @@ class Scheduling(LoadFileScheduling):
     def _number_of(self, path: str) -> int:
         if self.config.getoption("tier") == "quick":
             return self.config.pluginmanager.get_plugin("tier").table_of(path)
-        return zlib.crc32(group_of(path, self.workqueue[path]).encode())
+        return zlib.adler32(group_of(path, self.workqueue[path]).encode())
 
     def _assign_work_unit(self, node: WorkerController) -> None:
         """Send a worker its next file, or that of a worker that has crashed.
