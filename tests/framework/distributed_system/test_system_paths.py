@@ -10,7 +10,7 @@ import pytest
 
 import synod
 from synod import DistributedSystem, Request
-from synod.framework.distributed_system import _blocking_system
+from synod.framework.distributed_system import _thread_requests
 from synod.framework.distributed_system.locks import Locks
 from synod.service import AsyncDistributedSystem
 
@@ -101,7 +101,7 @@ async def test_any_awaitable_of_a_node_runs_under_the_lock(kind, local_hosts, un
 
 
 async def test_the_blocking_class_warns_about_a_future_of_the_loop_that_it_blocks(local_hosts, unique, caplog):
-    _blocking_system._warn_of_future.cache_clear()
+    _thread_requests._warn_of_future.cache_clear()
     future = asyncio.get_running_loop().create_future()
     with DistributedSystem([lambda _: future], local_hosts, namespace=unique) as system:
         assert system.process_request(Request("write", "k")).value is future

@@ -20,6 +20,8 @@ T = TypeVar("T")
 
 Undo = Callable[[Any], Coroutine[Any, Any, object]]
 
+CLOSED: Final = "this system is closed. Create a new one."
+
 STOP_S: Final = 5.0  # maximum time to close a system if its cell does not answer
 
 
@@ -64,7 +66,7 @@ class SystemLoop:
                 raise OutcomeUnknown(
                     "this system was closed during the call, which may or may not have been applied"
                 ) from None
-            raise NotApplied("this system is closed. Create a new one.") from None
+            raise NotApplied(CLOSED) from None
         if (after_run := self.after_run) is not None:
             after_run()
         return result

@@ -25,7 +25,7 @@ def interrupt():
 WAYS = {
     "the last line": "",
     "sys.exit": "sys.exit(0)",
-    "another cell in the process": "DistributedSystem([len], 'local').get_lock('k')",
+    "another cell in the process": "lock = DistributedSystem([len], 'local').get_lock('k')",
     "a thread that waits": "threading.Thread(target=system.get_lock, args=('held', 600), daemon=True).start()",
     "Ctrl-C in a handler": """
 threading.Timer(0.2, interrupt).start()

@@ -1,6 +1,7 @@
 """Objects that were started before a fork belong to the parent, as with gunicorn --preload, Celery and multiprocessing.
 
 In the child every public method raises at once, and the child's end closes nothing. Objects that were not started yet work.
+The exception is a blocking system on a configured cell, which connects again.
 """
 
 from __future__ import annotations
@@ -9,6 +10,8 @@ import inspect
 import subprocess
 import sys
 import textwrap
+
+import pytest
 
 from synod.service import AsyncDistributedSystem, DistributedSystem, Registration, Transport
 
@@ -31,6 +34,9 @@ def in_child(work):
             sys.exit(3)
         sys.exit(0)  # with everything that runs at an exit
     assert os.waitpid(pid, 0)[1] == 0
+
+def enter(block):
+    return block.__enter__() if hasattr(block, "__enter__") else block.__aenter__()
 
 def refuses(call):
     try:
@@ -65,15 +71,25 @@ SYSTEM_CALLS = {
     "add_node": "system.add_node(str)",
     "remove_node": "system.remove_node(len)",
     "set_weight": "system.set_weight(len, 2)",
+    "read": 'system.read("k")',
+    "write": 'system.write("k", 1)',
+    "delete": 'system.delete("k")',
+    "update": 'system.update("k", str)',
+    "keys": "system.keys()",
+    "watch": 'system.watch("k")',
+    "lock": 'enter(system.lock("k"))',
+    "copies": 'system.copies("k")',
+    "isolate": 'enter(system.isolate("a"))',
 }
 
 
-def test_a_blocking_system(local_hosts, unique):
+@pytest.mark.parametrize("place", ["join=False", "cell='local'"])
+def test_a_blocking_system_whose_cell_is_in_the_parent(local_hosts, unique, place):
     """Every method raises, also if a thread of the parent held a mutex at the fork. The parent's system still works."""
     assert public(DistributedSystem) == {*SYSTEM_CALLS, "close"}
     calls = ", ".join(f"lambda: {call}" for call in SYSTEM_CALLS.values())
     script = f"""
-        system = DistributedSystem([len], HOSTS, namespace=NAME)
+        system = DistributedSystem(["a"], {place})
         lock = system.get_lock("held")
 
         def child():
@@ -81,13 +97,50 @@ def test_a_blocking_system(local_hosts, unique):
                 refuses(call)
             assert not lock.is_held and not lock.is_valid
             system.close()
-            with DistributedSystem([len], HOSTS, namespace=NAME) as own:
-                assert own.get_lock("k", timeout=60)
-                assert not own.get_lock("held", timeout=0)
 
         system._connection.nodes._turn(in_child, child)
         assert lock.is_held and system.release_lock("held")
         system.close()
+    """
+    run(local_hosts, unique, script)
+
+
+def test_a_blocking_system_connects_to_its_configured_cell_in_each_child(local_hosts, unique):
+    """The child has the parent's nodes but not its locks, and its end releases only its own locks."""
+    script = """
+        from concurrent.futures import ThreadPoolExecutor
+        os.environ["SYNOD_CELL"] = HOSTS
+        system = DistributedSystem(["a"], namespace=NAME)
+        system.add_node("b")
+        lock = system.get_lock("held")
+
+        def count(_=None):
+            system.update("n", lambda n: n + 1, default=0)
+
+        def child():
+            with ThreadPoolExecutor(4) as threads:
+                list(threads.map(count, range(4)))
+            in_child(count)
+            assert [node.name for node in system.nodes] == ["a", "b"]
+            assert not (lock.is_held or lock.release() or system.release_lock(lock) or system.release_lock("held"))
+            assert not system.get_lock("held", timeout=0, reentrant=True)
+            assert system.get_lock("of the child")
+
+        def without_the_cell():
+            del os.environ["SYNOD_CELL"]
+            refuses(count)
+
+        def closing():
+            system.close()
+            try:
+                count()
+            except synod.NotApplied as error:
+                assert "closed" in str(error)
+
+        system._connection.nodes._turn(in_child, child)
+        in_child(without_the_cell)
+        in_child(closing)
+        assert system.read("n") == 5 and list(system.locks) == ["held"] and lock.release()
     """
     run(local_hosts, unique, script)
 
@@ -117,7 +170,7 @@ def test_an_asyncio_system(local_hosts, unique):
     calls = ", ".join(f"lambda: {call}" for call in SYSTEM_CALLS.values())
     script = f"""
         async def main():
-            async with AsyncDistributedSystem([len], HOSTS, namespace=NAME) as system:
+            async with AsyncDistributedSystem(["a"], HOSTS, namespace=NAME) as system:
                 for call in ({calls}):
                     pid = os.fork()
                     if pid == 0:

@@ -12,7 +12,7 @@ from functools import cache
 from typing import Any, Final
 
 from synod.base import UserError
-from synod.framework.state.models import check_size, encode_and_copy
+from synod.framework.state.models import encode_and_copy
 
 _log = logging.getLogger("synod.service._system")
 
@@ -20,6 +20,8 @@ NO_VALUE: Final[Any] = object()
 
 _VALUE_BYTES_MAX: Final = 64 << 10
 """Less than a record may have, because direct writes read twelve values in one request."""
+
+_CONVERT: Final = 'Convert other types first, as with dataclasses.asdict(value) or value.model_dump(mode="json").'
 
 
 class KnowsIfValueWasGiven:
@@ -48,18 +50,14 @@ def store_value(state: dict[str, Any], key: str, request: object) -> None:
     """
     if getattr(request, "body", None) is not None:
         raise UserError("a named node stores a request's `value`, and has no use for a `body`. Nothing was saved.")
-    if not state.keys() <= {"value", "bytes"}:
-        raise UserError(
-            f"the key {key} holds the state of another system's node function, which this write would replace. Nothing "
-            "was saved. Give each system a `namespace` of its own."
-        )
+    check_replaceable(state, key)
     if not hasattr(request, "value"):  # deleting the key would punish a field that merely has another name
         _warn_without_value(type(request).__name__)
         return
     if state and may_lack_value(request):
         _log.warning(
             "a write without a value deletes the key %r. Pass the value to store, or delete on purpose with "
-            'synod.Request("write", key, None).',
+            "system.delete(key).",
             key,
         )
     _, new = encode_value(key, request.value)
@@ -67,13 +65,20 @@ def store_value(state: dict[str, Any], key: str, request: object) -> None:
     state.update(new)
 
 
+def check_replaceable(state: dict[str, Any], key: str) -> None:
+    """Raise `UserError` if a key's state is not a value of named nodes."""
+    if not state.keys() <= {"value", "bytes"}:
+        raise UserError(
+            f"the key {key} holds the state of another system's node function, which this write would replace. Nothing "
+            "was saved. Give each system a `namespace` of its own."
+        )
+
+
 def encode_value(key: str, value: Any) -> tuple[bytes, dict[str, Any]]:  # noqa: ANN401 - what JSON can represent, or bytes
     """Return the state that holds a value, as bytes and as a copy; or raise `UserError`."""
     is_binary = isinstance(value, bytes | bytearray | memoryview)
     new = {"bytes": base64.b64encode(bytes(value)).decode()} if is_binary else {"value": value}
-    encoded, copy = encode_and_copy(key, {} if value is None else new)
-    check_size(key, len(encoded), _VALUE_BYTES_MAX)
-    return encoded, copy
+    return encode_and_copy(key, {} if value is None else new, size_max=_VALUE_BYTES_MAX, other_types=_CONVERT)
 
 
 @cache  # once for each class

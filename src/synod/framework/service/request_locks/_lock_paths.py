@@ -2,7 +2,7 @@
 
 Every key has a path of valid length, and different keys have different paths. A str is treated as its UTF-8 bytes, so
 `"a"` and `b"a"` are the same key, and an integer as its decimal digits, so `17` and `"17"` are too. This is deliberate:
-two applications that use different types for one key must still exclude each other.
+two applications that use different types for one key must still exclude each other. A UUID is its text with hyphens.
 """
 
 from __future__ import annotations
@@ -10,11 +10,12 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 from urllib.parse import quote_from_bytes, unquote
+from uuid import UUID
 
 from synod.base import BadArguments
 from synod.framework.service.transport import key_bytes as text_bytes
 
-Key = str | bytes | int
+Key = str | bytes | int | UUID
 
 LOCKS: Final = "/locks"
 NAMESPACE_DEFAULT: Final = "default"
@@ -36,7 +37,9 @@ def key_bytes(key: Key) -> bytes:
         return text_bytes(key)
     if isinstance(key, int) and not isinstance(key, bool):
         return b"%d" % key
-    raise BadArguments(f"a key must be an int, str or bytes, got {type(key).__name__}")
+    if isinstance(key, UUID):
+        return str(key).encode()
+    raise BadArguments(f"a key must be an int, UUID, str or bytes, got {type(key).__name__}")
 
 
 def key_name(key: Key) -> str:
@@ -47,7 +50,7 @@ def key_name(key: Key) -> str:
     have different names, since no escape begins with `%` and ends there or in another `%`.
 
     Raises:
-        BadArguments: the key is not an int, str or bytes.
+        BadArguments: the key has another type.
     """
     raw = key_bytes(key)
     name = quote_from_bytes(raw, safe="~")
@@ -72,6 +75,6 @@ def lock_path(key: Key, namespace: str = NAMESPACE_DEFAULT) -> str:
         namespace: any text; equal keys of different namespaces have different locks.
 
     Raises:
-        BadArguments: the key is not an int, str or bytes.
+        BadArguments: the key has another type.
     """
     return f"{LOCKS}/{key_name(namespace)}/{key_name(key)}"

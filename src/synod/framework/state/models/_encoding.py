@@ -21,6 +21,8 @@ Three such records fit into a commit. Only a save checks the size, so versions u
 _DEPTH_MAX: Final = 100
 """Where the search for an invalid value gives up, which also ends it in a state that contains itself."""
 
+_USE_MODEL: Final = "For other types, pass a dataclass or a pydantic model to synod.state()."
+
 to_text: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 """Return compact JSON, without checking the size or the types of the keys."""
 
@@ -44,8 +46,12 @@ def encode(key: str, state: dict[str, Any]) -> bytes:
     return encode_and_copy(key, state)[0]
 
 
-def encode_and_copy(key: str, state: dict[str, Any]) -> tuple[bytes, dict[str, Any]]:
+def encode_and_copy(
+    key: str, state: dict[str, Any], *, size_max: int = STATE_BYTES_MAX, other_types: str = _USE_MODEL
+) -> tuple[bytes, dict[str, Any]]:
     """Return the bytes to store for a state, and the dict that a later request gets from them.
+
+    `other_types` is the advice for a value that is not JSON.
 
     Raises:
         UserError: the state is too large, or is not JSON.
@@ -62,10 +68,9 @@ def encode_and_copy(key: str, state: dict[str, Any]) -> tuple[bytes, dict[str, A
         raise unsaved(
             UserError,
             f"the record {key} is not JSON: {fault}",
-            "Use only dicts with string keys, lists, strings, finite numbers, booleans and None. For other types, pass "
-            "a dataclass or a pydantic model to synod.state().",
+            f"Use only dicts with string keys, lists, strings, finite numbers, booleans and None. {other_types}",
         )
-    check_size(key, len(encoded))
+    check_size(key, len(encoded), size_max)
     return encoded, copy
 
 

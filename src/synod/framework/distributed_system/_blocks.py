@@ -1,0 +1,72 @@
+"""What `lock` and `isolate` return: a context manager that reports a forgotten `with`.
+
+Unlike `get_lock`, these calls do nothing by themselves. So `if system.lock(key):` would run without a lock.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from types import TracebackType
+from typing import Generic, NoReturn, TypeVar
+
+from synod.base import UserError
+
+_log = logging.getLogger("synod.service._system")
+
+T = TypeVar("T")
+
+
+class _MustEnter:
+    """Checks that a call is used in exactly one statement, such as `with system.lock(key):`."""
+
+    def __init__(self, statement: str) -> None:
+        self._statement = statement
+        self._is_used = False
+
+    def _use(self) -> None:
+        if self._is_used:
+            raise UserError(f"this object serves only one block. Write `{self._statement}` for each block.")
+        self._is_used = True
+
+    def __bool__(self) -> NoReturn:
+        self._is_used = True
+        raise UserError(f"this call does nothing without a block. Write `{self._statement}`.")
+
+    def __del__(self) -> None:
+        if not getattr(self, "_is_used", True):  # a signal handler may have interrupted `__init__`
+            _log.warning("a call did nothing, because it has no block. Write `%s`.", self._statement)
+
+
+class Block(_MustEnter, Generic[T]):
+    """A context manager for one `with` statement."""
+
+    def __init__(self, call: str, manager: AbstractContextManager[T]) -> None:
+        super().__init__(f"with system.{call}:")
+        self._manager = manager
+
+    def __enter__(self) -> T:
+        self._use()
+        return self._manager.__enter__()
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._manager.__exit__(kind, error, trace)
+
+
+class AsyncBlock(_MustEnter, Generic[T]):
+    """A context manager for one `async with` statement."""
+
+    def __init__(self, call: str, manager: AbstractAsyncContextManager[T]) -> None:
+        super().__init__(f"async with system.{call}:")
+        self._manager = manager
+
+    async def __aenter__(self) -> T:
+        self._use()
+        return await self._manager.__aenter__()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self._manager.__aexit__(kind, error, trace)

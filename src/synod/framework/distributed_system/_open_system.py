@@ -1,0 +1,98 @@
+"""Opens a blocking system in each process that uses it, and closes it: on `close`, at garbage collection, or at exit.
+
+A forked child inherits neither the event loop's thread nor the session. If the cell runs outside the parent, the child's
+first call opens a connection of its own. Otherwise the child keeps the parent's objects, which refuse every call.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+import weakref
+from functools import partial
+
+from synod.base import NotApplied, call_locked
+from synod.client import threads
+
+from ._loop_thread import CLOSED, SystemLoop
+from ._request_runner import RequestRunner
+from ._system_connection import SystemConnection
+from .locks import Locks
+
+_log = logging.getLogger("synod.service._system")
+
+
+class OpenSystem:
+    """What a blocking system has started in one process.
+
+    Attributes:
+        close: closes it. Garbage collection of the system calls this too, and so does the end of the process.
+    """
+
+    def __init__(self, system: object, connection: SystemConnection) -> None:
+        self.connection = connection
+        self.runner = RequestRunner(connection)
+        self.loop = SystemLoop()
+        self.close = weakref.finalize(system, _shut_down, self.loop, connection, owner=weakref.ref(system))
+        threads.close_at_end(system, self.close)
+        try:
+            self.loop.run(connection.start())
+        except BaseException:
+            self.close()
+            raise
+
+    def locks(self) -> Locks:
+        """Return the locks of the system.
+
+        Raises:
+            NotApplied: the system is closed, or belongs to the parent process.
+        """
+        self.loop.home.check()
+        if not self.close.alive:
+            threads.leave_at_end()
+            raise NotApplied(CLOSED)
+        return self.connection.locks
+
+
+class PerProcess:
+    """Finds the `OpenSystem` of the calling process.
+
+    Attributes:
+        latest: that of this process, or of the parent until this process has used the system.
+    """
+
+    def __init__(self, first: OpenSystem) -> None:
+        self.latest = first
+        self._mutexes: dict[int, threading.RLock] = {}  # by process: a thread of the parent may have held its mutex
+
+    def current(self, system: object) -> OpenSystem:
+        """Return that of this process. If a child cannot connect, this raises, and the next call tries again."""
+        if self.latest.loop.home.is_forked_child:
+            call_locked(self._mutexes.setdefault(os.getpid(), threading.RLock()), self._open_in_child, system)
+        return self.latest
+
+    def _open_in_child(self, system: object) -> None:
+        inherited = self.latest
+        if inherited.loop.home.is_forked_child and inherited.connection.child_can_connect:
+            if not inherited.close.alive:
+                raise NotApplied(CLOSED)
+            self.latest = OpenSystem(system, inherited.connection.for_child())
+
+
+def _shut_down(loop: SystemLoop, connection: SystemConnection, *, owner: weakref.ref[object]) -> None:
+    """Close a system. Also called by garbage collection, in any thread, and at the end of the process."""
+    if loop.home.is_forked_child:  # the system and its threads belong to the parent process
+        return
+    # Garbage collection may run in the thread that must end, or in the cell's thread, whose responses `stop` needs.
+    if loop.is_current or (owner() is None and threads.runs_event_loop()):
+        ending = partial(_shut_down, loop, connection, owner=owner)
+        threading.Thread(target=ending, name="synod-system-end").start()
+        return
+    if owner() is None and (keys := connection.locked_keys()):
+        _log.warning(
+            "a DistributedSystem was garbage-collected, which releases its locks on %.200s. Keep the system or the lock "
+            "in a variable for as long as you need the lock.",
+            ", ".join(map(repr, keys)),
+        )
+    loop.stop(connection.close())

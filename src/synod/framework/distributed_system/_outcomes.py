@@ -1,0 +1,91 @@
+"""Reports a write that was not applied: `write` and its relatives raise an error, and `process_request` logs a warning."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+from synod.base import LockLost, LockNotAcquired
+from synod.client import threads
+from synod.framework.service.request_locks import Key, key_bytes
+
+from ._dispatch import Request, RequestOutcome, mark_checked
+
+_log = logging.getLogger("synod.service._system")
+
+T = TypeVar("T")
+
+_PERIOD_S: Final = 60.0
+_KEYS_MAX: Final = 10  # in one period: enough to see a pattern, and too few to flood the log in an outage
+
+_OTHER_TASK: Final = (
+    " A lock belongs to one task, and gather, shield, wait_for and create_task run process_request in another task. "
+    "system.write runs under the lock of the task that calls it, also in those functions."
+)
+_OTHER_THREAD: Final = " To write under a lock, write in the thread that acquired it."
+
+
+def send_checked(process_request: Callable[..., T], request: Request, timeout: float | None) -> T:
+    """Send a request whose outcome goes to `value_of`. The `process_request` of a subclass may have no `timeout`."""
+    key: Any = request.key
+    key_bytes(key)  # only `process_request` can read without a key
+    mark_checked(request)
+    return process_request(request) if timeout is None else process_request(request, timeout=timeout)
+
+
+def value_of(key: Key, outcome: RequestOutcome, default: object = None) -> Any:  # noqa: ANN401 - what a node returns
+    """Return the value of a request that was handled, and that has kept its lock.
+
+    Raises:
+        LockLost: the write has lost its lock.
+        LockNotAcquired: the write has not got its lock.
+    """
+    if not isinstance(outcome, RequestOutcome):
+        raise TypeError(
+            f"your process_request returned {type(outcome).__name__}, so the outcome for {key!r} is unknown. Return the "
+            "result of super().process_request."
+        )
+    if outcome.lock_lost:
+        raise LockLost(f"a write to {key!r} has lost its lock: {outcome.reason}")
+    if not outcome:
+        raise not_changed(key, outcome.reason)
+    return default if outcome.value is None else outcome.value
+
+
+def not_changed(key: Key, reason: str) -> LockNotAcquired:
+    """Return the error of a write that has not got its lock."""
+    return LockNotAcquired(f"{key!r} was not changed, because {reason}")
+
+
+def not_locked(key: Key, reason: str) -> LockNotAcquired:
+    """Return the error of a block that has not got its lock."""
+    return LockNotAcquired(f"cannot lock {key!r}, because {reason}")
+
+
+class UnsavedWrites:
+    """Warns of false outcomes, which programs often ignore. Any thread may call it: a race only repeats a warning."""
+
+    def __init__(self) -> None:
+        self._warned: set[bytes] = set()
+        self._period_ends = 0.0
+
+    def warn(self, key: Key, reason: str, holder: object) -> None:
+        """Log one write. `holder` is another task or thread of this system that has locked the key, or None."""
+        if (now := time.monotonic()) >= self._period_ends:
+            self._warned, self._period_ends = set(), now + _PERIOD_S
+        if key_bytes(key) in self._warned or len(self._warned) >= _KEYS_MAX:
+            return
+        self._warned.add(key_bytes(key))
+        hint = ""
+        if holder is not None:
+            hint = _OTHER_THREAD if isinstance(holder, threads.ThreadCaller) else _OTHER_TASK
+        _log.warning(
+            "a write to %r was not applied: %s. Check the outcome of process_request, or call system.write, which "
+            "raises an error.%s This is logged once a minute, for at most %d keys.",
+            key,
+            reason.removesuffix("."),
+            hint,
+            _KEYS_MAX,
+        )

@@ -1,0 +1,188 @@
+"""`KeyLock`: the program's object for a lock that its system holds (`_held_lock`)."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import weakref
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, ClassVar, Self
+
+from synod.base import LockLost, NotApplied, OutcomeUnknown, UserError
+from synod.client import Block, Exit, WithBlock, threads
+from synod.framework.service.request_locks import Key
+
+from ._held_lock import HeldLock
+from ._locks import Locks
+
+_log = logging.getLogger("synod.service._locks")
+
+Leave = Callable[[HeldLock, list[object] | None], bool]
+"""Runs `Locks.take` and `Locks.release` for a thread."""
+
+
+class KeyLock(WithBlock):
+    """A held lock on a key, from `get_lock` or `lock`.
+
+    Call `release`, or use it in a `with` block. The locks of an `AsyncDistributedSystem` need `async with`. Your code
+    is not interrupted if the lock is lost, so pass the fencing token to your database. The release of a lost lock logs
+    a warning.
+
+    While you refer to a held lock, garbage collection does not close its system.
+
+    Attributes:
+        key: The key, as you passed it.
+        fencing_token: A number that increases with every holder of the key. Your database must reject a write whose
+            token is lower than the highest it has seen.
+
+    Example:
+        ```python
+        if lock := system.get_lock("sku-17", timeout=1):
+            with lock:
+                update_stock("sku-17", lock.fencing_token)
+        ```
+    """
+
+    IS_HELD_BEFORE: ClassVar[bool] = True
+
+    def __init__(self, held: HeldLock, locks: Locks, system: object, leave: Leave | None) -> None:
+        super().__init__()
+        self._held, self._locks, self._running = held, locks, held.blocks
+        self.key = held.key
+        self.fencing_token = held.fencing_token
+        self.owner, self.holder = held.owner, held.holder
+        self.system = system  # until the release
+        self.leave = leave  # None in an asyncio system
+
+    def __repr__(self) -> str:
+        state = f"held by {self.holder}" if self.is_held else "lost" if self.count else "released"
+        return f"<KeyLock {self.key!r}, fencing token {self.fencing_token}, {state}>"
+
+    def __del__(self) -> None:
+        """Keep the lock, which the program can still release by its key."""
+
+    def __enter__(self) -> Self:
+        if self.leave is None:
+            self._release_soon()
+            raise UserError("the lock of an AsyncDistributedSystem needs `async with`. The lock was released.")
+        try:
+            self._warn_unless_held()
+            self._begin_block(self._held.dues[-1:])
+        except BaseException:  # a signal handler raised
+            self._release_soon()
+            raise
+        return self
+
+    def _exit(self, kind: type[BaseException] | None = None, *_: object, block: Block | None = None) -> None:
+        block = self._block_of(block)
+        due = self._held.due_of(block)
+        try:
+            if threads.must_not_wait(kind):
+                self._release_soon(due)
+            else:
+                self._release_in_thread(due)
+            self._has_ended(block)
+        except BaseException:  # a signal handler raised, perhaps before the release was started
+            self._release_soon(due)
+            self._has_ended(block)
+            raise
+
+    if TYPE_CHECKING:
+        __exit__ = _exit
+    else:
+        __exit__ = Exit(_exit)
+
+    async def __aenter__(self) -> Self:
+        if not self._held.fork_guard.is_forked_child:
+            self._locks.check_loop()
+        self._warn_unless_held()
+        self._begin_block(self._held.dues[-1:])
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        if not self._held.fork_guard.is_forked_child:
+            self._locks.check_loop()
+            block = self._own_block()
+            due = self._held.due_of(block)
+            self._has_ended(block)
+            await self._release_in_task(due)
+
+    def _warn_unless_held(self) -> None:
+        if not self.is_held:
+            _log.warning(
+                "a `with` block runs without its lock on %r: the lock was released or lost, or its system was closed. "
+                "Keep the system open, and write `with system.lock(key):` for each block.",
+                self.key,
+            )
+
+    def release(self) -> Any:  # noqa: ANN401 - a bool or a coroutine, depending on the class of the system
+        """Release the lock, from any thread or task. With an `AsyncDistributedSystem`, await the result.
+
+        Returns:
+            `True` if the lock was held. `False` if it was lost, or was released already.
+        """
+        return self._release_in_task(None) if self.leave is None else self._release_in_thread(None)
+
+    def _release_in_thread(self, due: list[object] | None) -> bool:
+        _system = self.system  # if nothing else refers to the system, it closes in this thread, after the release
+        if not self._held.fork_guard.is_forked_child and self.leave is not None:
+            with contextlib.suppress(NotApplied, OutcomeUnknown):  # the system was closed, which released the lock
+                return self.leave(self._held, due)
+        return False
+
+    async def _release_in_task(self, due: list[object] | None) -> bool:
+        self._locks.check_loop()
+        return self._locks.take(self._held, self.owner, due=due) is not None and await self._locks.release(self._held)
+
+    def _release_soon(self, acquired: object = None) -> None:
+        if not self._held.fork_guard.is_forked_child:
+            self._locks.release_soon(self._held, acquired if isinstance(acquired, list) else self._held.dues[-1:])
+
+    def take(self, due: list[object] | None = None) -> bool:
+        """Use up one pending release. It remains for compatibility; use `release`."""
+        return self._held.take(due)
+
+    @property
+    def count(self) -> int:
+        """The number of pending releases: one for each reentrant acquisition."""
+        return len(self._held.dues)
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the lock has been neither released nor reported as lost."""
+        return self._held.is_held
+
+    @property
+    def is_valid(self) -> bool:
+        """Whether the lease is still valid by this machine's clock, so that no other client can hold the lock."""
+        return self._held.is_valid
+
+    def fence(self) -> str:
+        """Return the znode by which the lock is held, for the transaction that saves the key's state.
+
+        Raises:
+            LockLost: the lock is not held any more.
+        """
+        return self._held.fence()
+
+
+def key_lock_of(held: HeldLock, locks: Locks, system: object, leave: Leave | None = None) -> KeyLock:
+    """Return the program's object for a lock. Reentrant acquisitions get the same object."""
+    lock = held.key_lock() or KeyLock(held, locks, system, leave)
+    held.key_lock = weakref.ref(lock)
+    return lock
+
+
+def held_or_key(key: Key | KeyLock) -> Key | HeldLock:
+    """Convert the argument of `release_lock` for `Locks.take`."""
+    return key._held if isinstance(key, KeyLock) else key  # noqa: SLF001 -- same module
+
+
+def check_held_to_end(lock: KeyLock) -> None:
+    """Raise `LockLost` at the end of a block, unless the lock is still held or the block has released it."""
+    if lock.count and not lock.is_valid:
+        threads.leave_at_end()
+        raise LockLost(
+            f"the lock on {lock.key!r} was lost before the end of its block, so another holder may have run at the "
+            "same time. The writes that have returned were saved."
+        )
