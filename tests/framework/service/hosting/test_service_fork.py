@@ -29,7 +29,7 @@ def in_child(work):
     if pid == 0:
         try:
             work()
-        except BaseException as failure:
+        except Exception as failure:
             print(type(failure).__name__, failure)
             sys.exit(3)
         sys.exit(0)  # with everything that runs at an exit

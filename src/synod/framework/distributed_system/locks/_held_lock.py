@@ -34,6 +34,7 @@ class HeldLock:
         generators: those in which a thread has acquired it.
         is_requests: whether it is released at the end of a request, whatever the handler does.
         loans: how many writes a holder has asked for that have not ended.
+        has_abandoned_write: whether a caller has stopped waiting for a write under it, which may still be in flight.
         dues: one object for each release that is due. Changes of a list are atomic.
         blocks: the open `with` blocks, each with the list of the release that it will perform.
         key_lock: returns the program's object, for as long as the program refers to it.
@@ -49,6 +50,7 @@ class HeldLock:
         self.generators: tuple[FrameType, ...] = ()
         self.is_requests = is_requests
         self.loans = 0
+        self.has_abandoned_write = False
         self.dues: list[object] = [] if is_requests else [object()]
         self.blocks: dict[Block, object] = {}
         self.key_lock: Callable[[], KeyLock | None] = lambda: None

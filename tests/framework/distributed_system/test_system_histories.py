@@ -1,0 +1,152 @@
+"""All methods together are linearizable, and a key has one holder at a time, whatever fails.
+
+A seed fixes a simulated run completely. With real threads it fixes the choices of each caller and the faults, but not the timing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import random
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+
+import pytest
+
+import synod
+from _waiting import PATIENCE_S, wait_for
+from framework.distributed_system.system_history import KEYS, SOME_VALUE, History, Step, is_linearizable
+from framework.distributed_system.system_twins import NODES, Blocking, run_blocking
+from synod.service import lock_path
+from synod.sim import Plan, check
+
+SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 8))]
+
+
+@pytest.mark.parametrize(
+    ("later", "verdict"),
+    [
+        ([Step(2, 9, writes="b"), Step(3, 4, "a"), Step(5, 6, "b")], True),
+        ([Step(2, 9, writes="b"), Step(3, 4, "b"), Step(5, 6, "a")], False),
+        ([Step(2, 3, "a", "b"), Step(2, 3, "a", "c")], False),
+        ([Step(2, 3, writes=None), Step(4, 5, SOME_VALUE)], False),
+        ([Step(2, math.inf, "a", "b"), Step(3, math.inf, "b", "c"), Step(4, 5, "a"), Step(6, 7, "c")], True),
+        ([Step(2, math.inf, writes="b"), Step(3, 4, "b", "c"), Step(5, 6, "b")], False),
+    ],
+    ids=["overlap", "stale read", "lost update", "deleted key", "late writes", "doubled write"],
+)
+def test_the_checker_finds_anomalies(later, verdict):
+    assert is_linearizable([Step(0, 1, writes="a"), *later]) is verdict
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 60), marks=pytest.mark.thorough)])
+def test_tasks_through_crashes_partitions_and_lost_sessions(seeds):
+    results = set()
+
+    def scenario(world):
+        history = History(lambda: world.now, trusts_leases=True)
+
+        async def caller(system, rng):
+            for _ in range(40):
+                await history.call_or_cancel(system, rng)
+                await asyncio.sleep(rng.choice([0, 0, 0, 0.5]))
+
+        async def process(number):
+            async with contextlib.AsyncExitStack() as stack:
+                while True:
+                    with contextlib.suppress(synod.SynodError):
+                        cell = await stack.enter_async_context(synod.connect(world.hosts, session_timeout_ms=2_000))
+                        system = await stack.enter_async_context(synod.AsyncDistributedSystem(NODES, cell))
+                        break
+                await asyncio.gather(*(caller(system, random.Random(f"{world.seed} {number} {n}")) for n in range(4)))
+                results.update(history.results)
+
+        for number in range(2):
+            world.process(process, number)
+        world.at_end(history.verify)
+
+    plan = replace(Plan.calm(), client_cuts=True, client_pauses=True, resets=True, crashes=True, partitions=True)
+    check(scenario, seeds=seeds, plan=plan, seconds=20)
+    assert "LockLost" in results
+
+
+@contextlib.contextmanager
+def callers(history, system, hosts, seed):
+    """Run threads on a system, and tasks on an asyncio system of the same cell. Yields a wait for some more calls."""
+    is_over, is_started = threading.Event(), threading.Event()
+
+    def thread(rng):
+        while not is_over.is_set():
+            run_blocking(history.call(Blocking(system), rng))
+
+    async def task(twin, rng):
+        while not is_over.is_set():
+            await history.call_or_cancel(twin, rng)
+
+    async def tasks():
+        async with synod.AsyncDistributedSystem(NODES, hosts) as twin:
+            is_started.set()
+            await asyncio.gather(*(task(twin, random.Random(f"{seed} task {n}")) for n in range(3)))
+
+    def progress():
+        goal = history.results.count("update") + 6
+        wait_for(lambda: history.results.count("update") >= goal, "more updates", 2 * PATIENCE_S)
+
+    with ThreadPoolExecutor(4) as pool:
+        running = [pool.submit(asyncio.run, tasks())]
+        try:
+            assert is_started.wait(PATIENCE_S)
+            running += [pool.submit(thread, random.Random(f"{seed} thread {n}")) for n in range(3)]
+            yield progress
+            wait_for(lambda: history.is_varied, "every kind of call", 2 * PATIENCE_S)
+        finally:
+            is_over.set()
+            for future in running:
+                future.result()
+    for key in KEYS:
+        with system.lock(key, PATIENCE_S):  # no caller has left its lock behind
+            run_blocking(history.read(Blocking(system), key))
+    history.verify()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", SEEDS)
+def test_threads_and_tasks_through_stopped_nodes_and_partitions(seed):
+    history, rng = History(time.monotonic, trusts_leases=True), random.Random(seed)
+    with synod.DistributedSystem(NODES, join=False) as system:
+        hosts = ",".join(map(str, system._connection.cell.hosts))
+        with callers(history, system, hosts, seed) as progress:
+            for hits_leader in (True, False, True):
+                with system.isolate(node := system.leader if hits_leader else rng.choice(NODES)):
+                    progress()
+                    assert system.leader != node
+                system.stop_node(node := system.leader if hits_leader else rng.choice(NODES))
+                progress()
+                system.start_node(node)
+        for key in KEYS:
+            assert system.copies(key) == dict.fromkeys(NODES, system.read(key))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", SEEDS)
+def test_threads_and_tasks_through_lost_sessions(seed):
+    history, rng = History(time.monotonic, trusts_leases=False), random.Random(seed)
+
+    def fail_a_contender():
+        path = lock_path(rng.choice(KEYS))
+        with contextlib.suppress(synod.NoNode, IndexError):
+            _, stat = cell.get(f"{path}/{rng.choice(cell.children(path))}")
+            rng.choice([cell.expire, cell.expire, cell.cut])(stat.ephemeral_owner)
+        progress()
+        return history.results.count("LockLost") >= 4
+
+    with (
+        synod.local() as cell,
+        synod.DistributedSystem(NODES, cell.hosts) as system,
+        callers(history, system, cell.hosts, seed) as progress,
+    ):
+        wait_for(fail_a_contender, "lost locks", 4 * PATIENCE_S)
