@@ -6,12 +6,13 @@ Each command validates its path before it connects, so that an unreachable cell 
 from __future__ import annotations
 
 import asyncio
+import shlex
 import sys
 from typing import TYPE_CHECKING
 
 import click
 
-from synod.base import NoNode, NotEmpty, SessionExpired, UserError, text_of
+from synod.base import BadArguments, NoNode, NotEmpty, SessionExpired, UserError, text_of
 from synod.client import VALUE_BYTES_MAX, validate_path
 from synod.system.files import MIB, FileTooLarge, read_file, read_stream
 
@@ -44,6 +45,29 @@ _version = option(
     default=-1,
     about="fail unless the znode has this version; -1 accepts any version",
 )
+
+
+_SET_KEY = """--set '{"value": JSON}'"""
+
+_KEY_CHARACTERS_MAX = 100
+"""An error does not repeat a longer key."""
+
+
+def _check_path(path: str, state_options: str = "", *, has_key: bool = True, sequential: bool = False) -> None:
+    """Validate a path. One without a leading slash may be meant as a key, so its error names the command for keys."""
+    try:
+        validate_path(path, sequential=sequential)
+    except BadArguments as error:
+        if not path or path.startswith("/"):
+            raise
+        words = ["synod state system:default"]
+        if has_key:
+            words.append(shlex.quote(path) if path.isprintable() and len(path) <= _KEY_CHARACTERS_MAX else "KEY")
+        if state_options:
+            words.append(state_options)
+        raise BadArguments(
+            f"{error}. This command works on znodes. For the keys of a DistributedSystem, run `{' '.join(words)}`."
+        ) from None
 
 
 async def _missing_parent(cell: Cell, path: str) -> NoNode | None:
@@ -124,7 +148,7 @@ def get(path: str, raw: bool, hexadecimal: bool, cell: str, as_json: bool, timeo
 
     Example: synod get /config/limits
     """
-    validate_path(path)
+    _check_path(path)
     if raw and (hexadecimal or as_json):
         raise UserError("--raw cannot be combined with --hex or --json")
     value, stat = with_cell(cell, timeout, lambda c: c.get(path))
@@ -163,7 +187,7 @@ def set_(
 
     Example: echo '{"rate": 5}' | synod set /config/limits -
     """
-    validate_path(path)
+    _check_path(path, _SET_KEY)
     data = _read_value(value, file, hexadecimal=hexadecimal)
     stat = with_cell(cell, timeout, lambda c: c.set(path, data, version=version))
     if as_json:
@@ -198,7 +222,7 @@ def create(
 
     Example: synod create -p -s /orders/order- first
     """
-    validate_path(path, sequential=sequential)
+    _check_path(path, _SET_KEY, sequential=sequential)
     data = _read_value(value, file, hexadecimal=hexadecimal, missing=b"")
 
     async def work(c: Cell) -> None:
@@ -229,7 +253,7 @@ def list_(path: str, cell: str, as_json: bool, timeout: float) -> None:
 
     Example: synod ls /services
     """
-    validate_path(path)
+    _check_path(path, "--export", has_key=False)
     names = with_cell(cell, timeout, lambda c: c.children(path))
     if as_json:
         print_json({"path": path, "children": names})
@@ -248,7 +272,7 @@ def remove(path: str, recursive: bool, version: int, cell: str, as_json: bool, t
 
     Example: synod rm -r /orders
     """
-    validate_path(path)
+    _check_path(path, "--delete")
     if path == "/":
         raise UserError("the root znode cannot be deleted. Nothing was changed.")
     try:
