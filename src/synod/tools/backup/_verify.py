@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from synod.base import UserError, counted, read_json
 from synod.system.files import read_file
-from synod.tools.common import replica_in
+from synod.tools.common import nodes_in, replica_in, replicas_in
 
 from ._file import STREAM, Damaged, facts_of, name_of, open_backup, taken_at
 
@@ -53,6 +53,19 @@ def verify(path: str) -> Verdict:
 
 
 def _verify_directory(path: str) -> Verdict:
+    root = Path(path)
+    nodes = nodes_in(root)
+    directories = sorted({*replicas_in(root), *nodes})
+    if len(directories) <= 1:
+        return _verify_replica(str(nodes[0]) if nodes else path)
+    verdicts = [_verify_replica(str(directory)) for directory in directories]
+    replicas = [verdict.facts | {"sound": not verdict.damage, "damage": verdict.damage} for verdict in verdicts]
+    lines = [counted(len(verdicts), "replica"), *(f"  {verdict.name}: {verdict.text}" for verdict in verdicts)]
+    damage = [sentence for verdict in verdicts for sentence in verdict.damage]
+    return Verdict(path, {"directory": path, "replicas": replicas}, "\n".join(lines), damage)
+
+
+def _verify_replica(path: str) -> Verdict:
     from synod.core.storage import RealFileSystem, verify_directory
     from synod.core.tree import Summary, UnknownCommand, summarize
 

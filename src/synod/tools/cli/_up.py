@@ -12,6 +12,7 @@ import click
 
 from synod.base import UserError
 from synod.client import find_credentials
+from synod.tools.common import nodes_in
 from synod.tools.runner import (
     Joined,
     LocalCell,
@@ -72,12 +73,15 @@ def up(
     if join is not None:
         refuse_options("replicas", "client_port", because="cannot be combined with --join or SYNOD_JOIN")
         chosen = data_dir if is_given("data_dir") else None
+        if chosen is not None:
+            _warn_of_other_cell(Path(chosen), is_joining=True)
         joined = join_cell(join, data_dir=chosen, restore=restore, settings=settings, backups=backups)
         _run_machine(joined, as_json=as_json)
         return
     refuse_options("restore", because="needs --join. For a local cell, use `synod restore FILE --data-dir DIR`")
     refuse_options("backups", because="needs --join. For another cell, run `synod backup DIR --every 1h --keep 24`")
     refuse_empty_join()
+    _warn_of_other_cell(Path(data_dir), is_joining=False)
     raise SystemExit(
         LocalCell(
             replicas=replicas,
@@ -90,6 +94,23 @@ def up(
             on_join=lambda row: print(f"{_line(row)}  joins", file=sys.stderr),
         ).run()
     )
+
+
+def _warn_of_other_cell(data_dir: Path, *, is_joining: bool) -> None:
+    """Warn if the directory has data that this command does not serve."""
+    with contextlib.suppress(UserError, OSError):  # the start creates the directory, or reports what is wrong with it
+        if nodes := nodes_in(data_dir):
+            print_error(
+                f"{data_dir} holds the data of other replicas ({', '.join(node.name for node in nodes)}), as the data_dir "
+                "of a DistributedSystem does. This command runs a separate cell without that data. To use the data, run "
+                "the program that wrote it. For a separate cell, choose another --data-dir."
+            )
+        elif not is_joining and (data_dir / "replica" / "data").is_dir():
+            print_error(
+                f"{data_dir} holds the data of a machine of a joined cell. This command runs a separate cell without "
+                "that data. To use the data, add --join with the cell's machines, and set the cell's SYNOD_SECRET. For "
+                "a separate cell, choose another --data-dir."
+            )
 
 
 def _run_machine(joined: Joined, *, as_json: bool) -> None:

@@ -19,6 +19,9 @@ def verify_command(path: str, as_json: bool) -> None:
 
     The check changes nothing. A data directory's replica must be stopped. The exit code is 1 if corruption is found.
 
+    In the --data-dir of `synod up` or the data_dir of a DistributedSystem, every replica is checked. If there are several,
+    --json lists them in `replicas`.
+
     Example: synod verify monday.synod
     """
     name, facts, text, damage = verify(path)

@@ -9,7 +9,7 @@ from ._lazy import lazy_exports
 if TYPE_CHECKING:
     from ._durations import format_duration, format_option_duration
     from ._exit_codes import DONE, INTERRUPTED, REFUSED, UNAVAILABLE, USER, exit_code
-    from ._layouts import config_at, recording_at, replica_in, replicas_in
+    from ._layouts import config_at, nodes_in, recording_at, replica_in, replicas_in
     from ._report import Report
     from ._signals import not_ignored, raise_on_signals
     from ._users import MARK, OPERATORS_ONLY, USERS_PATH, records, tokens_in, without_tokens
@@ -19,7 +19,7 @@ else:
         {
             "_durations": ["format_duration", "format_option_duration"],
             "_exit_codes": ["DONE", "INTERRUPTED", "REFUSED", "UNAVAILABLE", "USER", "exit_code"],
-            "_layouts": ["config_at", "recording_at", "replica_in", "replicas_in"],
+            "_layouts": ["config_at", "nodes_in", "recording_at", "replica_in", "replicas_in"],
             "_report": ["Report"],
             "_signals": ["not_ignored", "raise_on_signals"],
             "_users": ["MARK", "OPERATORS_ONLY", "USERS_PATH", "records", "tokens_in", "without_tokens"],
@@ -41,6 +41,7 @@ __all__ = [
     "format_duration",
     "format_option_duration",
     "lazy_exports",
+    "nodes_in",
     "not_ignored",
     "raise_on_signals",
     "recording_at",

@@ -25,6 +25,18 @@ def replicas_in(root: Path) -> list[Path]:
     return []
 
 
+def nodes_in(root: Path) -> list[Path]:
+    """Return the directories of the named nodes that a `DistributedSystem` has run inside its process.
+
+    Their names are arbitrary, so a parent of unrelated replicas looks the same. Never choose among them by their contents.
+    """
+    from synod.core.storage import IDENTITY
+
+    if any(path.is_file() for path in _first_matches(root, IDENTITY, "replica.toml", "synod.toml", "lock")):
+        return []  # the directory of one replica, or of a machine
+    return [identity.parent for identity in _first_matches(root, f"*/{IDENTITY}")]
+
+
 def replica_in(directory: str) -> str:
     """Return the own directory of the only replica in a data directory; `directory` itself if it has none.
 
