@@ -93,6 +93,25 @@ async def place(number: int):
 """
 
 
+def test_a_first_run_warns_once_and_names_the_command_that_reloads_it(tmp_path):
+    (tmp_path / "shop.py").write_text(TABLE)
+    command = [sys.executable, "-m", "synod", "run", "shop:app", "--port=0", "--linger=0", "--instances=2"]
+    log = tmp_path / "output.log"
+    with (
+        log.open("w") as errors,
+        subprocess.Popen(
+            command, cwd=tmp_path, env=clean_environment(), stdout=subprocess.PIPE, stderr=errors
+        ) as program,
+    ):
+        try:
+            assert program.stdout.readline().startswith(b"2 instances at")
+            assert f"`synod reload {program.pid}`" in log.read_text()
+            assert request_reload(program.pid, 120) is None
+        finally:
+            program.terminate()
+    assert log.read_text().count("data is lost") == 1
+
+
 def test_a_reload_names_the_field_for_which_a_table_refuses_the_release(tmp_path):
     (tmp_path / "shop.py").write_text(TABLE)
     command = [sys.executable, "-m", "synod", "run", "shop:app", "--port=0", "--linger=0", "--cell=local"]

@@ -90,6 +90,8 @@ class SupervisorOptions:
     has_replica: bool = False
     end_sessions: Callable[[], None] | None = None
     """Ends the sessions of all dead processes, on a private cell whose sessions do not time out."""
+    reload_pid: int | None = None
+    """The process id to suggest for `synod reload`."""
 
 
 class Supervisor:
@@ -200,6 +202,8 @@ class Supervisor:
     def _announce_start(self) -> None:
         if not self._is_announced:
             self._is_announced = True
+            if self._options.reload_pid is not None:
+                log.info("to deploy new code, run `synod reload %d`", self._options.reload_pid)
             them = "it" if self._options.count == 1 else "them"
             self._announce(
                 f"{counted(self._options.count, 'instance')} at {self.url}; Ctrl-C stops {them}, SIGHUP restarts {them}"
