@@ -201,7 +201,7 @@ class PageActions:
         return done
 
     async def change_record(self, asked: Document) -> Document:
-        """Have a running instance set or delete the `key` of the state at `path`.
+        """Set or delete the `key` of the state at `path`: through a service's instance, or under a system's lock.
 
         `state` is the new state as JSON text, or null to delete the key. `seen` is the digest of the state that the operator
         has seen, or null for an absent key.

@@ -31,6 +31,8 @@ async def edit(subject: Literal["settings", "record"], connect: Connect, asked: 
 
 async def _change_record(connect: Connect, asked: Document) -> Document:
     """Hand the change to a running instance, as `synod state` does."""
+    if asked["name"].startswith("system:"):
+        return await _change_system_key(connect, asked)
     await asyncio.to_thread(import_module, "synod.framework.state.admin")
     from synod.client import InnerCell
     from synod.formats.state import KeyEdit
@@ -40,6 +42,25 @@ async def _change_record(connect: Connect, asked: Document) -> Document:
         change = KeyEdit(asked["key"], asked["seen"], asked["state"])
         outcome = await submit_edit(cell, asked["name"], [change], by=asked["by"], chroot=asked["chroot"])
     return {"key": asked["key"], "warning": outcome.warning}
+
+
+async def _change_system_key(connect: Connect, asked: Document) -> Document:
+    """Change a key of a `DistributedSystem` under its lock."""
+    await asyncio.to_thread(import_module, "synod.tools.cli._system_keys")
+    from synod.client import InnerCell
+    from synod.framework.state.admin import StateAdmin, parse_state
+    from synod.framework.state.models import EMPTY
+
+    from ._system_keys import VALUE_EXAMPLE, change_key
+
+    name, key, chroot = asked["name"], asked["key"], asked["chroot"]
+    new = EMPTY if asked["state"] is None else parse_state(asked["state"], "the record", example=VALUE_EXAMPLE)
+    if chroot:  # a client would create a missing chroot
+        async with InnerCell(connect) as cell:
+            await cell.get(chroot)
+    async with InnerCell(connect, chroot) as cell:
+        warning = await change_key(StateAdmin(cell, name), key, new, seen=asked["seen"], by=asked["by"])
+    return {"key": key, "warning": warning}
 
 
 async def _change_settings(connect: Connect, asked: Document) -> Document:

@@ -25,15 +25,15 @@ from synod.client import Cell
 from synod.formats.state import CELL, POSTGRESQL, Location, StoredCall
 from synod.framework.state import cause_of
 from synod.framework.state.bulk import CALLS, KEYS, KINDS, PAGE_ROWS, RESPONSES, TITLES, Kind, Progress, Row, Rows
-from synod.framework.state.cell import CellRows
+from synod.framework.state.cell import CellRows, CellStore
 from synod.framework.state.commit import CallTable
-from synod.framework.state.location import Locator, forget_releases, recorded_shapes
+from synod.framework.state.location import LocatedStore, Locator, forget_releases, recorded_shapes
 from synod.framework.state.models import EMPTY
 
 from ._offline_checks import KeyChange, check_offline
 
 if TYPE_CHECKING:  # an instance imports this module too, and needs `postgres` only with a database
-    from synod.framework.state.postgres import Database, PostgresRows
+    from synod.framework.state.postgres import Database, PostgresRows, PostgresStore
 
 _IMPORT: Final = "--import"
 MOVE: Final = "--move-to"
@@ -192,6 +192,28 @@ class StateAdmin:
         if self._in_database is None:
             raise UserError(f"the data of {self.name} is in {location}. Nothing was changed. Add --database URL.")
         return self._in_database
+
+    @contextlib.asynccontextmanager
+    async def as_client(self) -> AsyncIterator[LocatedStore]:
+        """Yield the store as a program without tables uses it, and then close it with its database.
+
+        The store is joined but not opened, because opening would record `state_ttl_s` and start the upkeep.
+        """
+        await self.rows(location := await self.locate())
+        ttl_s = await self.ttl_s()
+        store: CellStore | PostgresStore
+        if location.store == CELL:
+            store = CellStore(self._cell, self.name, ttl_s)
+        else:
+            from synod.framework.state import postgres
+
+            store = postgres.PostgresStore(self._database(location), self.name, ttl_s)
+        located = LocatedStore(store, self.locator)
+        try:
+            await located.join()
+            yield located
+        finally:
+            await located.close()
 
     @contextlib.asynccontextmanager
     async def changing_calls(self) -> AsyncIterator[CallTable]:

@@ -135,7 +135,7 @@ def parse_lines(
     return rows
 
 
-def parse_state(text: str | bytes, called: str, *, may_be_empty: bool = False) -> bytes:
+def parse_state(text: str | bytes, called: str, *, may_be_empty: bool = False, example: str | None = None) -> bytes:
     """Return the state that an operator has typed, as it is stored. Raise `UserError`, whose text states no outcome."""
     rounded: list[str] = []
     try:
@@ -145,7 +145,8 @@ def parse_state(text: str | bytes, called: str, *, may_be_empty: bool = False) -
     if rounded:
         raise UserError(f"in {called}, {rounded[0]}.")
     if not isinstance(state, dict):
-        raise UserError(f'{called} must be a JSON object such as {{"stock": 3}}, got {json.dumps(state):.60}.')
+        example = example or '{"stock": 3}'
+        raise UserError(f"{called} must be a JSON object such as {example}, got {json.dumps(state):.60}.")
     if not state and not may_be_empty:
         raise UserError(f"{called} is empty, which means that the record does not exist. Delete the record instead.")
     try:

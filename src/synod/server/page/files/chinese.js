@@ -147,6 +147,7 @@ export const CHINESE = {
   "Edit {0}": "编辑 {0}",
   "Delete {0}?": "删除 {0}？",
   "Record, as JSON": "记录（JSON）",
+  "The record is saved under its key's lock, like any other write.": "这条记录会像其他写入一样，在持有键的锁时保存。",
   "A running instance checks the record, and saves it like any other write.": "运行中的实例会检查这条记录，并像其他写入一样保存它。",
   "The record disappears from all lists and queries. Only a backup can bring it back.": "这条记录将从所有列表和查询中消失，只能从备份恢复。",
   "The record has changed since you opened it. It now holds:": "打开之后，这条记录已被修改。现在的内容是：",

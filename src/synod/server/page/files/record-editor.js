@@ -45,7 +45,9 @@ export const editRecord = (path, record, isDeletion, done) => {
     const effect = t("The record disappears from all lists and queries. Only a backup can bring it back.");
     ask(t("Delete {0}?", code(key)), [effect], t("Delete"), run, [h("pre", { tabindex: "0" }, textOf(record)), newer]);
   } else {
-    const effect = t("A running instance checks the record, and saves it like any other write.");
+    const effect = /\/system:[^/]*$/.test(path)
+      ? t("The record is saved under its key's lock, like any other write.")
+      : t("A running instance checks the record, and saves it like any other write.");
     ask(t("Edit {0}", code(key)), [effect], t("Save"), run, [h("label.small", {}, t("Record, as JSON"), text), newer]);
   }
 };

@@ -27,6 +27,7 @@ from synod.framework.state.models import EMPTY, decode
 from synod.system.files import MIB, read_file, read_stream
 from synod.tools.cli._operator_name import operator_name
 from synod.tools.cli._output import print_error
+from synod.tools.cli._system_keys import SYSTEM, VALUE_EXAMPLE, change_key, review_state
 
 from ._keys import find_state, no_state
 from ._snapshot import WithAdmin
@@ -63,7 +64,10 @@ class Operator(NamedTuple):
 
     def apply(self, changes: Sequence[KeyChange], *, is_restore: bool = False) -> tuple[object, str]:
         """Change the keys, and return what to print."""
-        if changes:
+        if changes and self.name.startswith(SYSTEM) and not is_restore:
+            [change] = changes
+            self.with_admin(partial(_change_system_key, change))
+        elif changes:
             self.with_admin(
                 lambda admin: change_keys(admin, changes, operator_name(), print_error, is_restore=is_restore)
             )
@@ -74,6 +78,16 @@ class Operator(NamedTuple):
         ]
         text = ", ".join(f"{count:,} {kind}" for kind, count in counts.items() if count) or "nothing to change"
         return {**counts, "changes": listed}, f"{self.name}: {text}"
+
+
+async def _change_system_key(change: KeyChange, admin: StateAdmin) -> None:
+    if await admin.locator.instances():
+        warning = await change_key(admin, change.key, change.new, seen=digest_of(change.old), by=operator_name())
+    else:  # this needs no access to the locks
+        await change_keys(admin, [change], operator_name(), print_error)
+        warning = review_state(old=change.old, new=change.new)
+    if warning:
+        print_error(f"{warning} The record was saved. Unless a node function uses this key, set it again.")
 
 
 def has_terminal() -> bool:
@@ -108,8 +122,8 @@ def _field_text(name: str, value: object) -> str:
 
 def set_key(operator: Operator, key: str, given: str | None, expected: str | None, *, yes: bool) -> tuple[object, str]:
     """Set a key to the argument of `--set`, or with None delete it."""
-    new = EMPTY if given is None else _state_in(given, "--set")
-    seen = None if expected is None else _state_in(expected, "--expect", may_be_empty=True)
+    new = EMPTY if given is None else _state_in(operator, given, "--set")
+    seen = None if expected is None else _state_in(operator, expected, "--expect", may_be_empty=True)
     key, old = operator.with_admin(partial(_read, key, may_create=given is not None))
     if seen is not None and digest_of(seen) != digest_of(old):
         operator.show([KeyChange(key, seen, old)])
@@ -139,7 +153,7 @@ def edit_key(operator: Operator, key: str) -> tuple[object, str]:
             click.edit(filename=str(edited))
         except click.ClickException as error:
             raise UserError(f"the editor has failed ({error.message}). {UNCHANGED}") from None
-        new = old if _content(edited) == text else _state_in(f"@{edited}", "the edited record")
+        new = old if _content(edited) == text else _state_in(operator, f"@{edited}", "the edited record")
         operator.show(changes := [KeyChange(key, old, new)] if digest_of(old) != digest_of(new) else [])
         result, is_saved = operator.apply(changes), True
         return result
@@ -155,7 +169,7 @@ def _content(file: Path) -> bytes:
     return file.read_bytes() if file.exists() else b""
 
 
-def _state_in(argument: str, called: str, *, may_be_empty: bool = False) -> bytes:
+def _state_in(operator: Operator, argument: str, called: str, *, may_be_empty: bool = False) -> bytes:
     """Return the state in an argument, which is JSON, `@FILE`, or `-` for standard input."""
     text: str | bytes = argument
     try:
@@ -163,7 +177,8 @@ def _state_in(argument: str, called: str, *, may_be_empty: bool = False) -> byte
             text = read_stream(sys.stdin.buffer, _TEXT_BYTES_MAX)
         elif argument.startswith("@"):
             text = read_file(argument[1:], _TEXT_BYTES_MAX)
-        return parse_state(text, called, may_be_empty=may_be_empty)
+        example = VALUE_EXAMPLE if operator.name.startswith(SYSTEM) else None
+        return parse_state(text, called, may_be_empty=may_be_empty, example=example)
     except OSError as error:
         raise UserError(f"cannot read {argument.removeprefix('@')}: {error.strerror}. {UNCHANGED}") from None
     except UserError as error:
@@ -176,7 +191,7 @@ async def _read(key: str, admin: StateAdmin, *, may_create: bool) -> tuple[str, 
     key, state = await find_state(admin, key)
     if state is None and not may_create:
         raise no_state(admin, key)
-    if state is None and not admin.name.startswith("system:"):
+    if state is None and not admin.name.startswith(SYSTEM):
         shapes = await admin.shapes() or {"/{path}"}
         if "//" in key or not key or not pattern_of(shapes).fullmatch(key):
             raise UserError(
