@@ -23,7 +23,7 @@ from synod.tools.runner import InstanceOptions, RunOptions, run_instances
 
 instance = InstanceOptions(app="shop:app", name="shop", keys=("/items/{sku}",), linger=0)
 run = RunOptions(host="127.0.0.1", port=0, cell="local")
-sys.exit(run_instances(instance, run, announce=lambda text: print("reported:", text, flush=True)))
+sys.exit(run_instances(instance, run, edit=print, announce=lambda text: print("reported:", text, flush=True)))
 """
 
 
@@ -106,6 +106,8 @@ def test_a_first_run_warns_once_and_names_the_command_that_reloads_it(tmp_path):
         try:
             assert program.stdout.readline().startswith(b"2 instances at")
             assert f"`synod reload {program.pid}`" in log.read_text()
+            dashboard = log.read_text().partition("the dashboard is at ")[2].split()[0]
+            assert "/state/shop" in httpx2.get(f"{dashboard}/page/state", timeout=PATIENCE_S, trust_env=False).text
             assert request_reload(program.pid, 120) is None
         finally:
             program.terminate()

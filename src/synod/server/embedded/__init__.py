@@ -6,7 +6,7 @@ memory or in a directory. `LocalReplicas` runs several replicas in this way, for
 
 from __future__ import annotations
 
-from ._local_cell import LocalCell, local
+from ._local_cell import LocalCell, local, local_with_dashboard
 from ._local_replicas import LocalReplicas
 
-__all__ = ["LocalCell", "LocalReplicas", "local"]
+__all__ = ["LocalCell", "LocalReplicas", "local", "local_with_dashboard"]

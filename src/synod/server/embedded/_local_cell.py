@@ -63,6 +63,9 @@ class LocalCell:
     """
 
     def __init__(self, directory: str | None = None, *, session_timeout_ms_min: int = 1_000) -> None:
+        self._start(directory, session_timeout_ms_min, None)
+
+    def _start(self, directory: str | None, session_timeout_ms_min: int, edit: Callable[..., Any] | None) -> None:
         refuse_without_checks()
         session_timeout_ms_min = arguments.milliseconds(session_timeout_ms_min, "`session_timeout_ms_min`")
         fs: FileSystem = MemoryFileSystem() if directory is None else RealFileSystem()
@@ -72,7 +75,7 @@ class LocalCell:
             configuration = load_identity(fs, path).configuration
         else:
             format_directory(fs, path, Identity(1, 1, configuration, new_disk_number()))
-        port, peer_port = free_ports(2)
+        port, peer_port, http_port = free_ports(3)
         self.hosts = f"127.0.0.1:{port}"
         self._config = Config(
             first_wait_ms=0,
@@ -81,7 +84,7 @@ class LocalCell:
             data_dir=path,
             client=Address("127.0.0.1", port),
             peer=Address("127.0.0.1", peer_port),
-            http=None,
+            http=None if edit is None else Address("127.0.0.1", http_port),
             peers=configuration.members,
             timeout_ms_min=session_timeout_ms_min,
             timeout_ms_max=max(session_timeout_ms_min, _SESSION_TIMEOUT_MS_MAX),
@@ -100,6 +103,7 @@ class LocalCell:
             owns_process=False,
             wall=self._wall_ms,
             connection_filter=self._filter.protocol,
+            edit=edit,
         )
         self._failure: Exception | None = None  # why the server did not stop as it should
         self._runner = threads.LoopThread("synod-local", event_loop())
@@ -307,6 +311,13 @@ class LocalCell:
                 await self._entered.close()  # kept, so that later calls report that it is closed
         finally:
             await asyncio.get_running_loop().run_in_executor(None, self.close)
+
+
+def local_with_dashboard(edit: Callable[..., Any], *, session_timeout_ms_min: int = 1_000) -> tuple[LocalCell, str]:
+    """Start the private cell of `synod run`, and return it with its dashboard's URL. `edit` is that of `Server`."""
+    cell = LocalCell.__new__(LocalCell)  # the public constructor has no such option
+    cell._start(None, session_timeout_ms_min, edit)  # noqa: SLF001 -- same module
+    return cell, f"http://{cell._config.http}"  # noqa: SLF001 -- same module
 
 
 def local(directory: str | None = None, *, session_timeout_ms_min: int = 1_000) -> LocalCell:
