@@ -6,11 +6,15 @@ Unlike `get_lock`, these calls do nothing by themselves. So `if system.lock(key)
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from types import TracebackType
-from typing import Generic, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Generic, NoReturn, TypeVar
 
 from synod.base import UserError
+from synod.client import Exit, WithBlock
+
+from .locks import KeyLock, check_held_to_end
 
 _log = logging.getLogger("synod.service._system")
 
@@ -21,6 +25,7 @@ class _MustEnter:
     """Checks that a call is used in exactly one statement, such as `with system.lock(key):`."""
 
     def __init__(self, statement: str) -> None:
+        super().__init__()
         self._statement = statement
         self._is_used = False
 
@@ -38,7 +43,7 @@ class _MustEnter:
             _log.warning("a call did nothing, because it has no block. Write `%s`.", self._statement)
 
 
-class Block(_MustEnter, Generic[T]):
+class SyncBlock(_MustEnter, Generic[T]):
     """A context manager for one `with` statement."""
 
     def __init__(self, call: str, manager: AbstractContextManager[T]) -> None:
@@ -53,6 +58,43 @@ class Block(_MustEnter, Generic[T]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._manager.__exit__(kind, error, trace)
+
+
+class LockBlock(_MustEnter, WithBlock):
+    """The block of the blocking `lock`. A generator would keep the lock if a signal handler raised in `contextlib`."""
+
+    def __init__(self, acquire: Callable[[], KeyLock]) -> None:
+        super().__init__("with system.lock(key):")
+        self._acquire = acquire
+        self._lock: KeyLock | None = None
+
+    def __enter__(self) -> KeyLock:
+        self._use()
+        try:
+            self._lock = self._acquire()
+            self._begin_block()
+            return self._lock.__enter__()
+        except BaseException:
+            self._release_soon(None)
+            raise
+
+    def _exit(self, kind: type[BaseException] | None, *_: object, **__: object) -> None:
+        assert self._lock is not None
+        try:
+            if kind is None:
+                check_held_to_end(self._lock)
+        finally:
+            self._lock.__exit__(kind)
+            self._running.clear()
+
+    if TYPE_CHECKING:
+        __exit__ = _exit
+    else:
+        __exit__ = Exit(_exit)
+
+    def _release_soon(self, acquired: object) -> None:
+        if self._lock is not None:
+            self._lock._release_soon(acquired)  # noqa: SLF001 -- the same hook of `WithBlock`
 
 
 class AsyncBlock(_MustEnter, Generic[T]):
