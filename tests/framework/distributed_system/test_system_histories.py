@@ -43,7 +43,9 @@ def test_the_checker_finds_anomalies(later, verdict):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 60), marks=pytest.mark.thorough)])
+@pytest.mark.parametrize(
+    "seeds", [range(3), *(pytest.param(range(n, n + 10), marks=pytest.mark.thorough) for n in range(3, 60, 10))]
+)
 def test_tasks_through_crashes_partitions_and_lost_sessions(seeds):
     results = set()
 

@@ -166,6 +166,18 @@ async def test_the_mistakes_of_a_function_save_nothing(system, is_locked):
     assert (await system.read("k"), default, lock.is_held) == ([1], [], True)
 
 
+async def test_an_interrupted_function_is_no_holder_afterward(system):
+    def interrupted(_):
+        raise asyncio.CancelledError
+
+    for number in range(10):
+        with pytest.raises(asyncio.CancelledError):
+            await system.update("k", interrupted)
+        lock = await system.get_lock("k", reentrant=True)
+        await system.write("k", number)
+        assert await system.release_lock(lock)
+
+
 async def test_functions_as_nodes_have_only_read_write_and_lock(twin, system, local_hosts, unique):
     def node(request):
         if request.type == "write":
@@ -235,6 +247,16 @@ async def test_a_subclass_keeps_its_own_names_and_sees_every_request(twin, local
         assert await system.release_lock(await system.get_lock("k", PATIENCE_S))
         assert system.keys == [Request("read", "k"), Request("write", "k", 1), Request("write", "k", None)]
         assert system.leader == "ours"
+
+
+async def test_update_refuses_a_subclass_that_moves_the_key_away_from_its_lock(twin, local_hosts, unique):
+    class Prefixed(twin):
+        def process_request(self, request):
+            return super().process_request(dataclasses.replace(request, key=f"shop/{request.key}"))
+
+    async with opened(Prefixed, local_hosts, namespace=unique) as system:
+        with pytest.raises(synod.UserError, match="namespace"):
+            await system.update("k", pytest.fail)
 
 
 def test_a_later_base_class_keeps_its_names(twin, other):

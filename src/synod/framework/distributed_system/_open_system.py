@@ -42,16 +42,16 @@ class OpenSystem:
             self.close()
             raise
 
-    def locks(self) -> Locks:
-        """Return the locks of the system.
-
-        Raises:
-            NotApplied: the system is closed, or belongs to the parent process.
-        """
+    def check(self) -> None:
+        """Raise `NotApplied` if the system is closed, or belongs to the parent process."""
         self.loop.home.check()
         if not self.close.alive:
             threads.leave_at_end()
             raise NotApplied(CLOSED)
+
+    def locks(self) -> Locks:
+        """Return the locks of the system, after `check`."""
+        self.check()
         return self.connection.locks
 
 

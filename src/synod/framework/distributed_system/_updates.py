@@ -14,10 +14,11 @@ Start with `Update.run`, which is the caller's side, and then `_KeyUpdates._serv
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import copy
 import inspect
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextvars import Context
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -30,7 +31,7 @@ from synod.framework.state.models import decode
 from ._dispatch import RequestDeadline
 from ._loop_thread import SystemLoop
 from ._outcomes import not_changed
-from ._system_connection import NOT_STARTED, SystemConnection
+from ._system_connection import SystemConnection
 from ._system_state import confirmed, is_lost, state_key
 from .locks import HeldLock, not_acquired
 from .replicas import check_replaceable, encode_value, value_in
@@ -75,6 +76,18 @@ class Change:
         return result
 
 
+@contextlib.contextmanager
+def must_read(lock: HeldLock) -> Iterator[None]:
+    """Check that a block reads the locked key. The lock protects neither a cached value nor another key."""
+    before = lock.reads
+    yield
+    if lock.reads == before:
+        raise UserError(
+            f"update cannot protect {lock.key!r}, because your process_request did not pass its read on with that key. "
+            "Nothing was saved. Do not cache reads there, and use `namespace` instead of changing keys."
+        )
+
+
 def _future() -> asyncio.Future[Any]:
     return asyncio.get_running_loop().create_future()
 
@@ -83,8 +96,8 @@ def _future() -> asyncio.Future[Any]:
 class _Turn:
     """What one caller and the key's task tell each other. Errors are results, because a caller may have left."""
 
-    owner: object
     waits_until: float
+    lock: HeldLock | None = None  # from the start of the turn
     old: asyncio.Future[bytes | str | Exception] = field(default_factory=_future)  # a str says why there is no lock
     new: asyncio.Future[bytes | None] = field(default_factory=_future)  # None if the function has raised
     failure: asyncio.Future[Exception | None] = field(default_factory=_future)  # of the write
@@ -97,6 +110,8 @@ def _settle(future: asyncio.Future[Any], result: object) -> None:
 
 class _KeyUpdates:
     """The callers that wait to update one key, and the task that serves them."""
+
+    name = "update"  # as the holder in `system.locks`
 
     def __init__(self, system: SystemConnection, key: Key, on_end: Callable[[_KeyUpdates], None]) -> None:
         self.key = key
@@ -138,13 +153,12 @@ class _KeyUpdates:
         locks, store = self._system.locks, self._system.store
         assert store is not None
         seconds = max(0.0, *(turn.waits_until - self._clock() for turn in present))
-        lock = await locks.acquire(self.key, seconds, present[0].owner, is_requests=True)
+        lock = await locks.acquire(self.key, seconds, self, is_requests=True)
         if isinstance(lock, str):
             self._refuse(present, lock)
             return
         self._has_lock = True
         try:
-            lock.disown()
             entry = await store.load(state_key(self.key), lock, None)
             check_replaceable(decode(entry.state), state_key(self.key))
             await self._run_functions(lock, entry)
@@ -157,15 +171,15 @@ class _KeyUpdates:
         until = self._clock() + _SHARE_S
         while self._waiting and lock.is_valid and self._clock() < until:
             turn, _ = self._waiting.popitem(last=False)
-            async with lock.turn(turn.owner):
-                _settle(turn.old, latest)
-                failure = None
-                if self._unconfirmed:
-                    await asyncio.wait([turn.new], timeout=until - self._clock())
-                    if not turn.new.done():  # this function may even be waiting for one of the earlier callers
-                        failure = await self._save_early(lock, entry, latest if is_changed else None)
-                        is_changed = False
-                new = await turn.new
+            turn.lock = lock
+            _settle(turn.old, latest)
+            failure = None
+            if self._unconfirmed:
+                await asyncio.wait([turn.new], timeout=until - self._clock())
+                if not turn.new.done():  # this function may even be waiting for one of the earlier callers
+                    failure = await self._save_early(lock, entry, latest if is_changed else None)
+                    is_changed = False
+            new = await turn.new
             self._unconfirmed.append(turn)
             if failure is not None:
                 lock.check()
@@ -188,7 +202,7 @@ class _KeyUpdates:
     async def _save(self, lock: HeldLock, entry: Entry, state: bytes | None) -> None:
         """Save a changed state. An unchanged state needs the lock too, because the callers take it for the current one."""
         if (cell := self._system.cell) is None or not self._system.is_open:
-            raise NotApplied(NOT_STARTED)
+            raise NotApplied("this system was closed during the update. Nothing was saved.")
         lock.check()
         if state is None:
             return
@@ -240,9 +254,10 @@ class Update:
     async def run(self, lock_timeout: float) -> object:
         """Update the key from a task, and return the new value."""
         try:
-            old = await self._begin(lock_timeout)
+            lock, old = await self._begin(lock_timeout)
             try:
-                new = await self._change.apply_async(old)
+                with lock.borrowed_by(self._owner):
+                    new = await self._change.apply_async(old)
                 state, _ = encode_value(state_key(self._key), new)
             except Exception:
                 await self._finish(None)
@@ -256,9 +271,10 @@ class Update:
     def run_in_thread(self, loop: SystemLoop, lock_timeout: float) -> object:
         """Do what `run` does, from a thread."""
         try:
-            old = loop.run(self._begin(lock_timeout))
+            lock, old = loop.run(self._begin(lock_timeout))
             try:
-                new = self._change.apply(old)
+                with lock.borrowed_by(self._owner):
+                    new = self._change.apply(old)
                 state, _ = encode_value(state_key(self._key), new)
             except Exception:
                 loop.run(self._finish(None))
@@ -269,10 +285,10 @@ class Update:
             raise
         return new
 
-    async def _begin(self, lock_timeout: float) -> object:
-        """Wait for the caller's turn, and return the key's value."""
+    async def _begin(self, lock_timeout: float) -> tuple[HeldLock, object]:
+        """Wait for the caller's turn, and return the shared lock and the key's value."""
         seconds, locks = self._deadline.lock_wait(lock_timeout), self._system.locks
-        turn = _Turn(self._owner, asyncio.get_running_loop().time() + seconds)
+        turn = _Turn(asyncio.get_running_loop().time() + seconds)
         others, is_first = self._updates.of(self._key)
         others.join(turn)
         self._joined = others, turn
@@ -285,7 +301,8 @@ class Update:
             raise not_changed(self._key, old)
         if isinstance(old, Exception):
             raise copy.copy(old) from old.__cause__  # a shared error would collect all tracebacks
-        return value_in(decode(old))
+        assert turn.lock is not None
+        return turn.lock, value_in(decode(old))
 
     async def _finish(self, state: bytes | None) -> None:
         """Pass on the new state, if there is one, and wait until the write is confirmed."""

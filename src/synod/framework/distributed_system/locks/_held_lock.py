@@ -34,6 +34,7 @@ class HeldLock:
         generators: those in which a thread has acquired it.
         is_requests: whether it is released at the end of a request, whatever the handler does.
         loans: how many writes a holder has asked for that have not ended.
+        reads: how often this system has read the key meanwhile.
         has_abandoned_write: whether a caller has stopped waiting for a write under it, which may still be in flight.
         dues: one object for each release that is due. Changes of a list are atomic.
         blocks: the open `with` blocks, each with the list of the release that it will perform.
@@ -49,7 +50,7 @@ class HeldLock:
         self.holder = holder_name(owner)
         self.generators: tuple[FrameType, ...] = ()
         self.is_requests = is_requests
-        self.loans = 0
+        self.loans = self.reads = 0
         self.has_abandoned_write = False
         self.dues: list[object] = [] if is_requests else [object()]
         self.blocks: dict[Block, object] = {}
@@ -108,10 +109,17 @@ class HeldLock:
             yield
             return
         async with self._turns:
-            self.borrower = borrower
-            try:
+            with self.borrowed_by(borrower):
                 yield
-            finally:
+
+    @contextlib.contextmanager
+    def borrowed_by(self, borrower: object) -> Iterator[None]:
+        """Count a caller as a holder. The caller itself enters this, so that it ends before the caller's next call."""
+        try:
+            self.borrower = borrower
+            yield
+        finally:
+            if self.borrower is borrower:  # after a signal handler has raised, this may run late
                 self.borrower = None
 
     def loan(self, caller: object) -> AbstractAsyncContextManager[None]:
