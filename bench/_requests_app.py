@@ -22,8 +22,8 @@ from synod.service import AsyncDistributedSystem
 
 from ._state_app import Setup
 
-_NODES: Final = ["node1", "node2", "node3"]
-_TIMEOUT_S: Final = 30
+NODES: Final = ["node1", "node2", "node3"]
+TIMEOUT_S: Final = 30
 _VALUES: Final = itertools.count(1)
 
 
@@ -112,8 +112,8 @@ def _api(version: str, ways: dict[str, Callable[[Turn], Awaitable[float]]], is_r
 
 
 async def distributed_system(setup: Setup) -> object:
-    blocking = await asyncio.to_thread(synod.DistributedSystem, _NODES, setup.cell, namespace="threads")
-    system = AsyncDistributedSystem(_NODES, setup.cell, namespace="tasks")
+    blocking = await asyncio.to_thread(synod.DistributedSystem, NODES, setup.cell, namespace="threads")
+    system = AsyncDistributedSystem(NODES, setup.cell, namespace="tasks")
     await system.start()
 
     def request(key: str, value: int | None) -> synod.Request:
@@ -137,8 +137,8 @@ async def distributed_system(setup: Setup) -> object:
 async def kazoo(setup: Setup) -> object:
     from kazoo.client import KazooClient
 
-    client = KazooClient(setup.store, timeout=_TIMEOUT_S)
-    client.start(_TIMEOUT_S)
+    client = KazooClient(setup.store, timeout=TIMEOUT_S)
+    client.start(TIMEOUT_S)
     created = set()
 
     def operate(key: str, value: int | None) -> int:
@@ -155,14 +155,30 @@ async def kazoo(setup: Setup) -> object:
     return _api(metadata.version("kazoo"), {"threads": lambda turn: turn.in_threads(operate)}, lambda: client.connected)
 
 
-async def pysyncobj(setup: Setup) -> object:
-    """One of three Raft nodes, as in `_state_app.pysyncobj`. Only the leader, which is the fastest, takes turns."""
-    from pysyncobj import SyncObj, SyncObjConf, replicated
+def pysyncobj_conf(setup: Setup) -> tuple[Any, Callable[[int], None]]:
+    """Return the settings of a node, and a function that tunes them for a number of callers, which is 0 between turns."""
+    from pysyncobj import SyncObjConf
 
-    own, *others = setup.store.split(",")
+    own = setup.store.partition(",")[0]
     files = {"journalFile": f"{setup.name}.journal", "fullDumpFile": f"{setup.name}.dump"}
     timeouts = {"connectionRetryTime": 0.5, "raftMinTimeout": 2.0, "raftMaxTimeout": 3.0}
     conf = SyncObjConf(bindAddress=own, appendEntriesUseBatch=False, **timeouts, **files)
+    defaults = conf.autoTickPeriod, conf.appendEntriesPeriod
+
+    def tune(callers: int) -> None:
+        """Shorten the periods only for a turn: an idle node with them takes CPU time from the other systems."""
+        conf.autoTickPeriod, conf.appendEntriesPeriod = (0.001, 0.002) if callers else defaults
+        conf.appendEntriesUseBatch = callers > 1  # the faster setting for each load
+
+    return conf, tune
+
+
+async def pysyncobj(setup: Setup) -> object:
+    """One of three Raft nodes, as in `_state_app.pysyncobj`. Only the leader, which is the fastest, takes turns."""
+    from pysyncobj import SyncObj, replicated
+
+    own, *others = setup.store.split(",")
+    conf, tune = pysyncobj_conf(setup)
 
     class Values(SyncObj):
         def __init__(self) -> None:
@@ -179,16 +195,13 @@ async def pysyncobj(setup: Setup) -> object:
     node = Values()
 
     def operate(key: str, value: int | None) -> int:
-        return node.values[key] if value is None else node.write(key, value, sync=True, timeout=_TIMEOUT_S)
+        return node.values[key] if value is None else node.write(key, value, sync=True, timeout=TIMEOUT_S)
 
     async def tuned(turn: Turn) -> float:
-        """Shorten the periods only for the turn: an idle node with them takes CPU time from the other systems."""
-        defaults = conf.autoTickPeriod, conf.appendEntriesPeriod
-        conf.autoTickPeriod, conf.appendEntriesPeriod = 0.001, 0.002
-        conf.appendEntriesUseBatch = turn.callers > 1  # the faster setting for each load
+        tune(turn.callers)
         try:
             return await turn.in_threads(operate)
         finally:
-            conf.autoTickPeriod, conf.appendEntriesPeriod = defaults
+            tune(0)
 
     return _api(metadata.version("pysyncobj"), {"threads": tuned}, lambda: node.getStatus()["leader"] == node.selfNode)

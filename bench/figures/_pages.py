@@ -26,6 +26,9 @@ _IN_THE_MANUAL: Final = frozenset(
         "tables in the cell",
         "tables in postgresql",
         "round trips",
+        "increments",
+        "cost of increments",
+        "transactions of increments",
         "conditions",
     }
 )

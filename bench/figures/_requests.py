@@ -34,6 +34,8 @@ LOADS: Final = {
 class Callers(Peer):
     """Processes of `_requests_app`, one for each of `stores`. The first that is ready takes the turns."""
 
+    module = "bench._requests_app"
+
     def __init__(
         self,
         directory: Path,
@@ -46,7 +48,7 @@ class Callers(Peer):
         super().__init__(directory, len(stores))
         self.name, self.ports = app, free_ports(len(stores))
         for port, store in zip(self.ports, stores, strict=True):
-            command = app_command(f"bench._requests_app:{app}", f"{directory}/{port}", port, cell=cell, store=store)
+            command = app_command(f"{self.module}:{app}", f"{directory}/{port}", port, cell=cell, store=store)
             self.processes.add(command, environment)
 
     def begin(self) -> None:
@@ -77,7 +79,7 @@ class Callers(Peer):
             raise RuntimeError(f"a turn of {self.name} failed: {self.processes.output(number)}") from error
 
 
-def _warm(zookeeper: ZooKeeper, seconds: float) -> None:
+def warm(zookeeper: ZooKeeper, seconds: float) -> None:
     """Make the JVMs compile their code. kazoo is too slow to send enough requests for that."""
     with ExitStack() as connected:
         clients = []
@@ -88,18 +90,22 @@ def _warm(zookeeper: ZooKeeper, seconds: float) -> None:
         drive(clients, 1, 0, seconds, cost=float)
 
 
+def raft_addresses() -> list[str]:
+    """Return the addresses of three PySyncObj nodes for each of them, with its own address first."""
+    nodes = [f"127.0.0.1:{port}" for port in free_ports(3)]
+    return [",".join(nodes[number:] + nodes[:number]) for number in range(3)]
+
+
 def compare(directory: Path, effort: Effort) -> Result:
     require(PySyncObj.missing(), KAZOO.missing())
-    nodes = [f"127.0.0.1:{port}" for port in free_ports(3)]
-    own_first = [",".join(nodes[number:] + nodes[:number]) for number in range(3)]
     with (
         patient_cell(directory) as (cell, environment),
         ZooKeeper(directory / "zookeeper") as zookeeper,
         Callers(directory / "synod", "distributed_system", cell=cell.hosts, environment=environment) as ours,
-        Callers(directory / "pysyncobj", "pysyncobj", stores=own_first) as pysyncobj,
+        Callers(directory / "pysyncobj", "pysyncobj", stores=raft_addresses()) as pysyncobj,
         Callers(directory / "kazoo", "kazoo", stores=[zookeeper.hosts]) as kazoo,
     ):
-        _warm(zookeeper, effort.jvm_warm_s)
+        warm(zookeeper, effort.jvm_warm_s)
         systems = {"threads": ours, "tasks": ours, "PySyncObj": pysyncobj, "kazoo": kazoo}
         turns = {}
         for title, load in LOADS.items():

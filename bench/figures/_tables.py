@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from statistics import median
 from typing import Final
 
@@ -11,7 +11,7 @@ from bench import tables as records
 from bench._state_report import CELL
 from bench._timers_cost import ROUTES
 
-from . import _cell, _lists, _requests, _transfers
+from . import _cell, _increments, _lists, _requests, _transfers
 from ._results import Part
 from ._services import IDEMPOTENT, STORES
 
@@ -44,6 +44,7 @@ def tables(parts: Mapping[str, Part]) -> dict[str, Table]:
         **_views(parts["lists"]),
         **_timers(parts["timers"]),
         "requests": _process_request(parts["requests"]),
+        **_one_counter(parts["increments"]),
         "balancing": _relative(parts["balancing"], "Policy", {"mean_ms": "Mean latency, ms", "p95_ms": "p95, ms"}),
         "edge": _edge(parts["edge"]),
         "join": _join(parts["join"]),
@@ -301,6 +302,18 @@ def _process_request(requests: Part) -> Table:
 
     rows = [[title, *(rate(f"{title}: {name}") for name in names)] for title in _requests.LOADS]
     return [["Operations per second", *names.values()], *rows]
+
+
+def _one_counter(part: Part) -> dict[str, Table]:
+    def table(head: str, ways: Collection[str], figure: str) -> Table:
+        rows = [[load, *(part.median(f"{load}: {way}", figure) for way in ways)] for load in _increments.LOADS]
+        return [[head, *ways], *rows]
+
+    return {
+        "increments": table("Increments per second", _increments.WAYS, "rate"),
+        "cost of increments": table("CPU time of an increment, µs", _increments.WAYS, "cpu_us"),
+        "transactions of increments": table("Transactions per increment", _increments.OURS, "transactions"),
+    }
 
 
 def _join(join: Part) -> Table:

@@ -75,6 +75,7 @@ def test_a_failed_part_does_not_stop_the_others(monkeypatch):
         pytest.param("popular", marks=pytest.mark.requires("postgres")),
         pytest.param("transfers", marks=pytest.mark.requires("postgres")),
         pytest.param("lists", marks=pytest.mark.requires("postgres")),
+        pytest.param("increments", marks=pytest.mark.requires("zookeeper", "pysyncobj")),
         pytest.param("balancing", marks=pytest.mark.requires("haproxy")),
     ],
 )
