@@ -51,7 +51,7 @@ async def _change_system_key(connect: Connect, asked: Document) -> Document:
     from synod.framework.state.admin import StateAdmin, parse_state
     from synod.framework.state.models import EMPTY
 
-    from ._system_keys import VALUE_EXAMPLE, change_key
+    from ._system_keys import VALUE_EXAMPLE, change_key, review_state
 
     name, key, chroot = asked["name"], asked["key"], asked["chroot"]
     new = EMPTY if asked["state"] is None else parse_state(asked["state"], "the record", example=VALUE_EXAMPLE)
@@ -59,8 +59,8 @@ async def _change_system_key(connect: Connect, asked: Document) -> Document:
         async with InnerCell(connect) as cell:
             await cell.get(chroot)
     async with InnerCell(connect, chroot) as cell:
-        warning = await change_key(StateAdmin(cell, name), key, new, seen=asked["seen"], by=asked["by"])
-    return {"key": key, "warning": warning}
+        old = await change_key(StateAdmin(cell, name), key, new, seen=asked["seen"], by=asked["by"])
+    return {"key": key, "warning": review_state(old=old, new=new)}
 
 
 async def _change_settings(connect: Connect, asked: Document) -> Document:

@@ -52,14 +52,14 @@ class _KeyLock(Lock):
         return contender
 
 
-async def change_key(admin: StateAdmin, key: str, new: bytes, *, seen: str, by: str) -> str:
-    """Replace the state of a key, or delete it with `EMPTY`. Return the warning of `review_state`.
+async def change_key(admin: StateAdmin, key: str, new: bytes, *, seen: str | None, by: str) -> bytes:
+    """Replace the state of a key, or delete it with `EMPTY`. Return the replaced state.
 
     Args:
         admin: of the system's state.
         key: as it is stored.
         new: the state to save.
-        seen: the digest of the state that the operator has seen.
+        seen: the digest of the state that the operator has seen, or None to replace any state.
         by: names the operator to those who list the locks.
 
     Raises:
@@ -71,14 +71,17 @@ async def change_key(admin: StateAdmin, key: str, new: bytes, *, seen: str, by: 
     """
     async with admin.as_client() as store, _locked(admin.locator.cell, admin.name, key, by=by) as lock:
         entry = await store.load(key, lock, None)
-        if digest_of(entry.state) != seen:
-            raise BadVersion(f"{printable(key)} has changed since it was read. {UNCHANGED}")
+        if seen is not None and digest_of(entry.state) != seen:
+            raise BadVersion(
+                f"{printable(key)} has changed since it was read. {UNCHANGED} To replace any value, run `synod state` "
+                "with --set or --delete, and --yes."
+            )
         warning = review_state(old=entry.state, new=new)
         if warning and entry.state != EMPTY:
             raise UserError(f"{warning} {UNCHANGED} If a node function uses this key, delete it first.")
-        if digest_of(new) != seen:
+        if digest_of(new) != digest_of(entry.state):
             await entry.save(new, None)
-        return warning
+        return entry.state
 
 
 @contextlib.asynccontextmanager
@@ -119,6 +122,8 @@ def _value_problem(state: bytes) -> str:
             return 'named nodes need Base64 in "bytes".'
     elif not fields.keys() <= {"value"}:
         return 'named nodes need a record of the form {"value": JSON}, and refuse to overwrite other fields.'
+    if fields == {"value": None}:
+        return "named nodes store no null. To remove the value, delete the key."
     if len(state) > _VALUE_BYTES_MAX:
         return f"named nodes store at most {_VALUE_BYTES_MAX:,} bytes for a key, and this record has {len(state):,}."
     return ""

@@ -78,8 +78,8 @@ def test_a_locked_key_is_not_changed_and_its_holder_is_named(run, synod_cell, mo
         assert read(system, key) == 9
 
 
-@pytest.mark.parametrize(("written", "code", "expected"), [(5, 0, 9), (6, 1, 6)])
-def test_an_edit_waits_for_the_holder_and_keeps_its_change(run, system, written, code, expected):
+@pytest.mark.parametrize(("written", "flags", "code", "expected"), [(5, [], 0, 9), (6, [], 1, 6), (6, ["--yes"], 0, 9)])
+def test_an_edit_waits_for_the_holder_and_keeps_its_change(run, system, written, flags, code, expected):
     def hold():
         with system.get_lock("sku-17"):
             wait_for(lambda: system.locks["sku-17"].waiting, "the command's place in the queue")
@@ -88,7 +88,7 @@ def test_an_edit_waits_for_the_holder_and_keeps_its_change(run, system, written,
     with ThreadPoolExecutor() as pool:
         holder = pool.submit(hold)
         wait_for(lambda: system.locks, "the lock")
-        run(*SKU, *NINE, code=code)
+        run(*SKU, *NINE, *flags, code=code)
         holder.result()
     assert read(system) == expected
 

@@ -185,6 +185,7 @@ def state(
 
     --set, --edit, --restore and --delete with KEY print the difference, and change nothing if the record has changed since
       they read it. On a terminal, all but --edit ask first. Otherwise, only --restore needs --yes or --expect.
+      For a running DistributedSystem, --yes without --expect also replaces a value that has changed meanwhile.
 
     --calls lists the earliest 20 tasks of each status. A task is failing if an attempt has failed, and overdue if it
       was due more than 60 seconds ago. It also counts all tasks by function and error. More than five messages of one

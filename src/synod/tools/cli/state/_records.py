@@ -62,11 +62,16 @@ class Operator(NamedTuple):
             raise UserError(f"the change was not confirmed. {UNCHANGED}")
         return True
 
-    def apply(self, changes: Sequence[KeyChange], *, is_restore: bool = False) -> tuple[object, str]:
-        """Change the keys, and return what to print."""
+    def apply(
+        self, changes: Sequence[KeyChange], *, is_restore: bool = False, is_forced: bool = False
+    ) -> tuple[object, str]:
+        """Change the keys, and return what to print. `is_forced` replaces whatever a running system has written since."""
         if changes and self.name.startswith(SYSTEM) and not is_restore:
             [change] = changes
-            self.with_admin(partial(_change_system_key, change))
+            old = self.with_admin(partial(_change_system_key, change, is_forced=is_forced))
+            if old != change.old:
+                print_error("a program has changed the key meanwhile, so this is what was replaced:")
+                self.show(changes := [change._replace(old=old)])
         elif changes:
             self.with_admin(
                 lambda admin: change_keys(admin, changes, operator_name(), print_error, is_restore=is_restore)
@@ -80,14 +85,17 @@ class Operator(NamedTuple):
         return {**counts, "changes": listed}, f"{self.name}: {text}"
 
 
-async def _change_system_key(change: KeyChange, admin: StateAdmin) -> None:
+async def _change_system_key(change: KeyChange, admin: StateAdmin, *, is_forced: bool) -> bytes:
+    """Return the replaced state."""
+    old = change.old
     if await admin.locator.instances():
-        warning = await change_key(admin, change.key, change.new, seen=digest_of(change.old), by=operator_name())
+        seen = None if is_forced else digest_of(old)
+        old = await change_key(admin, change.key, change.new, seen=seen, by=operator_name())
     else:  # this needs no access to the locks
         await change_keys(admin, [change], operator_name(), print_error)
-        warning = review_state(old=change.old, new=change.new)
-    if warning:
+    if warning := review_state(old=old, new=change.new):
         print_error(f"{warning} The record was saved. Unless a node function uses this key, set it again.")
+    return old
 
 
 def has_terminal() -> bool:
@@ -134,7 +142,7 @@ def set_key(operator: Operator, key: str, given: str | None, expected: str | Non
         operator.ask(
             "Apply this change?" if given is None else "Replace the whole record? Omitted fields get their defaults."
         )
-    return operator.apply(changes)
+    return operator.apply(changes, is_forced=yes and seen is None)
 
 
 def edit_key(operator: Operator, key: str) -> tuple[object, str]:
