@@ -35,6 +35,16 @@ def must_await(
     return _CoroutineFunction(function, on_call)
 
 
+def returns_coroutine(function: Callable[P, Coroutine[Any, Any, R]]) -> Callable[P, Coroutine[Any, Any, R]]:
+    """Apply `must_await` to a plain function that returns a coroutine, and let `inspect` take it for an `async def`.
+
+    Otherwise a framework would call it in a thread, and drop the coroutine. Python 3.11 lacks `markcoroutinefunction`.
+    """
+    proxy, code = _CoroutineFunction(function, None), function.__code__
+    vars(proxy)["__code__"] = code.replace(co_flags=code.co_flags | inspect.CO_COROUTINE)  # only inspected, never run
+    return proxy
+
+
 class _CoroutineFunction:
     """An `async def` function that returns an `UnawaitedCall`."""
 

@@ -7,6 +7,7 @@ import gc
 import weakref
 
 import pytest
+from starlette.background import BackgroundTask
 
 import synod
 from _waiting import PATIENCE_S, wait_until
@@ -78,6 +79,10 @@ async def test_a_lost_lock_refuses_writes_and_ends_its_block_with_an_error(twin,
             for call in (system.write("k", 1), system.update("k", pytest.fail)):
                 with pytest.raises(synod.LockLost):
                     await call
+            again = await system.get_lock("k", PATIENCE_S, reentrant=True)
+            with pytest.raises(synod.LockLost):
+                await system.write("k", 1)
+            assert await system.release_lock(again)
 
     with synod.local() as cell, await asyncio.to_thread(cell.connect_blocking) as observer:
         async with opened(twin, cell.hosts) as system:
@@ -171,3 +176,13 @@ async def test_a_release_waits_for_the_writes_that_its_holder_has_started(hosts)
         with pytest.raises(synod.LockLost, match="released before this write ran"):
             await unstarted
         assert await system.read("k") == "started"
+
+
+async def test_a_framework_awaits_the_methods_that_it_calls(local_hosts, unique):
+    async with synod.AsyncDistributedSystem(NODES, local_hosts, namespace=unique) as system:
+        for call, expected in (([system.write, 1], 1), ([system.update, str], "1"), ([system.delete], None)):
+            await BackgroundTask(call[0], "k", *call[1:])()
+            assert await system.read("k") == expected
+        await BackgroundTask((await system.get_lock("a")).release)()
+        await BackgroundTask(system.release_lock, await system.get_lock("b"))()
+        assert not system.locks

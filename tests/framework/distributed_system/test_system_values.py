@@ -211,6 +211,9 @@ def test_errors_name_the_real_limit_and_a_cure_that_works(other):
     for size in (200_000, 300_000):
         with pytest.raises(synod.UserError, match="the limit is 65,536"):
             other.write("k", "x" * size)
+    other.write("k", bytes(49_143))
+    with pytest.raises(synod.UserError, match="49,144 bytes, and the limit is 49,143"):
+        other.write("k", bytes(49_144))
     item = dataclasses.make_dataclass("Item", ["stock"])(5)
     with pytest.raises(synod.UserError, match=r"dataclasses\.asdict"):
         other.write("k", item)

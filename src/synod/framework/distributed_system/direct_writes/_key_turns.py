@@ -48,7 +48,7 @@ class Verdict(Enum):
     """How a turn ends without a fencing token. A failure's value is its explanation."""
 
     USE_LOCK = ""
-    BUSY = "another thread or task of this process holds it. A lock does not cover the tasks that its holder starts"
+    BUSY = "another thread or task of this process holds it. A lock covers only the thread or task that took it"
     HELD = "another client holds it"
     UNREACHABLE = "the cell could not be reached"
     CLOSED = "this system was closed"

@@ -36,6 +36,7 @@ class HeldLock:
         loans: how many writes a holder has asked for that have not ended.
         reads: how often this system has read the key meanwhile.
         has_abandoned_write: whether a caller has stopped waiting for a write under it, which may still be in flight.
+        is_reentered: whether its owner has asked for it again after its loss.
         dues: one object for each release that is due. Changes of a list are atomic.
         blocks: the open `with` blocks, each with the list of the release that it will perform.
         key_lock: returns the program's object, for as long as the program refers to it.
@@ -52,6 +53,7 @@ class HeldLock:
         self.is_requests = is_requests
         self.loans = self.reads = 0
         self.has_abandoned_write = False
+        self.is_reentered = False
         self.dues: list[object] = [] if is_requests else [object()]
         self.blocks: dict[Block, object] = {}
         self.key_lock: Callable[[], KeyLock | None] = lambda: None

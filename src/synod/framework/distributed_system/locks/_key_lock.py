@@ -121,7 +121,7 @@ class KeyLock(WithBlock):
         Returns:
             `True` if the lock was held. `False` if it was lost, or was released already.
         """
-        return self._release_in_task(None) if self.leave is None else self._release_in_thread(None)
+        return self._release_in_thread(None)
 
     def _release_in_thread(self, due: list[object] | None) -> bool:
         _system = self.system  # if nothing else refers to the system, it closes in this thread, after the release
@@ -166,9 +166,18 @@ class KeyLock(WithBlock):
         return self._held.fence()
 
 
+class _AsyncKeyLock(KeyLock):
+    """A lock of an asyncio system. Frameworks await `release` only if it is an `async def`."""
+
+    async def release(self) -> bool:
+        """See `KeyLock.release`."""
+        return await self._release_in_task(None)
+
+
 def key_lock_of(held: HeldLock, locks: Locks, system: object, leave: Leave | None = None) -> KeyLock:
     """Return the program's object for a lock. Reentrant acquisitions get the same object."""
-    lock = held.key_lock() or KeyLock(held, locks, system, leave)
+    kind = _AsyncKeyLock if leave is None else KeyLock
+    lock = held.key_lock() or kind(held, locks, system, leave)
     held.key_lock = weakref.ref(lock)
     return lock
 

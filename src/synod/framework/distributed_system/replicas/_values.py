@@ -12,7 +12,7 @@ from functools import cache
 from typing import Any, Final
 
 from synod.base import UserError
-from synod.framework.state.models import encode_and_copy
+from synod.framework.state.models import check_size, encode_and_copy
 
 _log = logging.getLogger("synod.service._system")
 
@@ -20,6 +20,8 @@ NO_VALUE: Final[Any] = object()
 
 _VALUE_BYTES_MAX: Final = 64 << 10
 """Less than a record may have, because direct writes read twelve values in one request."""
+
+_BINARY_BYTES_MAX: Final = (_VALUE_BYTES_MAX - len('{"bytes":""}')) // 4 * 3  # what fits as Base64
 
 _CONVERT: Final = 'Convert other types first, as with dataclasses.asdict(value) or value.model_dump(mode="json").'
 
@@ -77,6 +79,8 @@ def check_replaceable(state: dict[str, Any], key: str) -> None:
 def encode_value(key: str, value: Any) -> tuple[bytes, dict[str, Any]]:  # noqa: ANN401 - what JSON can represent, or bytes
     """Return the state that holds a value, as bytes and as a copy; or raise `UserError`."""
     is_binary = isinstance(value, bytes | bytearray | memoryview)
+    if is_binary:
+        check_size(key, memoryview(value).nbytes, _BINARY_BYTES_MAX)
     new = {"bytes": base64.b64encode(bytes(value)).decode()} if is_binary else {"value": value}
     return encode_and_copy(key, {} if value is None else new, size_max=_VALUE_BYTES_MAX, other_types=_CONVERT)
 
