@@ -83,6 +83,7 @@ async def test_a_lost_lock_refuses_writes_and_ends_its_block_with_an_error(twin,
             with pytest.raises(synod.LockLost):
                 await system.write("k", 1)
             assert await system.release_lock(again)
+            assert "is locking 'k' again" in caplog.text
 
     with synod.local() as cell, await asyncio.to_thread(cell.connect_blocking) as observer:
         async with opened(twin, cell.hosts) as system:

@@ -91,9 +91,9 @@ class HeldLock:
         """Leave the lock to its borrowers. The former owner waits for it like any other caller."""
         self.owner = None
 
-    def runs_write_of(self, caller: object) -> bool:
-        """Whether a write of this caller is running under the lock, so that a further write would be nested in it."""
-        return (self.is_requests or self._is_lent) and caller is (self.borrower or self.owner)
+    def runs_callers_write(self) -> bool:
+        """Whether a write of the caller is running under the lock, so that a further write would be nested in it."""
+        return (self.is_requests or self._is_lent) and this_owner() is (self.borrower or self.owner)
 
     @contextlib.contextmanager
     def lent(self) -> Iterator[None]:
@@ -124,10 +124,10 @@ class HeldLock:
             if self.borrower is borrower:  # after a signal handler has raised, this may run late
                 self.borrower = None
 
-    def loan(self, caller: object) -> AbstractAsyncContextManager[None]:
+    def loan(self) -> AbstractAsyncContextManager[None]:
         """Return the turn of a write that a holder asks for now, and that any task may run later, as in `gather`."""
         self.loans += 1
-        return self._loan(is_nested=self.runs_write_of(caller))
+        return self._loan(is_nested=self.runs_callers_write())
 
     @contextlib.asynccontextmanager
     async def _loan(self, *, is_nested: bool) -> AsyncIterator[None]:
