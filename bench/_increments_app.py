@@ -20,7 +20,7 @@ import synod
 from ._requests_app import NODES, TIMEOUT_S, pysyncobj_conf
 from ._state_app import Setup
 
-_KEY: Final = "counter"
+_KEY: Final = "/counter"  # with a relative path, kazoo misses its own lock znode, and retries after 0.1 s
 
 
 def _api(
