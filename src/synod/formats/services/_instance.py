@@ -52,6 +52,14 @@ class Instance(NamedTuple):
         digests: of its models and of its keys' types, with which a further instance may start; empty up to 0.6.0.
         copy: whether it can serve queries yet. Versions up to 0.6.0 do not tell, and count as loaded.
         copied: the shapes of the tables that a further instance should load before it joins; None if it does not tell.
+        stores_responses: whether every write stores its response with its commit, so that a write with the caller's
+            `Idempotency-Key` may be sent again. That holds with tables or `atomic=True`, in the cell and in PostgreSQL,
+            also for routes without a key or with `unkeyed()`. A write that `strict=True` rejects applies nothing.
+            It is False with `state` or `fenced=True` alone, which store nothing for a write without a key, and if any
+            route or function has `busy="share"`. It is also False where handlers are expected to write to a database
+            of their own: with keys that are not fenced, or with no table but Django's sessions. Versions up to 0.7.0
+            do not tell, and count as False. An edge site has no entry, and forwards its writes to these instances.
+            An instance may forward a write, so retry only if all instances have the flag.
     """
 
     name: str
@@ -76,6 +84,7 @@ class Instance(NamedTuple):
     digests: tuple[str, ...] = ()
     copy: CopyState = CopyState.LOADED
     copied: tuple[str, ...] | None = None
+    stores_responses: bool = False
 
     def encode(self) -> bytes:
         """Return the value of the instance's znode."""
@@ -90,6 +99,8 @@ class Instance(NamedTuple):
             del fields["copy"]
         if self.copied is None:
             del fields["copied"]
+        if not self.stores_responses:
+            del fields["stores_responses"]
         if fields.pop("overloads"):
             fields["overloads"] = [overload._asdict() for overload in self.overloads]
         return compact_json(fields)
@@ -126,6 +137,7 @@ class Instance(NamedTuple):
                 tuple(map(str, list_of(entry, "digests"))),
                 next((state for state in CopyState if state == entry.get("copy")), CopyState.LOADED),
                 tuple(map(str, list_of(entry, "copied"))) if "copied" in entry else None,
+                entry.get("stores_responses") is True,
             )
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
             return None

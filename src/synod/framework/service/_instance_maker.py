@@ -13,12 +13,14 @@ from functools import partial
 from synod.client._internal import is_at_edge
 
 from ._calls import Calls, deliver
+from ._django_sessions import TEMPLATE as SESSIONS_TEMPLATE
 from ._load_keys import load_keys
 from ._service_keys import ServiceKeys
 from ._service_state import ServiceState
 from .adapters import adapt
 from .asgi import App
 from .instance import LocalInstance
+from .routes import Keyed
 from .transactions import adapt_thread_pools
 
 
@@ -30,15 +32,23 @@ class InstanceMaker:
         keys: its routes and functions.
         state: its stored data.
         new_instance: `LocalInstance`, with the options that no declaration changes.
+        is_fenced: whether it has `fenced=True` or `atomic=True`.
     """
 
     def __init__(
-        self, service: str, keys: ServiceKeys, state: ServiceState, new_instance: Callable[..., LocalInstance]
+        self,
+        service: str,
+        keys: ServiceKeys,
+        state: ServiceState,
+        new_instance: Callable[..., LocalInstance],
+        *,
+        is_fenced: bool,
     ) -> None:
         self._service = service
         self._keys = keys
         self._state = state
         self._new_instance = new_instance
+        self._is_fenced = is_fenced
         self._are_keys_provisional = False
 
     @property
@@ -57,6 +67,7 @@ class InstanceMaker:
         self._are_keys_provisional = False
         instance, functions = self._make_with(calls, internal), self._keys.functions
         instance.is_standby = is_standby
+        instance.stores_responses = self._stores_responses()
         instance.call_limits = functions.limits
         instance.receivers = {name: function.receiver for name, function in functions.functions.items()}
         instance.delivers_calls = bool(functions.functions)
@@ -66,6 +77,16 @@ class InstanceMaker:
         """Make a client or a temporary owner. The lifespan may add routes afterward, and those need their keys too."""
         self._are_keys_provisional |= not self._keys.table.rules
         return self._make_with(calls, internal)
+
+    def _stores_responses(self) -> bool:
+        """Whether any write with an `Idempotency-Key` may be sent again. `Instance.stores_responses` has the reasons."""
+        tables = {rule.route for rule in self._keys.table_rules}
+        rules = [rule for rule in self._keys.table.rules if rule.route not in tables]
+        if any(isinstance(rule.mark, Keyed) and rule.mark.busy == "share" for rule in rules):
+            return False
+        if not self._is_fenced and any(rule.has_state for rule in rules):
+            return False
+        return self._state.is_atomic or any(rule.key != SESSIONS_TEMPLATE for rule in self._keys.table_rules)
 
     def _make_with(self, calls: Calls, internal: App) -> LocalInstance:
         _adapt_frameworks(self._state)

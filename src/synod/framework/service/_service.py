@@ -228,7 +228,7 @@ class Service:
             version=app_version(version, getattr(layer_with(self._app, "version"), "version", None)),
             traffic=traffic,
         )
-        self._maker = InstanceMaker(name, self._keys, self._state, new_instance)
+        self._maker = InstanceMaker(name, self._keys, self._state, new_instance, is_fenced=fenced or atomic)
         self._drain_s = arguments.seconds_or_none(drain_s, "drain_s")
         self._lifecycle = InstanceLifecycle(name, self._make_instance, drain_s=DRAIN_S)
         self._websocket_start = WebSocketStart(self._lifecycle, has_state=self._state.has_state)

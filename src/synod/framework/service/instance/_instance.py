@@ -171,6 +171,8 @@ class LocalInstance:
         self._named_cell = find_credentials(hosts).named
         self._has_started = False
         self.is_discarded = False
+        self.stores_responses = False
+        """Set this before `start`: see `Instance.stores_responses`."""
         self.is_standby = False
         """Set this before `start`: see `Instance.standby`."""
         self.call_limits: dict[str, CallLimits] = {}
@@ -429,6 +431,7 @@ class LocalInstance:
             started_ms=clock_here().wall_ms(),
             is_replaceable=self._fenced and state is not None and state.url is None,
             is_atomic=self.is_atomic,
+            stores_responses=self.stores_responses,
             digests=() if self._model_check is None else (*self._model_check.release, digest_of_keys(self.key_table)),
         )
 
