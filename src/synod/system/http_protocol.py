@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, ClassVar, Final
 
+from .callers import CALLER_IN_SCOPE, Caller
 from .uvicorn_internals import HttpToolsProtocol
 
 HEAD_BYTES_MAX: Final = 128 << 10
@@ -43,6 +44,11 @@ class LimitedProtocol(HttpToolsProtocol):
         self._head_bytes_bound = 0  # received since the read in which the previous headers ended
         self._linger: asyncio.TimerHandle | None = None
 
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn has it
+        """Follow the caller as well."""
+        self._caller = Caller(transport)
+        super().connection_made(transport)
+
     @property
     def is_busy(self) -> bool:
         """Whether a request is in flight."""
@@ -66,6 +72,9 @@ class LimitedProtocol(HttpToolsProtocol):
         if bound > self.head_bytes_max and self._head_bytes() > self.head_bytes_max:
             self._refuse_head()
             raise StopParsing
+        self.scope[CALLER_IN_SCOPE] = self._caller  # type: ignore[typeddict-unknown-key]
+        if self.cycle is not None and not self.cycle.response_complete:
+            self._caller.has_pipelined = True
         if len(self.pipeline) >= PIPELINED_MAX:
             self.is_deaf = True
             self.cycle.keep_alive = False  # the last request in the queue; clients send the unanswered ones again
@@ -85,8 +94,15 @@ class LimitedProtocol(HttpToolsProtocol):
         if not self.is_deaf:
             super().send_400_response(msg)
 
+    def eof_received(self) -> None:
+        """Find out when the caller has left, while the socket is still open."""
+        if self.is_busy:
+            self._caller.ask_kernel()
+        super().eof_received()
+
     def connection_lost(self, exc: Exception | None) -> None:
-        """Stop the timer as well."""
+        """Stop the timer as well, and tell the request."""
+        self._caller.note_left()
         if self._linger is not None:
             self._linger.cancel()
         super().connection_lost(exc)

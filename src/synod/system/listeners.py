@@ -1,8 +1,10 @@
-"""Prepare listeners for closing, so that no accepted connection is left without a protocol."""
+"""The connections of a listener that have not reached their protocol yet."""
 
 from __future__ import annotations
 
 import asyncio
+import select
+import sys
 from collections.abc import Iterable
 from typing import Final
 
@@ -24,3 +26,14 @@ async def finish_accepting(listeners: Iterable[asyncio.Server]) -> None:
             loop.remove_reader(sock.fileno())
     for _ in range(_ACCEPT_TURNS):
         await asyncio.sleep(0)
+
+
+def has_backlog(listeners: Iterable[asyncio.Server]) -> bool:
+    """Return whether connections wait to be accepted. Windows does not tell."""
+    if sys.platform == "win32":
+        return False
+    poll = select.poll()
+    for listener in listeners:
+        for sock in listener.sockets or ():
+            poll.register(sock.fileno(), select.POLLIN)
+    return any(events == select.POLLIN for _, events in poll.poll(0))

@@ -24,11 +24,13 @@ require("uvicorn", HttpToolsProtocol, "on_message_begin", "on_headers_complete",
 require("uvicorn", HttpToolsProtocol, "on_response_complete", "send_400_response", "shutdown")
 require("uvicorn", HttpToolsProtocol, "timeout_keep_alive_handler", "_unset_keepalive_if_required")
 require_fields("uvicorn", HttpToolsProtocol, "access_log", "connections", "cycle", "flow", "headers", "loop")
-require_fields("uvicorn", HttpToolsProtocol, "parser", "pipeline", "timeout_keep_alive_task", "transport", "url")
+require_fields(
+    "uvicorn", HttpToolsProtocol, "parser", "pipeline", "scope", "timeout_keep_alive_task", "transport", "url"
+)
 require_fields("uvicorn", RequestResponseCycle, "keep_alive", "response_complete")
 require("uvicorn", FlowControl, "resume_reading")
 
-require("uvicorn", Server, "capture_signals", "handle_exit", "serve", "shutdown", "startup")
+require("uvicorn", Server, "capture_signals", "handle_exit", "on_tick", "serve", "shutdown", "startup")
 require_fields("uvicorn", Server, "config", "lifespan", "server_state", "servers", "should_exit", "started")
 require_fields("uvicorn", ServerState, "connections", "tasks")
 require("uvicorn", Config, "load")

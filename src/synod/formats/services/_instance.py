@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from synod.base import read_json
 from synod.formats import compact_json, list_of, number_of, read_object, text_of
 
-from ._traffic import Overload
+from ._traffic import Overload, RouteOverload
 
 _NAME: Final = re.compile(r"(.+)-([0-9]{1,10})-[0-9a-f]{8}")
 """The name of an instance of `Service`: its host, its process id, and a random part."""
@@ -60,6 +60,7 @@ class Instance(NamedTuple):
             of their own: with keys that are not fenced, or with no table but Django's sessions. Versions up to 0.7.0
             do not tell, and count as False. An edge site has no entry, and forwards its writes to these instances.
             An instance may forward a write, so retry only if all instances have the flag.
+        route_overloads: the routes that get more requests than it can serve, or did in the last minute.
     """
 
     name: str
@@ -85,6 +86,12 @@ class Instance(NamedTuple):
     copy: CopyState = CopyState.LOADED
     copied: tuple[str, ...] | None = None
     stores_responses: bool = False
+    route_overloads: tuple[RouteOverload, ...] = ()
+
+    def shares_port_with(self, other: Instance) -> bool:
+        """Return whether two instances may accept the same connections. Only `synod run` tells the public address."""
+        own_host, other_host = (process_of(each.name).rpartition(":")[0] for each in (self, other))
+        return (own_host, self.public_address) == (other_host, other.public_address)
 
     def encode(self) -> bytes:
         """Return the value of the instance's znode."""
@@ -103,6 +110,8 @@ class Instance(NamedTuple):
             del fields["stores_responses"]
         if fields.pop("overloads"):
             fields["overloads"] = [overload._asdict() for overload in self.overloads]
+        if fields.pop("route_overloads"):
+            fields["route_overloads"] = [overload._asdict() for overload in self.route_overloads]
         return compact_json(fields)
 
     @classmethod
@@ -138,6 +147,7 @@ class Instance(NamedTuple):
                 next((state for state in CopyState if state == entry.get("copy")), CopyState.LOADED),
                 tuple(map(str, list_of(entry, "copied"))) if "copied" in entry else None,
                 entry.get("stores_responses") is True,
+                route_overloads=RouteOverload.all_in(entry),
             )
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
             return None

@@ -1,4 +1,4 @@
-"""What an instance reports about its requests: the counts of each route, and its contended and overloaded keys.
+"""What an instance reports about its requests: the counts of each route, its contended keys, and its overloads.
 
 The counts of a route are a list, so that reports stay small and can be added up:
 
@@ -10,6 +10,7 @@ Releases must agree on these positions and on the buckets. A later release may a
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from synod.formats import list_of, number_of, objects_of, text_of
@@ -111,3 +112,40 @@ class Overload(NamedTuple):
         """Read the overloaded keys in the entry of an instance."""
         rows = objects_of(fields, "overloads")[:OVERLOADS_MAX]
         return tuple(cls(text_of(row, "key"), int(number_of(row.get("since_ms"), 0))) for row in rows)
+
+
+class Bottleneck(StrEnum):
+    """What the requests of an overloaded route wait for."""
+
+    THREADS = "threads"
+    CPU = "cpu"
+    CONCURRENCY = "concurrency"
+    UNKNOWN = "unknown"
+
+
+REMEDIES: Final = {
+    Bottleneck.THREADS: "All threads are busy. Add instances, or threads (`wsgi_threads` for a WSGI application).",
+    Bottleneck.CPU: "Computation or blocking calls keep the event loop busy. Add instances, or make the handler cheaper.",
+    Bottleneck.CONCURRENCY: "The limit of `concurrency` is reached. Add instances, or raise that limit.",
+    Bottleneck.UNKNOWN: (
+        "Requests queue inside the application, as for a database connection, until their callers leave. "
+        "Set `Service(concurrency=N)` to the number that it can serve at once."
+    ),
+}
+"""For the log of an instance, and for the finding."""
+
+
+class RouteOverload(NamedTuple):
+    """An overloaded route, such as `GET /items/{sku}`."""
+
+    route: str
+    bottleneck: Bottleneck
+
+    @classmethod
+    def all_in(cls, fields: Mapping[str, Any]) -> tuple[RouteOverload, ...]:
+        """Read the overloaded routes in the entry of an instance."""
+        known = {bottleneck.value: bottleneck for bottleneck in Bottleneck}
+        return tuple(
+            cls(text_of(row, "route"), known.get(text_of(row, "bottleneck"), Bottleneck.UNKNOWN))
+            for row in objects_of(fields, "route_overloads")[:OVERLOADS_MAX]
+        )

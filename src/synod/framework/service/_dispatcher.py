@@ -8,6 +8,8 @@
     a write without a key, with tables     its body is buffered, and it runs in the instance that received it
     a write to any key at an edge site     is forwarded too, and its response waits until the site can read the write
 
+Under `synod run`, a request without a key first passes `admission`, where it may wait while the instance is overloaded.
+
 None of this needs a round trip to the cell, which only tracks ownership (`synod.framework.shards`).
 
 This is a class of its own because `Service.__getattr__` slows every access to an attribute of the service.
@@ -17,14 +19,19 @@ Start with `Dispatcher.external`, then `Dispatcher.serve`, which makes a `Write`
 
 from __future__ import annotations
 
-from asyncio import get_running_loop
-from collections.abc import Awaitable
+import logging
+from asyncio import Server, get_running_loop
+from collections.abc import Awaitable, Callable
 from functools import partial
 from urllib.parse import unquote
+
+from synod.system.callers import CALLER_IN_SCOPE
+from synod.system.listeners import has_backlog
 
 from ._calls import Calls
 from ._service_keys import KEYLESS_WRITE, ServiceKeys
 from .adapters import APP_IN_SCOPE, adapt
+from .admission import Admission, ThreadPools
 from .asgi import App, Effects, Problem, Receive, Scope, Send, Upload, without_applied_header, writes_by_method
 from .hosting import (
     DEADLINE_IN_SCOPE,
@@ -44,6 +51,8 @@ from .saving import read_tables
 from .steps import FAILURES, UnprotectedWrites, keyed_write, respond_to_failure, run_without_key, with_connection_close
 from .transactions import without_saves
 
+_log = logging.getLogger("synod.service")
+
 
 class Dispatcher:
     """The HTTP requests of one service.
@@ -58,6 +67,7 @@ class Dispatcher:
         has_state: whether the service has state.
         is_atomic: whether its writes are transactions.
         max_body_bytes: the limit for the body of a keyed write.
+        concurrency: the most requests that admission lets run at once.
     """
 
     def __init__(
@@ -72,6 +82,7 @@ class Dispatcher:
         has_state: bool,
         is_atomic: bool,
         max_body_bytes: int | None,
+        concurrency: int | None,
     ) -> None:
         self.outer_app: App | None = None
         """The application that wraps or mounts the service, if there is one."""
@@ -88,6 +99,30 @@ class Dispatcher:
         self._is_atomic = is_atomic
         self._has_tables = False
         self._max_body_bytes = max_body_bytes
+        self._concurrency = concurrency
+        self._is_drained = False
+
+    def follow_drain(self) -> bool:
+        """Close each connection after its response while the instance is drained. Return whether it should accept none."""
+        instance = self._lifecycle.instance
+        self._is_drained = instance is not None and instance.ownership.is_drained
+        return instance is not None and self._is_drained and instance.ownership.has_neighbor
+
+    def use_admission(self, service: str, pools: ThreadPools, public_listeners: Callable[[], list[Server]]) -> None:
+        """Let requests wait while the instance is overloaded. Call this in the server's event loop."""
+
+        def listeners() -> list[Server]:
+            instance = self._lifecycle.instance
+            return public_listeners() + ([] if instance is None else instance.listeners)
+
+        self._traffic.admission = Admission(
+            service,
+            self._app,
+            pools,
+            pool_of=lambda route: self._names.pool_of(route),
+            has_backlog=lambda: has_backlog(listeners()),
+            concurrency=self._concurrency,
+        )
 
     def use_tables(self) -> None:
         """Make every write without a key a transaction that runs where it arrives."""
@@ -104,7 +139,19 @@ class Dispatcher:
             scope["headers"] = [pair for pair in scope["headers"] if not pair[0].startswith(b"synod-")]
         if self.outer_app is not None and (path := ResponseFinalizer.of(scope).path):  # no path: sent in-process
             scope[ORIGINAL_PATH] = path.decode("latin-1")
-        return self.serve(scope, receive, with_connection_close(send) if self._lifecycle.is_leaving else send)
+        if self._lifecycle.is_leaving or self._is_drained:
+            send = with_connection_close(send)
+        elif (admission := self._traffic.admission) is not None and admission.should_move_caller:
+            admission.note_moved_caller()
+            if self._can_move_caller(scope):
+                send = with_connection_close(send)
+        return self.serve(scope, receive, send)
+
+    def _can_move_caller(self, scope: Scope) -> bool:
+        caller, instance = scope.get(CALLER_IN_SCOPE), self._lifecycle.instance
+        return (
+            caller is not None and not caller.has_pipelined and instance is not None and instance.ownership.has_neighbor
+        )
 
     def internal(self, scope: Scope, receive: Receive, send: Send) -> Awaitable[None]:
         """Serve a request at the internal port. If it passed through an outer application before, it does so again."""
@@ -133,7 +180,7 @@ class Dispatcher:
         """Find the key of a request. Run a request without a key directly, and make a `Write` of any other."""
         path, keys = scope["path"], self._keys
         mount = scope.get("root_path", "")  # where a server or an outer application has mounted this one
-        watches, write, meter = RequestWatches(), None, None
+        watches, write, meter, ticket = RequestWatches(), None, None, None
         try:
             if path.endswith(READY_PATH) and keys.table.local_path(path, mount) == READY_PATH:
                 await respond_to_health_check(self._lifecycle, send)
@@ -146,6 +193,13 @@ class Dispatcher:
             rule, key, is_published = keys.table.find(scope["method"], path, mount) or (None, "", True)
             scope[ADMISSION_IN_SCOPE] = self._guard, scope["method"], path, mount, rule, key
             mark = None if rule is None else rule.mark
+            admission = self._traffic.admission
+            # A keyed write has its key's queue, and a request without a caller comes from inside the process.
+            if admission is not None and meter.is_open and CALLER_IN_SCOPE in scope and not isinstance(mark, Keyed):
+                ticket = admission.enter(meter.route, scope, scope[CALLER_IN_SCOPE], send)
+                send = ticket.send
+                if not ticket.is_running:
+                    receive = await admission.wait(ticket, receive)
             if not isinstance(mark, (Keyed, Creates)):
                 if not self._is_keyless_transaction(scope, is_declared=mark is not None):
                     await self._serve_without_key(scope, receive, send, rule)
@@ -172,6 +226,8 @@ class Dispatcher:
             if not await respond_to_failure(error, scope, send):
                 raise
         finally:
+            if ticket is not None:
+                ticket.close()
             if meter is not None and meter.needs_end:
                 meter.end()
             if write is not None and write.upload.must_close:
@@ -183,6 +239,11 @@ class Dispatcher:
         if not self._keys.table.rules:  # no lifespan has run; joining decides the keys
             await self._lifecycle.joined()
         adapt("keys", "causes")
+        if self._concurrency is not None and self._traffic.admission is None and self._table is None:
+            _log.warning(
+                "concurrency=%d limits nothing here. Serve the application with `synod run`, without --no-admission.",
+                self._concurrency,
+            )
         table = self._keys.table
         self._table, self._guard, self._names = table, ViewGuard(table), RouteNames(table)
 

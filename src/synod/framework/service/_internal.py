@@ -3,8 +3,19 @@
 from __future__ import annotations
 
 from ._django_sessions import DjangoSession, SessionTable, SessionVersion
-from ._service import all_services, http_entry, models_of, session_table, spellings_of, stop_jobs, tables_of
+from ._service import (
+    all_services,
+    follow_drain,
+    http_entry,
+    models_of,
+    session_table,
+    spellings_of,
+    stop_jobs,
+    tables_of,
+    use_admission,
+)
 from ._state_reads import SLASH_HINT, StateReads
+from .admission import ThreadPools
 from .hosting import PORT_SERVED, READY_PATH, served_directly
 from .instance import CHANGE_ADVICE, RENAME_ADVICE, Model, recorded_spellings
 
@@ -19,7 +30,9 @@ __all__ = [
     "SessionTable",
     "SessionVersion",
     "StateReads",
+    "ThreadPools",
     "all_services",
+    "follow_drain",
     "http_entry",
     "models_of",
     "recorded_spellings",
@@ -28,4 +41,5 @@ __all__ = [
     "spellings_of",
     "stop_jobs",
     "tables_of",
+    "use_admission",
 ]

@@ -11,6 +11,7 @@ This module is the public API, and connects the parts that do the work:
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import cached_property, partial
@@ -40,6 +41,7 @@ from ._state_changes import StateChanges
 from ._state_reads import StateReads
 from ._state_watch import StateWatch
 from ._table_functions import Task, TransactionFunction
+from .admission import ThreadPools
 from .asgi import OWN_KEYS, App, Receive, Scope, Send, checked_limit, layer_with, layers, no_application
 from .hosting import (
     RequestWatches,
@@ -180,6 +182,10 @@ class Service:
             A view that exceeds `run_s` holds its key until it returns. Flask's `test_client()` passes through the
             service only if the service has tables and the test uses `synod_cell` or a `CellFixture`. Otherwise, test
             with Starlette's `TestClient`.
+        concurrency: How many requests each instance runs at once under `synod run`. Set it to the size of a bottleneck
+            that synod cannot see, such as a pool of database connections. Further requests wait for as long as their
+            callers do. A request counts until its response starts, so leave capacity for long polls, slow uploads and
+            HTTP calls to the same service. Writes with a key do not count. By default, there is no such limit.
 
     Raises:
         UserError: An argument is invalid.
@@ -207,8 +213,11 @@ class Service:
         max_body_bytes: int | None = None,
         version: str | None = None,
         wsgi_threads: int | None = None,
+        concurrency: int | None = None,
     ) -> None:
         service_path(name)  # checks it
+        if concurrency is not None and (type(concurrency) is not int or concurrency < 1):
+            raise UserError(f"concurrency must be a positive integer, got {concurrency!r}")
         self.name = name
         self._app = as_asgi(app or no_application, threads=wsgi_threads, max_body_bytes=max_body_bytes)
         self._attributes = AppAttributes(self._app)
@@ -247,6 +256,7 @@ class Service:
             has_state=self._state.has_state,
             is_atomic=atomic,
             max_body_bytes=max_body_bytes,
+            concurrency=concurrency,
         )
         self._sessions = self._add_sessions() if uses_session_engine(self._app) else None
         _services[id(self)] = self
@@ -991,3 +1001,13 @@ def models_of(service: Service) -> list[Model]:
 def http_entry(service: Service) -> App:
     """Return the function that serves a service's HTTP requests, for a server that has checked the scope's type."""
     return service._dispatcher.external  # noqa: SLF001 -- its own module
+
+
+def use_admission(service: Service, pools: ThreadPools, listeners: Callable[[], list[asyncio.Server]]) -> None:
+    """Let a service's requests wait while the instance is overloaded. `listeners` returns those of the public port."""
+    service._dispatcher.use_admission(service.name, pools, listeners)  # noqa: SLF001 -- its own module
+
+
+def follow_drain(service: Service) -> bool:
+    """Move the callers of a drained instance. Return whether it should leave new connections to its neighbors."""
+    return service._dispatcher.follow_drain()  # noqa: SLF001 -- its own module

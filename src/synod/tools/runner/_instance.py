@@ -32,9 +32,16 @@ from typing import Any, Final
 import uvicorn
 
 from synod.framework.service import Service, supervisor, with_true_end
-from synod.framework.service._internal import http_entry, served_directly, stop_jobs
+from synod.framework.service._internal import (
+    ThreadPools,
+    follow_drain,
+    http_entry,
+    served_directly,
+    stop_jobs,
+    use_admission,
+)
 from synod.system.listeners import finish_accepting
-from synod.system.platform import after_fork_in_child
+from synod.system.platform import after_fork_in_child, raise_open_files_limit
 
 from ._application import load, other_services
 from ._handover import handover_pipe, receive_connections
@@ -125,6 +132,7 @@ class Instance(uvicorn.Server):
         others: the application's other services.
         heartbeat: reports whether the event loop keeps running.
         handover: brings the connections that the supervisor has accepted during the start.
+        has_admission: whether requests wait while the instance is overloaded.
     """
 
     def __init__(
@@ -137,8 +145,10 @@ class Instance(uvicorn.Server):
         others: Iterable[Service] = (),
         heartbeat: HeartbeatSender | None = None,
         handover: socket.socket | None = None,
+        has_admission: bool = True,
     ) -> None:
         super().__init__(config)
+        self._has_admission = has_admission
         self._heartbeat = heartbeat or HeartbeatSender()
         self._handover = handover
         self._adopting: asyncio.Task[None] | None = None
@@ -146,6 +156,7 @@ class Instance(uvicorn.Server):
         self._others = list(others)
         self._listening = listening
         self._sockets = [listening]
+        self._changing_port = asyncio.Lock()
         self._linger_s = linger_s
         self._loop: asyncio.AbstractEventLoop | None = None
         self._leaving: asyncio.Task[None] | None = None
@@ -171,9 +182,13 @@ class Instance(uvicorn.Server):
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:  # noqa: ARG002 -- see `handle_exit`
         """Start the application, then accept requests, and tell the supervisor."""
         self._loop = asyncio.get_running_loop()
+        services = (self._service, *self._others)
+        if self._has_admission:
+            pools = ThreadPools()
+            for service in services:
+                use_admission(service, pools, lambda: self.servers)
         await super().startup(self._sockets)
         enable_loggers_again()
-        services = (self._service, *self._others)
         drain_s = max(service.drain_s for service in services)  # only now: the lifespan may have added routes
         self.config.timeout_graceful_shutdown = math.ceil(drain_s) if math.isfinite(drain_s) else None
         if self.started and not self.should_exit:
@@ -182,6 +197,33 @@ class Instance(uvicorn.Server):
                 self._loop.add_reader(self._handover, self._take_over, self._handover)
             run_s = max(service.longest_run_s or 0 for service in services)
             supervisor.tell_result("ready", drain_s=drain_s, run_s=run_s, takes_connections=self._handover is not None)
+
+    async def on_tick(self, counter: int) -> bool:
+        """Accept no connections while the instance is drained and others serve its port. uvicorn calls this every 0.1 s."""
+        async with self._changing_port:
+            if self._leaving is None:
+                should_accept = not follow_drain(self._service)
+                if should_accept and not self.servers:
+                    await self._resume_accepting()
+                elif self.servers and not should_accept:
+                    await self._pause_accepting()
+        return await super().on_tick(counter)
+
+    async def _pause_accepting(self) -> None:
+        """A listener cannot pause, and closes its socket. So a duplicate of that socket is kept."""
+        try:
+            self._listening = self._listening.dup()
+        except OSError:  # out of file descriptors; the next tick tries again
+            return
+        after_fork_in_child(self._listening.close)
+        await finish_accepting(self.servers)
+        self.servers.pop().close()
+
+    async def _resume_accepting(self) -> None:
+        loop = asyncio.get_running_loop()
+        self.servers.append(
+            await loop.create_server(self._make_protocol, sock=self._listening, backlog=self.config.backlog)
+        )
 
     def _take_over(self, handover: socket.socket) -> None:
         """Serve the supervisor's connections. It sends them at most once."""
@@ -229,7 +271,8 @@ class Instance(uvicorn.Server):
                         steps.create_task(other.begin_to_leave())
                 steps.create_task(asyncio.sleep(self._linger_s))
             supervisor.tell("left")
-            await self._close_port()
+            async with self._changing_port:
+                await self._close_port()
             await self._wait_for_heads()
         finally:
             self.should_exit = True
@@ -254,6 +297,8 @@ class Instance(uvicorn.Server):
                     waiting.append(self._listening.accept()[0])
         for server in self.servers:
             server.close()
+        if not self.servers:  # the instance is drained
+            self._listening.close()
         await self._adopt(waiting)
 
     async def _adopt(self, connections: list[socket.socket]) -> None:
@@ -295,6 +340,7 @@ def run_instance(options: InstanceOptions, *, socket_fd: int) -> int:
     after_fork_in_child(listening.close)
     if listening.family in (socket.AF_INET, socket.AF_INET6):
         supervisor.listening = listening.getsockname()[:2]
+    raise_open_files_limit()  # each waiting request has a connection
     gc.set_threshold(YOUNG_OBJECTS_MAX)  # before the import, so that the application can choose another value
     try:
         app, service = load(options.app, options.name, options.keys, factory=options.factory)
@@ -308,7 +354,14 @@ def run_instance(options: InstanceOptions, *, socket_fd: int) -> int:
             each.drain_s = options.drain
     config = config_for(as_served(app, service, others))
     instance = Instance(
-        service, config, listening, linger_s=options.linger, others=others, heartbeat=heartbeat, handover=handover
+        service,
+        config,
+        listening,
+        linger_s=options.linger,
+        others=others,
+        heartbeat=heartbeat,
+        handover=handover,
+        has_admission=not options.no_admission,
     )
     logging.getLogger("uvicorn.error").addFilter(instance.is_worth_logging)
     try:

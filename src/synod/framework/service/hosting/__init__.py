@@ -16,7 +16,7 @@ from ._request_watches import RequestWatches, release_with_request
 from ._site_calls import RETRY_AFTER_S, SiteCalls
 from ._supervisor import PIPE, PORT_SERVED, supervisor
 from ._workers import report_sibling_workers, server_of_worker
-from ._wsgi import as_asgi
+from ._wsgi import THREAD_WAIT_S, WsgiAdapter, as_asgi
 
 __all__ = [
     "DEADLINE_IN_SCOPE",
@@ -25,6 +25,7 @@ __all__ = [
     "PORT_SERVED",
     "READY_PATH",
     "RETRY_AFTER_S",
+    "THREAD_WAIT_S",
     "FirstIterationHook",
     "Lifespan",
     "MiddlewareDeadline",
@@ -32,6 +33,7 @@ __all__ = [
     "ResponseFinalizer",
     "SiteCalls",
     "StartupGate",
+    "WsgiAdapter",
     "as_asgi",
     "close_streams",
     "contain_exits",

@@ -95,6 +95,7 @@ class WsgiAdapter:
         # Only work in a standard executor keeps its key after a cancellation.
         if not isinstance(getattr(self._middleware, "executor", None), ThreadPoolExecutor):
             raise unsupported("a2wsgi", "a ThreadPoolExecutor as WSGIMiddleware.executor")
+        self.executor: ThreadPoolExecutor = self._middleware.executor
 
     @property
     def max_body_size(self) -> int | None:
@@ -157,14 +158,18 @@ class WsgiAdapter:
             timer.cancel()
             channel.stop()
         if started.cancelled():
-            raise Problem(
-                503,
-                f"all {self._threads} threads were busy for {THREAD_WAIT_S:g} s. The request was not applied. Add "
-                "instances, or raise `wsgi_threads`.",
-                retry_after_s=1,
-            )
+            raise self.no_free_thread()
         if not isinstance(task.exception(), Stopped):
             task.result()
+
+    def no_free_thread(self) -> Problem:
+        """Return the response for a request that has waited for `THREAD_WAIT_S`."""
+        return Problem(
+            503,
+            f"all {self._threads} threads were busy for {THREAD_WAIT_S:g} s. The request was not applied. Add "
+            "instances, or raise `wsgi_threads`.",
+            retry_after_s=1,
+        )
 
 
 def _headers_of(scope: Scope, body_bytes: int) -> list[tuple[bytes, bytes]]:

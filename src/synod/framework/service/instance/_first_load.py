@@ -29,7 +29,7 @@ from typing import Final
 
 from synod.base import NoNode
 from synod.client import Cell, Unavailable, waiting
-from synod.formats.services import LOAD_PREFIX, CopyState, Instance, Load, process_of
+from synod.formats.services import LOAD_PREFIX, CopyState, Instance, Load
 from synod.framework.service.hosting import supervisor
 from synod.framework.shards import InstanceEntry
 
@@ -120,12 +120,8 @@ class FirstLoad:
         if not supervisor.is_waiting:
             return False
         if supervisor.is_port_served is None:
-            return _has_working(filter(self._shares_port, others))
+            return _has_working(filter(self._own.shares_port_with, others))
         return supervisor.is_port_served
-
-    def _shares_port(self, other: Instance) -> bool:
-        """Return whether an instance may accept the same connections. Only `synod run` tells the public address."""
-        return (_host_of(other), other.public_address) == (_host_of(self._own), self._own.public_address)
 
     def _extend_start(self, until: float) -> None:
         """Keep the time until then from counting toward `--start`."""
@@ -204,7 +200,7 @@ class FirstLoad:
             return "this instance is loading its tables again"
         # One check speaks for all instances behind a port. An instance that is added later must not take them all out.
         loading = (other for other in others if other.copy is CopyState.LOADING)
-        if not self._has_been_ready and any(map(self._shares_port, loading)):
+        if not self._has_been_ready and any(map(self._own.shares_port_with, loading)):
             return "another instance on this machine is loading its tables"
         self._has_been_ready = True
         return ""
@@ -251,7 +247,3 @@ async def read_instances(cell: Cell, path: str) -> list[Instance]:
 
 def _has_working(instances: Iterable[Instance]) -> bool:
     return any(instance.copy is CopyState.LOADED for instance in instances)
-
-
-def _host_of(instance: Instance) -> str:
-    return process_of(instance.name).rpartition(":")[0]

@@ -8,6 +8,7 @@
     its commits hang, or could be lost            publishes it, and keeps its keys
     its event loop pauses again and again         publishes it, and keeps its keys: the cause may be a popular key
     a key keeps refusing or restarting writes     publishes the key, until ten minutes after that has ended
+    a route is overloaded                         publishes the route, until a minute after that has ended
 
 A healthy instance writes nothing. An instance probes its database only while no statement has succeeded, so a busy
 connection pool is not mistaken for an outage. Start with `Health.check`.
@@ -27,6 +28,8 @@ from synod.framework.shards import ContendedKeys, Ownership, Stalls
 from synod.framework.state.cell import CellStore
 from synod.framework.state.commit import Store
 from synod.framework.state.location import LocatedStore
+
+from ._traffic import Traffic
 
 _log = logging.getLogger("synod.service._health")
 
@@ -58,10 +61,13 @@ _PROBED_KEY: Final = "/.synod/ready"
 class Health:
     """Checks one instance until `stop`. `store` is None if the service has no state."""
 
-    def __init__(self, cell: Cell, ownership: Ownership, store: Store | None, contended: ContendedKeys) -> None:
+    def __init__(
+        self, cell: Cell, ownership: Ownership, store: Store | None, contended: ContendedKeys, traffic: Traffic
+    ) -> None:
         self.has_given_up_keys = False
         self._ownership = ownership
         self._contended = contended
+        self._traffic = traffic
         self._stalls = Stalls.of(cell)
         located = store.store if isinstance(store, LocatedStore) else None
         self._store = None if isinstance(located, CellStore) else located
@@ -96,6 +102,7 @@ class Health:
             store_warning=warning[:REASON_CHARS_MAX],
             stutters=self._stutters,
             overloads=self._contended.overloads(),
+            route_overloads=self._traffic.admission.overloads() if self._traffic.admission else (),
             gives_up_keys=self.has_given_up_keys,
         )
 

@@ -219,6 +219,11 @@ class LocalInstance:
         return self._cell is not None
 
     @property
+    def listeners(self) -> list[asyncio.Server]:
+        """The listener of the internal port, if there is one."""
+        return [] if self._port is None else self._port.listeners
+
+    @property
     def is_ready(self) -> bool:
         """Whether this instance can serve all keys. With state in the cell, that needs the cell, even if it is fenced."""
         if self._health is not None and self._health.has_given_up_keys:
@@ -283,7 +288,9 @@ class LocalInstance:
                 await self._model_check.publish()
             self._reports = InstanceReports(cell, ownership, self._traffic, self.contended)
             self._reports.start()
-            self._health = Health(cell, ownership, None if self.storage is None else self.storage.store, self.contended)
+            self._health = Health(
+                cell, ownership, self.storage.store if self.storage else None, self.contended, self._traffic
+            )
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(READY_S):
                     await ownership.ready()

@@ -123,11 +123,11 @@ class InstanceReports(Reports):
     def _describe(self) -> InstanceReport:
         keys = [busy for queue in self._ownership.queues for busy in queue.busy_keys()]
         oldest = heapq.nsmallest(REQUESTS_MAX, keys, key=lambda busy: busy.oldest.since)
-        now, counts = time.time(), self._counts()
+        now, counts, admission = time.time(), self._counts(), self._traffic.admission
         return InstanceReport(
             rate=round(sum(self._rates.per_second(_ALL, counts.pop(_ALL)), 0.0), 1),
             running=self._traffic.begun - self._traffic.ended + sum(busy.running for busy in keys),
-            waiting=sum(busy.waiting for busy in keys),
+            waiting=sum(busy.waiting for busy in keys) + (admission.waiting if admission else 0),
             keys=len(keys),
             requests=[
                 BusyKey(

@@ -128,6 +128,11 @@ class InternalPort:
         assert self._peer is not None, "the internal port is not open"
         return self._peer
 
+    @property
+    def listeners(self) -> list[asyncio.Server]:
+        """The listener, once the port is open."""
+        return [] if self._server is None else [self._server]
+
     async def open(self) -> None:
         """Begin to listen. With TLS this makes a certificate first, in a thread.
 

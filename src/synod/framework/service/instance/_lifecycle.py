@@ -182,8 +182,8 @@ async def respond_to_health_check(lifecycle: InstanceLifecycle, send: Send) -> N
     lifecycle.begin()
     instance = lifecycle.instance
     is_ready = instance is not None and instance.is_ready and not supervisor.is_leaving
-    if instance is not None and instance.ownership.is_drained and not supervisor.is_there:
-        is_ready = False  # a load balancer then leaves this instance out; under `synod run`, others share its port
+    if instance is not None and instance.ownership.is_drained:  # a load balancer then leaves this port out
+        is_ready = is_ready and supervisor.is_there and instance.ownership.has_neighbor
     body = b"ready\n" if is_ready else b"not ready\n"
     if instance is not None and is_ready and (why := instance.why_loading()):
         is_ready, body = False, f"not ready: {why}\n".encode()

@@ -34,6 +34,7 @@ from synod.formats.services import (
     ROUTES_MAX,
     SECONDS,
 )
+from synod.framework.service.admission import Admission
 from synod.framework.service.asgi import CAUSE_IN_SCOPE, LEFT, Message, Scope, Send, name_of_cause
 from synod.framework.service.peers import MISDIRECTED
 from synod.framework.service.routes import RouteNames
@@ -47,11 +48,13 @@ class Traffic:
         ended: how many of them have ended.
         server: the local address of the latest external request, as its ASGI scope has it.
         routes: the counts of each route that has had a request, as `synod.formats.services` lays them out.
+        admission: under `synod run`, unless it is turned off.
     """
 
-    __slots__ = ("_causes", "begun", "ended", "routes", "server")
+    __slots__ = ("_causes", "admission", "begun", "ended", "routes", "server")
 
     def __init__(self) -> None:
+        self.admission: Admission | None = None
         self.begun = 0
         self.ended = 0
         self.server: tuple[str, int | None] | None = None
@@ -78,19 +81,20 @@ class Meter:
     """Wraps the `send` of one request, and adds the start of its response to the counts of its route.
 
     Attributes:
+        route: the name of the route.
         counts: those of the route.
         is_open: whether the request has yet to be counted.
         needs_end: whether the request has to call `end`, because it has not responded, or has responded with 5xx.
     """
 
-    __slots__ = ("_began", "_cause", "_route", "_send", "_status", "_traffic", "counts", "is_open", "needs_end")
+    __slots__ = ("_began", "_cause", "_send", "_status", "_traffic", "counts", "is_open", "needs_end", "route")
 
     def __init__(self, traffic: Traffic, names: RouteNames, scope: Scope, send: Send, *, is_internal: bool) -> None:
         (match, by_group), path, mount = names[scope["method"]], scope["path"], scope.get("root_path", "")
         found = match(names.table.local_path(path, mount) if mount or names.table.root or "//" in path else path)
         route = OTHER if found is None else by_group[found.lastgroup]
         self.counts = traffic.routes.get(route) or traffic.add_route(route)
-        self._traffic, self._route, self._status, self.needs_end = traffic, route, 0, True
+        self._traffic, self.route, self._status, self.needs_end = traffic, route, 0, True
         self._cause: list[str] = []
         scope[CAUSE_IN_SCOPE] = self._cause
         self._send = send
@@ -115,9 +119,9 @@ class Meter:
         if self.is_open:
             self.count(status)
         if status >= 500 and self._cause:
-            self._traffic.add_cause(self._route, self._cause[0])
+            self._traffic.add_cause(self.route, self._cause[0])
         elif status >= 500 and error is not None:
-            self._traffic.add_cause(self._route, name_of_cause(error))
+            self._traffic.add_cause(self.route, name_of_cause(error))
 
     def count(self, status: int) -> None:
         """Count the request, unless `Transport` will send it to another instance."""

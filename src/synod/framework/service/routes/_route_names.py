@@ -38,6 +38,12 @@ class RouteNames(dict[str, Matcher]):
         self._routes += [route for route in (*templates, *mounts) if route.path.strip("/")]
         self._methods = {"GET", "HEAD", "OPTIONS", *WRITE_METHODS, *(route.method for route in self._routes)}
 
+    def pool_of(self, name: str) -> str:
+        """Return `Route.pool` of the route with this name."""
+        method, _, template = name.partition(" ")
+        methods = (method, "GET") if method == "HEAD" else (method,)
+        return next((each.pool for each in self._routes if each.method in methods and _template(each) == template), "")
+
     def __missing__(self, method: str) -> Matcher:
         if method not in self._methods:
             return _NO_ROUTES

@@ -1,0 +1,19 @@
+"""Admission: an overloaded instance works for the callers that are still waiting, and refuses none of them.
+
+    question                                       module
+    ---------------------------------------------  ---------------------
+    does a request start now, or does it wait?     `_scheduler`, `_lane`
+    which waiting request starts next?             `_queue`
+    how many starts can the event loop take?       `_pace`
+    which routes do operators hear about?          `_overloads`
+
+Those modules do no I/O, and take the time as an argument. `_admission` connects them to the event loop and to the
+callers' connections, `_threads` to the thread pools, and `_read_ahead` to the bodies of waiting requests.
+"""
+
+from __future__ import annotations
+
+from ._admission import Admission
+from ._threads import ThreadPools
+
+__all__ = ["Admission", "ThreadPools"]

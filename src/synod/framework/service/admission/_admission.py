@@ -1,0 +1,206 @@
+"""Carries out the scheduler's decisions for the requests of a server.
+
+    a request waits, and                                  what happens
+    ----------------------------------------------------  -----------------------------------------------------
+    its turn comes                                        it runs, and counts until its response starts
+    its caller leaves                                     it is dropped, and the access log shows 499
+    it is a write, whose caller leaves within a second    it still runs, because the caller never meant to wait
+    no thread of a WSGI application is free for 30 s      it gets 503, as it would inside the pool
+
+Start with `Admission.enter`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import math
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from time import monotonic
+
+from synod.formats.services import RouteOverload
+from synod.framework.service.asgi import LEFT, App, Message, Problem, Receive, Scope, Send, writes_by_method
+from synod.framework.service.hosting import THREAD_WAIT_S, WsgiAdapter
+from synod.system.callers import Caller
+
+from ._overloads import Overloads
+from ._pace import TICK_S
+from ._read_ahead import UNAWAITED_S, BodyBudget, ReadAhead
+from ._scheduler import BUSY_S, Request, Scheduler
+from ._threads import ThreadPools
+
+
+class Ticket:
+    """One request, from its arrival until its response starts. A stream therefore occupies nothing.
+
+    Attributes:
+        is_running: whether the request counts as running.
+        body: of a write that has waited.
+    """
+
+    __slots__ = ("_finish", "_send", "body", "caller", "is_running", "request", "scope")
+
+    def __init__(self, scope: Scope, caller: Caller, send: Send, finish: Callable[[Ticket], None]) -> None:
+        self.scope, self.caller, self._send, self._finish = scope, caller, send, finish
+        self.request = Request()
+        self.is_running = False
+        self.body: ReadAhead | None = None
+
+    def send(self, message: Message) -> Awaitable[None]:
+        """Pass a message on."""
+        if self.is_running:
+            self._finish(self)
+        return self._send(message)
+
+    def close(self) -> None:
+        """Note that the request has ended, with or without a response."""
+        if self.is_running:
+            self._finish(self)
+        if self.body is not None:
+            self.body.close()
+
+    def has_caller_given_up(self) -> bool:
+        """Whether the caller has left although it wanted the response."""
+        waited_s = self.caller.waited_s(self.request.arrived_at)
+        return waited_s is not None and (waited_s >= UNAWAITED_S or not writes_by_method(self.scope))
+
+
+class Admission:
+    """The admission of one service. Create it in the server's event loop.
+
+    Args:
+        service: the name of the service.
+        app: the application.
+        pools: the thread pools of the process.
+        pool_of: returns `Route.pool` for the name of a route.
+        has_backlog: returns whether connections wait to be accepted.
+        concurrency: the most requests that run at once.
+
+    Attributes:
+        should_move_caller: whether the next caller should reconnect, and thus perhaps reach an idle instance.
+    """
+
+    def __init__(
+        self,
+        service: str,
+        app: App,
+        pools: ThreadPools,
+        *,
+        pool_of: Callable[[str], str],
+        has_backlog: Callable[[], bool],
+        concurrency: int | None,
+    ) -> None:
+        self.should_move_caller = False
+        self._overloads = Overloads(service)
+        self._wsgi = app if isinstance(app, WsgiAdapter) else None
+        threads = pools.by_name(self._wsgi.executor if self._wsgi else None)
+        if self._wsgi and concurrency is not None and concurrency >= threads["wsgi"].size:
+            concurrency = None  # the pool is the lower limit
+        self._scheduler = Scheduler(
+            [*threads.values()],
+            lambda route: threads.get("wsgi") or threads.get(pool_of(route)),
+            concurrency,
+            self._overloads,
+        )
+        self._has_backlog = has_backlog
+        self._loop = asyncio.get_running_loop()
+        self._is_ticking = False
+        self._moved_at = -math.inf
+        self._budget = BodyBudget()
+        self._waiting: OrderedDict[Request, tuple[Ticket, asyncio.Future[Problem | None]]] = OrderedDict()
+
+    @property
+    def waiting(self) -> int:
+        """How many requests wait."""
+        return len(self._waiting)
+
+    def overloads(self) -> tuple[RouteOverload, ...]:
+        """Return the routes that are overloaded, or were in the last minute."""
+        return self._overloads.current(monotonic())
+
+    def enter(self, route: str, scope: Scope, caller: Caller, send: Send) -> Ticket:
+        """Return the ticket of a new request. Await `wait` at once unless the ticket is running, and always close it."""
+        ticket = Ticket(scope, caller, send, self._finish)
+        ticket.is_running = self._scheduler.arrive(ticket.request, route, monotonic())
+        if not self._is_ticking:
+            self._plan_tick()
+        return ticket
+
+    async def wait(self, ticket: Ticket, receive: Receive) -> Receive:
+        """Wait until a request may run, and return the `receive` that it must use.
+
+        Raises:
+            Problem: the request must not run.
+        """
+        turn: asyncio.Future[Problem | None] = self._loop.create_future()
+        self._waiting[ticket.request] = ticket, turn
+        # Reading would send "100 Continue", and that is the application's decision.
+        if writes_by_method(ticket.scope) and b"expect" not in dict(ticket.scope["headers"]):
+            ticket.body = ReadAhead(receive, self._budget)
+
+        def drop_if_abandoned() -> None:
+            if ticket.has_caller_given_up():
+                self._withdraw(ticket.request, _caller_left())
+
+        try:
+            with ticket.caller.watched(drop_if_abandoned):
+                problem = await turn
+        finally:
+            self._withdraw(ticket.request, None)  # if it was canceled
+            if ticket.body is not None:
+                ticket.body.stop(has_caller_left=ticket.caller.has_left)
+        if problem is not None:
+            raise problem
+        ticket.caller.ask_kernel()
+        if ticket.has_caller_given_up():
+            raise _caller_left()
+        return receive if ticket.body is None else ticket.body.receive
+
+    def _withdraw(self, request: Request, problem: Problem | None) -> None:
+        if request in self._waiting:
+            self._scheduler.withdraw(request, monotonic())
+            self._end_wait(request, problem)
+
+    def _end_wait(self, request: Request, problem: Problem | None) -> Ticket:
+        ticket, turn = self._waiting.pop(request)
+        if not turn.cancelled():
+            turn.set_result(problem)
+        return ticket
+
+    def _finish(self, ticket: Ticket) -> None:
+        scheduler, caller, now = self._scheduler, ticket.caller, monotonic()
+        ticket.is_running = False
+        if self._waiting or scheduler.is_behind or now > scheduler.tick_due + TICK_S:
+            caller.ask_kernel()
+        scheduler.finish(ticket.request, now, is_wasted=caller.has_left and ticket.has_caller_given_up())
+        if self._waiting:
+            self._start_waiting(now)
+
+    def _start_waiting(self, now: float) -> None:
+        for request in self._scheduler.starts(now):
+            self._end_wait(request, None).is_running = True
+
+    def note_moved_caller(self) -> None:
+        """Note that `should_move_caller` was followed."""
+        self.should_move_caller, self._moved_at = False, monotonic()
+
+    def _plan_tick(self) -> None:
+        self._is_ticking = True
+        self._loop.call_later(self._scheduler.tick_due - monotonic(), self._tick, context=contextvars.Context())
+
+    def _tick(self) -> None:
+        self._is_ticking = False  # after an unexpected error, the next request starts the ticks again
+        now, has_backlog = monotonic(), self._has_backlog()
+        self._scheduler.tick(now, has_backlog=has_backlog)
+        if self._scheduler.tick_due < math.inf:
+            self._plan_tick()
+        # With a backlog, no instance is idle, and a new connection would only wait.
+        self.should_move_caller = not has_backlog and min(self._scheduler.busy_s, now - self._moved_at) > BUSY_S
+        while self._wsgi and self._waiting and now - (oldest := next(iter(self._waiting))).arrived_at > THREAD_WAIT_S:
+            self._withdraw(oldest, self._wsgi.no_free_thread())
+        self._start_waiting(now)
+
+
+def _caller_left() -> Problem:
+    return Problem(LEFT, "the client disconnected while the request was waiting. The request was not applied.")

@@ -1,0 +1,95 @@
+"""A lane: requests that compete for the same thing, and whether there is capacity for one more of them."""
+
+from __future__ import annotations
+
+import math
+from typing import Final, Generic, Protocol, TypeVar
+
+from synod.formats.services import Bottleneck
+
+from ._pace import Pace
+from ._queue import Queue
+
+CALM_S: Final = 3.0
+"""A limit ends when it has not been needed for so long. Just above the capacity, a queue is often empty for a second."""
+
+T = TypeVar("T")
+
+
+class Threads(Protocol):
+    """A thread pool of the application."""
+
+    @property
+    def size(self) -> float:
+        """How many functions it runs at once."""
+
+    @property
+    def free(self) -> float:
+        """How many more it could start now."""
+
+
+class Lane(Generic[T]):
+    """The running and the waiting requests of some routes.
+
+    Args:
+        threads: the pool that these routes need, if any.
+        concurrency: the user's limit on the running requests.
+    """
+
+    def __init__(self, threads: Threads | None = None, concurrency: float = math.inf) -> None:
+        self.queue: Queue[T] = Queue()
+        self.pace: Pace | None = None
+        self.threads = threads
+        self._concurrency = concurrency
+        self._running = 0
+        self._young: set[T] = set()  # the running requests that have started since the last tick
+        self._recently_finished = 0  # in about two ticks
+        self._pace_needed_at = -math.inf
+
+    def bottleneck(self, *, is_loop_late: bool) -> Bottleneck | None:
+        """Return what keeps one more request from starting, or None."""
+        if self._running >= self._concurrency:
+            return Bottleneck.CONCURRENCY
+        if (pace := self.pace) is not None and (is_loop_late or pace.is_paused or len(self._young) >= pace.limit):
+            return Bottleneck.CPU
+        # The pool's own queue gets as much as it empties in about two ticks, so quick handlers never wait here.
+        if self.threads is not None and self._running >= self.threads.size + self._recently_finished:
+            # A running request may hold no thread, as during its upload. A young one may be about to take a thread.
+            free = self.threads.free
+            if free <= 0 or len(self._young) >= free + self._recently_finished:
+                return Bottleneck.THREADS
+        return None
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether requests wait, here or inside the pool."""
+        if self.queue.waiting:
+            return True
+        return self.threads is not None and self._running > self.threads.size and self.threads.free <= 0
+
+    def start(self, request: T) -> None:
+        """Count a request as running."""
+        self._running += 1
+        self._young.add(request)
+
+    def finish(self, request: T) -> None:
+        """Stop counting a request."""
+        self._running -= 1
+        self._recently_finished += 1
+        self._young.discard(request)
+
+    def slow_down(self, limit: float, now: float) -> None:
+        """Pace the starts, beginning with this limit."""
+        self.pace, self._pace_needed_at = Pace(limit, now), now
+
+    def tick(self, now: float, *, is_late: bool, has_backlog: bool) -> None:
+        """Begin the next period. See `Pace.tick`."""
+        if (pace := self.pace) is not None:
+            demand = len(self.queue.waiting) + len(self._young)
+            pace.tick(now, is_late=is_late, has_backlog=has_backlog, demand=demand)
+            if demand > pace.limit:
+                self._pace_needed_at = now
+            elif now - self._pace_needed_at > CALM_S:
+                self.pace = None
+        self._young.clear()
+        self._recently_finished //= 2

@@ -1,0 +1,84 @@
+"""The thread pools of an application, and how many of their threads are free.
+
+framework             the pool of its `def` handlers
+--------------------  ------------------------------------------------------------------
+FastAPI, Starlette    anyio's default limiter
+Litestar              the loop's default executor, or that of `set_asyncio_executor`
+Flask, Django (WSGI)  the executor of `WsgiAdapter`
+Django (ASGI)         none: each request gets a thread of its own
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import sys
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any
+
+from anyio.to_thread import current_default_thread_limiter
+
+from ._lane import Threads
+
+
+class _AnyioThreads:
+    """The application can change the number of threads at any time."""
+
+    def __init__(self) -> None:
+        self._limiter = current_default_thread_limiter()
+
+    @property
+    def size(self) -> float:
+        return self._limiter.total_tokens
+
+    @property
+    def free(self) -> float:
+        return self._limiter.available_tokens
+
+
+class _ExecutorThreads:
+    """Counts the unfinished work of an executor, which tells neither its size nor its load."""
+
+    def __init__(self, executor: ThreadPoolExecutor) -> None:
+        self.size: float = getattr(executor, "_max_workers", math.inf)
+        self._executor = executor
+        self._unfinished: set[Future[Any]] = set()
+        executor.submit = self._submit  # type: ignore[method-assign]  # executors have no hook
+
+    def _submit(self, /, *args: Any, **kwargs: Any) -> Future[Any]:  # noqa: ANN401 -- those of the function
+        work = type(self._executor).submit(self._executor, *args, **kwargs)  # the class may be patched later
+        self._unfinished.add(work)
+        work.add_done_callback(self._unfinished.discard)
+        return work
+
+    @property
+    def free(self) -> float:
+        return self.size - len(self._unfinished)
+
+
+class ThreadPools:
+    """The pools of this process. Create them in the running loop, before the application's lifespan.
+
+    The loop gets a default executor like the one that it would create, because a loop does not reveal its own.
+    """
+
+    def __init__(self) -> None:
+        self._default = ThreadPoolExecutor(thread_name_prefix="asyncio")
+        asyncio.get_running_loop().set_default_executor(self._default)
+        self._counted: dict[ThreadPoolExecutor, Threads] = {}
+
+    def by_name(self, wsgi: ThreadPoolExecutor | None) -> dict[str, Threads]:
+        """Return the pools of one application by the names in `Route.pool`, given its executor if it uses WSGI."""
+        if wsgi is not None:
+            return {"wsgi": self._count(wsgi)}
+        litestar = sys.modules.get("litestar.concurrency")
+        return {
+            "anyio": _AnyioThreads(),
+            "asyncio": self._count(self._default),
+            "litestar": self._count((litestar and litestar.get_asyncio_executor()) or self._default),
+        }
+
+    def _count(self, executor: ThreadPoolExecutor) -> Threads:
+        if executor not in self._counted:
+            self._counted[executor] = _ExecutorThreads(executor)
+        return self._counted[executor]
