@@ -93,6 +93,10 @@ FAMILIES: Final[dict[str, tuple[Kind, str]]] = {
         "Handlers of a route that ran again, because their transaction met another one",
     ),
     "synod_route_seconds": ("histogram", "Time from a request to a route until its response starts"),
+    "synod_route_overloaded": (
+        "gauge",
+        "1 for a route that was overloaded in the last minute; `synod doctor` names the remedy for its bottleneck",
+    ),
 }
 """Name (a counter's without `_total`), type and help."""
 
@@ -119,6 +123,10 @@ LABELS: Final = {
     "synod_route_requests": (
         "The labels are those of `synod_route_seconds`, and `outcome`: `ok`, `busy` (423), `client_error` (another 4xx) "
         "or `error` (5xx)."
+    ),
+    "synod_route_overloaded": (
+        "The labels are those of `synod_route_seconds`, and `bottleneck`: `threads`, `cpu`, `concurrency` or `unknown`. "
+        "Other routes have no sample. See docs/guide/load-balancing.md#overload."
     ),
     "synod_route_restarts": "The labels are those of `synod_route_seconds`.",
     "synod_route_seconds": (

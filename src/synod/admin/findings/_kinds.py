@@ -176,6 +176,11 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
             "a response of synod itself, whose body gives the reason. Instances of 0.6.0 report no types. A type can "
             "also be missing if your own code has turned the exception into a response.",
         ),
+        "service-overloaded": Kind(
+            ("warning",),
+            "Within 10 s, ten requests to one route of an instance waited for over a second, or lost their callers to the "
+            "load. The finding names up to five routes, with a remedy for each bottleneck, and lasts for one more minute.",
+        ),
         "service-key-overloaded": Kind(
             ("warning",),
             "Within a minute, five writes in one instance were refused because of one record or key, or kept losing seconds to restarts. "

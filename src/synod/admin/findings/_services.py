@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from synod.base import printable
+from synod.formats.services import REMEDIES
 
 from ._coverage import located
 from ._finding import Document, Finding, Sentence, quoted
@@ -109,6 +110,29 @@ def _overloaded(name: str, overloads: Sequence[Document]) -> Finding:
     )
 
 
+def _routes_overloaded(name: str, instances: Sequence[Document]) -> Finding:
+    overloads = [overload for instance in instances for overload in instance["route_overloads"]]
+    routes = sorted({printable(overload["route"]) for overload in overloads})
+    bottlenecks = {overload["bottleneck"] for overload in overloads}
+    return Finding(
+        "warning",
+        "service-overloaded",
+        name,
+        ["The route {0} of {1} is overloaded", routes[0], name]
+        if len(routes) == 1
+        else ["Routes of {0} are overloaded", name],
+        [
+            [
+                "In the last minute, {0} got more requests than these processes could serve: {1}.",
+                _listed(routes),
+                _processes(instances),
+            ]
+        ],
+        [[remedy] for bottleneck, remedy in REMEDIES.items() if bottleneck in bottlenecks],
+        _TAB,
+    )
+
+
 def _is_failing(route: Document) -> bool:
     """The window of an instance that has just started is shorter, so the total bounds the estimate."""
     rate = route.get("server_error_rate", 0)
@@ -151,6 +175,8 @@ def _of_service(service: Document, now_ms: int) -> Iterator[Finding]:
     yield from _of_health(name, instances)
     if failing := [route for route in service.get("routes", ()) if _is_failing(route)]:
         yield _failing(name, failing)
+    if overloaded := [instance for instance in instances if instance.get("route_overloads")]:
+        yield _routes_overloaded(name, overloaded)
     if overloads := service.get("overloads"):
         yield _overloaded(name, overloads)
     if service["is_down"]:

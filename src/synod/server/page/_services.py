@@ -125,6 +125,7 @@ def _instance(
         "store_failure": "",
         "store_warning": "",
         "stutters": False,
+        "route_overloads": [],
         "can_report": False,
         "rate": None,
         "request_share": None,
@@ -164,6 +165,9 @@ def _add_shards(
         instance["drained"] = instance["drained"] or drained.get(name)
         instance["store_failure"], instance["stutters"] = entry.store_failure, entry.stutters
         instance["store_warning"] = entry.store_warning
+        instance["route_overloads"] = [
+            {"route": route, "bottleneck": bottleneck.value} for route, bottleneck in entry.route_overloads
+        ]
         instance["can_report"] = bool(entry.synod)
         reports.add_to(instance, name)
         if (report := instance_report(view, name_of_service, name)) is not None:

@@ -93,22 +93,17 @@ def _quantile_ms(buckets: Sequence[float], rank: float) -> float | None:
 
 async def route_samples(view: AuthorizedView, services: Iterable[Document]) -> dict[str, list[str]]:
     """Return the lines of each metric of the routes, from the current reports of these services."""
-    requests, restarts, seconds, time_slice = list[str](), list[str](), list[str](), TimeSlice()
+    requests, restarts, seconds, overloaded = list[str](), list[str](), list[str](), list[str]()
+    time_slice = TimeSlice()
     for service in services:
-        name, chroot = service["name"], service.get("chroot", "")
-        inside = view.limited_to(text(view.chroot) + chroot).inside()
+        inside = view.limited_to(text(view.chroot) + service.get("chroot", "")).inside()
         for instance in service["instances"]:
-            report = instance_report(inside, name.encode(), instance["name"])
+            for overload in instance["route_overloads"]:
+                labels = _labels(service, instance, overload["route"])
+                overloaded.append(f'synod_route_overloaded{{{labels},bottleneck="{overload["bottleneck"]}"}} 1\n')
+            report = instance_report(inside, service["name"].encode(), instance["name"])
             for route in report.routes if report else ():
-                (method, _, template), counts = route.name.partition(" "), route.total
-                values = {
-                    "service": name,
-                    "chroot": chroot,
-                    "process": instance["name"],
-                    "method": method,
-                    "route": template,
-                }
-                labels = ",".join(f'{label}="{value.translate(_ESCAPES)}"' for label, value in values.items())
+                labels, counts = _labels(service, instance, route.name), route.total
                 for outcome, count in zip(OUTCOMES, counts, strict=False):
                     requests.append(f'synod_route_requests_total{{{labels},outcome="{outcome}"}} {count}\n')
                 restarts.append(f"synod_route_restarts_total{{{labels}}} {counts[RESTARTS]}\n")
@@ -117,4 +112,21 @@ async def route_samples(view: AuthorizedView, services: Iterable[Document]) -> d
                 seconds.append(f"synod_route_seconds_count{{{labels}}} {sum(counts[BUCKETS:])}\n")
                 seconds.append(f"synod_route_seconds_sum{{{labels}}} {counts[SECONDS]}\n")
             await time_slice.checkpoint()
-    return {"synod_route_requests": requests, "synod_route_restarts": restarts, "synod_route_seconds": seconds}
+    return {
+        "synod_route_requests": requests,
+        "synod_route_restarts": restarts,
+        "synod_route_seconds": seconds,
+        "synod_route_overloaded": overloaded,
+    }
+
+
+def _labels(service: Document, instance: Document, route: str) -> str:
+    method, _, template = route.partition(" ")
+    values = {
+        "service": service["name"],
+        "chroot": service.get("chroot", ""),
+        "process": instance["name"],
+        "method": method,
+        "route": template,
+    }
+    return ",".join(f'{label}="{value.translate(_ESCAPES)}"' for label, value in values.items())

@@ -115,6 +115,7 @@ JSON_KEYS: Final = {
         "`avoided_by`, `unreachable_from` (how many instances get no response from it), `process`, "
         "`public_address`, `version`, `synod`, `started_ms`, `health` (`serving`, `draining`, `unreachable` "
         "or `stalled`), `rate` per second, `request_share` and `waiting` (all three null without reports), "
+        "`route_overloads` (each with `route` and `bottleneck`), "
         "and `drained`: null, or `by`, `why` and `at_ms`. Each service also has `is_down`, `busy_keys`, and "
         "its oldest `requests`: `key`, `path` if the key is generated, "
         "`method`, `since_ms`, `age_ms` (when the instance reported it), "

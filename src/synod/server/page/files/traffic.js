@@ -14,11 +14,13 @@ const rate = (label, perSecond, total, kind = "") =>
 
 const latency = (label, ms) => cell(label, ms === null ? "–" : rounded(ms) + " ms");
 
+const nameOf = (r) => r.method + " " + r.route;
+
 const routeRow = (r) =>
   h(
     ".row.route.small",
     {},
-    h("span.cut", { title: r.route }, r.method === "*" && r.route === "other" ? t("requests without a route") : code(r.method + " " + r.route)),
+    h("span.cut", { title: r.route }, r.isOverloaded && [h("span.badge.look", {}, t("overloaded")), " "], r.method === "*" && r.route === "other" ? t("requests without a route") : code(nameOf(r))),
     rate(t("requests/s"), r.rate, r.requests),
     rate(t("errors/s"), r.error_rate, r.errors, ".act"),
     rate(t("restarts/s"), r.restart_rate, r.restarts, ".look"),
@@ -56,7 +58,9 @@ export const traffic = () => {
     element.hidden = !all.length && !contended.length;
     if (element.hidden) return;
     updateGraphs(service);
-    keep(routes, isComplete ? all : all.slice(0, ROUTES_MAX), (r) => r.method + " " + r.route, routeRow);
+    const overloaded = new Set(service.instances.flatMap((i) => i.route_overloads ?? []).map((one) => one.route));
+    const rows = all.map((r) => ({ ...r, isOverloaded: overloaded.has(nameOf(r)) }));
+    keep(routes, rows.filter((r, at) => isComplete || at < ROUTES_MAX || r.isOverloaded), nameOf, routeRow);
     more.hidden = isComplete || all.length <= ROUTES_MAX;
     more.textContent = t("Show all {0} routes", all.length);
     contention.hidden = !contended.length;
