@@ -31,7 +31,7 @@ from synod.system.listeners import has_backlog
 from ._calls import Calls
 from ._service_keys import KEYLESS_WRITE, ServiceKeys
 from .adapters import APP_IN_SCOPE, adapt
-from .admission import Admission, ThreadPools
+from .admission import STEP_TIMER_IN_SCOPE, Admission, ThreadPools
 from .asgi import App, Effects, Problem, Receive, Scope, Send, Upload, without_applied_header, writes_by_method
 from .hosting import (
     DEADLINE_IN_SCOPE,
@@ -202,7 +202,8 @@ class Dispatcher:
                     receive = await admission.wait(ticket, receive)
             if not isinstance(mark, (Keyed, Creates)):
                 if not self._is_keyless_transaction(scope, is_declared=mark is not None):
-                    await self._serve_without_key(scope, receive, send, rule)
+                    work: Awaitable[None] = self._serve_without_key(scope, receive, send, rule)
+                    await (scope[STEP_TIMER_IN_SCOPE].measured(work) if STEP_TIMER_IN_SCOPE in scope else work)
                     return
                 mark, is_published = KEYLESS_WRITE, False
             instance, loop = self._lifecycle.instance, get_running_loop()
@@ -221,7 +222,8 @@ class Dispatcher:
             if not is_published:
                 keys.adapt_unpublished(write, path, instance)
             app = scope[APP_IN_SCOPE] if APP_IN_SCOPE in scope else self._app  # noqa: SIM401 -- it saves a call
-            await keyed_write(instance, loop, write, partial(app, scope, write.upload.receive), send)
+            work = keyed_write(instance, loop, write, partial(app, scope, write.upload.receive), send)
+            await (scope[STEP_TIMER_IN_SCOPE].measured(work) if STEP_TIMER_IN_SCOPE in scope else work)
         except FAILURES as error:
             if not await respond_to_failure(error, scope, send):
                 raise

@@ -9,6 +9,7 @@ import sys
 from types import FunctionType
 from typing import Any, Final
 
+from synod.framework.service.admission import STEP_TIMER_IN_SCOPE
 from synod.framework.service.asgi import App, Message, Receive, Scope, Send
 from synod.framework.service.hosting import expected
 from synod.framework.service.routes import ADMISSION_IN_SCOPE
@@ -108,8 +109,10 @@ def _check_view(handle: Any) -> Any:
                 admission[0].check(admission, method, root, local, functools.partial(views_of, self.endpoint, method))
         serve = handle if type(self.endpoint) is FunctionType else functools.partial(_watch_application, handle)
         if "views" in NEEDED:
-            return _refusing_query(serve, self, scope, receive, send)
-        return serve(self, scope, receive, send)
+            work = _refusing_query(serve, self, scope, receive, send)
+        else:
+            work = serve(self, scope, receive, send)
+        return scope[STEP_TIMER_IN_SCOPE].measured(work) if STEP_TIMER_IN_SCOPE in scope else work
 
     return guarded
 

@@ -4,16 +4,19 @@
     ---------------------------------------------  ---------------------
     does a request start now, or does it wait?     `_scheduler`, `_lane`
     which waiting request starts next?             `_queue`
+    which routes keep the event loop busy?         `_evidence`
     how many starts can the event loop take?       `_pace`
     which routes do operators hear about?          `_overloads`
 
 Those modules do no I/O, and take the time as an argument. `_admission` connects them to the event loop and to the
-callers' connections, `_threads` to the thread pools, and `_read_ahead` to the bodies of waiting requests.
+callers' connections, `_threads` to the thread pools, `_step_times` to the running requests,
+and `_read_ahead` to the bodies of waiting requests.
 """
 
 from __future__ import annotations
 
 from ._admission import Admission
+from ._step_times import STEP_TIMER_IN_SCOPE
 from ._threads import ThreadPools
 
-__all__ = ["Admission", "ThreadPools"]
+__all__ = ["STEP_TIMER_IN_SCOPE", "Admission", "ThreadPools"]

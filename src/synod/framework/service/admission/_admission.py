@@ -17,7 +17,8 @@ import contextvars
 import math
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
-from time import monotonic
+from functools import partial
+from time import monotonic, process_time
 
 from synod.formats.services import RouteOverload
 from synod.framework.service.asgi import LEFT, App, Message, Problem, Receive, Scope, Send, writes_by_method
@@ -25,9 +26,9 @@ from synod.framework.service.hosting import THREAD_WAIT_S, WsgiAdapter
 from synod.system.callers import Caller
 
 from ._overloads import Overloads
-from ._pace import TICK_S
 from ._read_ahead import UNAWAITED_S, BodyBudget, ReadAhead
 from ._scheduler import BUSY_S, Request, Scheduler
+from ._step_times import STEP_TIMER_IN_SCOPE, StepTimer
 from ._threads import ThreadPools
 
 
@@ -106,6 +107,7 @@ class Admission:
         self._has_backlog = has_backlog
         self._loop = asyncio.get_running_loop()
         self._is_ticking = False
+        self._cpu_s = 0.0  # when the tick was planned
         self._moved_at = -math.inf
         self._budget = BodyBudget()
         self._waiting: OrderedDict[Request, tuple[Ticket, asyncio.Future[Problem | None]]] = OrderedDict()
@@ -121,8 +123,10 @@ class Admission:
 
     def enter(self, route: str, scope: Scope, caller: Caller, send: Send) -> Ticket:
         """Return the ticket of a new request. Await `wait` at once unless the ticket is running, and always close it."""
-        ticket = Ticket(scope, caller, send, self._finish)
-        ticket.is_running = self._scheduler.arrive(ticket.request, route, monotonic())
+        ticket, now = Ticket(scope, caller, send, self._finish), monotonic()
+        ticket.is_running = self._scheduler.arrive(ticket.request, route, now)
+        if self._scheduler.is_behind_at(now):  # only then does the scheduler need the cost
+            scope[STEP_TIMER_IN_SCOPE] = StepTimer(partial(self._scheduler.note_step, ticket.request))
         if not self._is_ticking:
             self._plan_tick()
         return ticket
@@ -171,7 +175,7 @@ class Admission:
     def _finish(self, ticket: Ticket) -> None:
         scheduler, caller, now = self._scheduler, ticket.caller, monotonic()
         ticket.is_running = False
-        if self._waiting or scheduler.is_behind or now > scheduler.tick_due + TICK_S:
+        if self._waiting or scheduler.is_behind_at(now):
             caller.ask_kernel()
         scheduler.finish(ticket.request, now, is_wasted=caller.has_left and ticket.has_caller_given_up())
         if self._waiting:
@@ -186,13 +190,13 @@ class Admission:
         self.should_move_caller, self._moved_at = False, monotonic()
 
     def _plan_tick(self) -> None:
-        self._is_ticking = True
+        self._is_ticking, self._cpu_s = True, process_time()
         self._loop.call_later(self._scheduler.tick_due - monotonic(), self._tick, context=contextvars.Context())
 
     def _tick(self) -> None:
         self._is_ticking = False  # after an unexpected error, the next request starts the ticks again
         now, has_backlog = monotonic(), self._has_backlog()
-        self._scheduler.tick(now, has_backlog=has_backlog)
+        self._scheduler.tick(now, cpu_s=process_time() - self._cpu_s, has_backlog=has_backlog)
         if self._scheduler.tick_due < math.inf:
             self._plan_tick()
         # With a backlog, no instance is idle, and a new connection would only wait.

@@ -7,11 +7,14 @@ from typing import Final, Generic, Protocol, TypeVar
 
 from synod.formats.services import Bottleneck
 
-from ._pace import Pace
+from ._pace import Pace, Tick
 from ._queue import Queue
 
 CALM_S: Final = 3.0
 """A limit ends when it has not been needed for so long. Just above the capacity, a queue is often empty for a second."""
+
+QUICK_QUEUE_S: Final = 0.1
+"""A pool's own queue gets as much as it empties in this time, so quick handlers never wait in the lane."""
 
 T = TypeVar("T")
 
@@ -43,21 +46,20 @@ class Lane(Generic[T]):
         self._concurrency = concurrency
         self._running = 0
         self._young: set[T] = set()  # the running requests that have started since the last tick
-        self._recently_finished = 0  # in about two ticks
+        self._recently_finished = 0.0  # in about `QUICK_QUEUE_S`
         self._pace_needed_at = -math.inf
 
-    def bottleneck(self, *, is_loop_late: bool) -> Bottleneck | None:
+    def bottleneck(self) -> Bottleneck | None:
         """Return what keeps one more request from starting, or None."""
         if self._running >= self._concurrency:
             return Bottleneck.CONCURRENCY
-        if (pace := self.pace) is not None and (is_loop_late or pace.is_paused or len(self._young) >= pace.limit):
-            return Bottleneck.CPU
-        # The pool's own queue gets as much as it empties in about two ticks, so quick handlers never wait here.
-        if self.threads is not None and self._running >= self.threads.size + self._recently_finished:
+        if self.threads is not None and self._running + 1 > self.threads.size + self._recently_finished:
             # A running request may hold no thread, as during its upload. A young one may be about to take a thread.
             free = self.threads.free
-            if free <= 0 or len(self._young) >= free + self._recently_finished:
+            if free <= 0 or len(self._young) + 1 > free + self._recently_finished:
                 return Bottleneck.THREADS
+        if self.pace is not None and not self.pace.has_token:
+            return Bottleneck.CPU
         return None
 
     @property
@@ -71,6 +73,8 @@ class Lane(Generic[T]):
         """Count a request as running."""
         self._running += 1
         self._young.add(request)
+        if self.pace is not None:
+            self.pace.note_start()
 
     def finish(self, request: T) -> None:
         """Stop counting a request."""
@@ -78,18 +82,17 @@ class Lane(Generic[T]):
         self._recently_finished += 1
         self._young.discard(request)
 
-    def slow_down(self, limit: float, now: float) -> None:
-        """Pace the starts, beginning with this limit."""
-        self.pace, self._pace_needed_at = Pace(limit, now), now
+    def slow_down(self, now: float) -> None:
+        """Pace the starts."""
+        self.pace, self._pace_needed_at = self.pace or Pace(), now
 
-    def tick(self, now: float, *, is_late: bool, has_backlog: bool) -> None:
-        """Begin the next period. See `Pace.tick`."""
-        if (pace := self.pace) is not None:
-            demand = len(self.queue.waiting) + len(self._young)
-            pace.tick(now, is_late=is_late, has_backlog=has_backlog, demand=demand)
-            if demand > pace.limit:
+    def tick(self, now: float, tick: Tick) -> None:
+        """Begin the next period."""
+        if self.pace is not None:
+            self.pace.tick(tick)
+            if not self.pace.could_start(len(self.queue.waiting)):
                 self._pace_needed_at = now
             elif now - self._pace_needed_at > CALM_S:
                 self.pace = None
         self._young.clear()
-        self._recently_finished //= 2
+        self._recently_finished *= QUICK_QUEUE_S / (QUICK_QUEUE_S + tick.elapsed_s)

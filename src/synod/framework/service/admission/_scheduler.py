@@ -4,7 +4,9 @@
     ---------------------------------------------------------  -------------------------------------------------
     of a service with `concurrency=N`                          while N requests run
     that needs a thread                                        while its pool is full
-    whose starts have blocked the event loop for 0.5 s         for the pace of the loop (`_pace`)
+    whose requests keep blocking the event loop                for the pace of the loop (`_pace`)
+    in use while the loop gets later and later for no known    for the pace of the loop: the work may be in
+    reason, unless it responds at once                         a thread, or in another task
     whose responses reach nobody, while the loop is busy       for the pace of the loop
     whose responses reach nobody, while a pool is full         while that pool is full
     whose responses reach nobody, and take ever longer         never: operators are told to set `concurrency`
@@ -22,33 +24,19 @@ from typing import Final
 
 from synod.formats.services import Bottleneck
 
+from ._evidence import BLOCKED_S, QUICK_S, Blocking, Shares, Waste
 from ._lane import CALM_S, Lane, Threads
 from ._overloads import Overloads
-from ._pace import PAUSED_TICK_S, TICK_S
+from ._pace import Tick
 
-BLOCKED_S: Final = 0.5
-"""How long the starts of a route may block one iteration of the loop: an eighth of the default session timeout."""
+TICK_S: Final = 0.05
+"""The period of the timer that measures the loop's delay. The loop is *late* if that timer is late by as much."""
 
 STANDING_S: Final = 1.0
 """A queue *stands* once it makes a request wait for so long."""
 
 BUSY_S: Final = 0.2
 """After the loop has been busy for so long, it may be why callers leave."""
-
-WASTED_MIN: Final = 16
-"""So many responses in a row must reach nobody. A search box that cancels half of its requests rarely gets there."""
-
-WASTED_S_MIN: Final = 0.25
-"""Those requests must have run for so long in total. A quick route beside the overloaded one is only a victim."""
-
-
-@dataclass(slots=True)
-class _Waste:
-    """A route's latest requests whose responses have reached nobody."""
-
-    count: int = 0
-    total_s: float = 0.0
-    longest_at_first_s: float = 0.0
 
 
 @dataclass(slots=True)
@@ -58,10 +46,11 @@ class _Route:
     name: str
     home: Lane[Request]
     lane: Lane[Request]
-    waste: _Waste | None = None
+    waste: Waste | None = None
     waited_at: float = -math.inf
-    blocking_starts: int = 0
-    blocked_s: float = 0.0
+    arrived_at: float = -math.inf
+    ran_s: float = math.inf
+    """How long the latest request took."""
 
 
 class Request:
@@ -91,7 +80,6 @@ class Scheduler:
 
     Attributes:
         tick_due: infinite while the instance is idle.
-        is_behind: whether the loop was late at the last tick, or had connections to accept.
         busy_s: for how long the loop has been busy or requests have been waiting, at the last tick.
     """
 
@@ -103,7 +91,7 @@ class Scheduler:
         overloads: Overloads,
     ) -> None:
         self.tick_due = math.inf
-        self.is_behind = False
+        self._is_strained = False
         self.busy_s = 0.0
         self._pool_of = pool_of
         self._overloads = overloads
@@ -113,33 +101,37 @@ class Scheduler:
         self._of_all: Lane[Request] | None = None if concurrency is None else Lane(concurrency=concurrency)
         self._lanes = [self._of_all] if self._of_all else [self._unlimited, self._paced, *self._by_pool.values()]
         self._routes: dict[str, _Route] = {}
-        self._suspects: dict[str, _Route] = {}  # with blocking starts, or away from their home lanes
-        self._latest: _Route | None = None  # of the last arrival since the tick, if that request has started
-        self._arrived_at = self._loop_calm_at = self._calm_at = self._no_backlog_at = -math.inf
+        self._moved: dict[str, _Route] = {}  # away from their home lanes
+        self._blocking = Blocking()
+        self._shares = Shares()
+        self._steps_s = 0.0  # since the last tick
+        self._late_s = 0.0  # at the last tick
+        self._arrived_at = self._ticked_at = self._loop_calm_at = self._calm_at = self._no_backlog_at = -math.inf
 
     def arrive(self, request: Request, route_name: str, now: float) -> bool:
         """Take a new request, and return whether it has started. Otherwise it waits."""
         if self.tick_due == math.inf:
             self.tick_due = now + TICK_S
-            self._loop_calm_at = self._calm_at = self._no_backlog_at = now
-        is_loop_late = now > self.tick_due + TICK_S
-        if is_loop_late and self._latest is not None:  # the tick is overdue, so the loop has not been idle since
-            self._note_blocking_start(self._latest, now - self._arrived_at, now)
+            self._ticked_at = self._loop_calm_at = self._calm_at = self._no_backlog_at = now
         route = request.route = self._routes.get(route_name) or self._add_route(route_name)
         lane = request.lane = route.lane
-        self._arrived_at = request.arrived_at = request.started_at = now
-        request.bottleneck, self._latest = None, route
+        self._arrived_at = route.arrived_at = request.arrived_at = request.started_at = now
+        request.bottleneck = None
         if lane is self._unlimited:
             return True
-        request.bottleneck = lane.bottleneck(is_loop_late=is_loop_late)
+        request.bottleneck = lane.bottleneck()
         if request.bottleneck is None and lane.queue.waiting:
             request.bottleneck = next(reversed(lane.queue.waiting)).bottleneck
         if request.bottleneck is None:
             lane.start(request)
             return True
         lane.queue.add(request, route_name)
-        route.waited_at, self._latest = now, None
+        route.waited_at = now
         return False
+
+    def is_behind_at(self, now: float) -> bool:
+        """Return whether the loop is late, or at the last tick was late, had connections to accept, or needed pacing."""
+        return self._is_strained or now > self.tick_due + TICK_S
 
     def _add_route(self, name: str) -> _Route:
         lane = self._of_all or self._by_pool.get(self._pool_of(name), self._unlimited)
@@ -149,7 +141,7 @@ class Scheduler:
     def starts(self, now: float) -> Iterator[Request]:
         """Yield the waiting requests that start now."""
         for lane in self._lanes:
-            while lane.queue.waiting and lane.bottleneck(is_loop_late=now > self.tick_due + TICK_S) is None:
+            while lane.queue.waiting and lane.bottleneck() is None:
                 request, is_in_order = lane.queue.take()
                 request.started_at, request.is_in_order = now, is_in_order
                 lane.start(request)
@@ -170,81 +162,92 @@ class Scheduler:
         """Forget a running request. `is_wasted` says that its caller has given up."""
         if request.lane is not self._unlimited:
             request.lane.finish(request)
+        if request.route.lane.pace is not None:
+            request.route.lane.pace.note_finish()
+        ran_s = request.route.ran_s = now - request.started_at
         if not is_wasted:
             if request.route.waste is not None and not self._does_backlog_stand(now):
                 request.route.waste = None
             return
         if request.bottleneck is not None and request.is_in_order:
             request.lane.queue.note_late_start()
-        ran_s = now - request.started_at
         if ran_s > request.started_at - request.arrived_at:  # otherwise the queue is to blame
             self._note_waste(request.route, ran_s, now)
 
     def _does_backlog_stand(self, now: float) -> bool:
         """Whether new connections wait for long. Callers that have a connection may be served all the while."""
-        return self.is_behind and now - self._no_backlog_at > STANDING_S
+        return self._is_strained and now - self._no_backlog_at > STANDING_S
 
     def _note_waste(self, route: _Route, ran_s: float, now: float) -> None:
-        waste = route.waste = route.waste or _Waste()
-        waste.count += 1
-        waste.total_s += ran_s
-        if waste.count <= WASTED_MIN:
-            waste.longest_at_first_s = max(waste.longest_at_first_s, ran_s)
-        if waste.total_s < WASTED_S_MIN or (waste.count < WASTED_MIN and not self._does_backlog_stand(now)):
+        waste = route.waste = route.waste or Waste()
+        waste.add(ran_s)
+        if not waste.is_conclusive(does_backlog_stand=self._does_backlog_stand(now)):
             return
         full = [lane for pool, lane in self._by_pool.items() if pool is not None and pool.free <= 0]
         if self.tick_due < math.inf and now - self._loop_calm_at > BUSY_S:
-            self._slow_down(route, 1, now)
+            self._slow_down(route, now)
         elif full and route.lane.threads is None and self._of_all is None:
             self._move(route, full[0], now)
-        elif ran_s > 1.5 * waste.longest_at_first_s:  # long polls that their callers end all take the same time
+        elif waste.is_growing:
             self._overloads.note(route.name, Bottleneck.UNKNOWN, now)
 
-    def _note_blocking_start(self, route: _Route, seconds: float, now: float) -> None:
-        """Hundreds of requests can arrive in one iteration, and no tick or response would come before they have all run."""
-        if route.lane.pace is not None:
-            return
-        self._suspects[route.name] = route
-        route.blocking_starts += 1
-        route.blocked_s += min(seconds, BLOCKED_S / 3)  # a single blocking call is no overload
-        if route.blocked_s > BLOCKED_S:
-            self._slow_down(route, route.blocking_starts * TICK_S / route.blocked_s, now)
+    def note_step(self, request: Request, began: float, now: float) -> None:
+        """Note that a request has blocked the loop. This cannot wait for a tick: hundreds may arrive in one iteration."""
+        self._steps_s += now - began
+        self._shares.add(request.route.name, now - began)
+        if request.route.lane.pace is None and self.tick_due < math.inf:  # a stream can outlast the ticks
+            self._blocking.add(request.route.name, now - began)
+            for name in self._blocking.take_culprits():
+                self._slow_down(self._routes[name], now)
 
-    def _slow_down(self, route: _Route, limit: float, now: float) -> None:
+    def _note_delay(self, late_s: float, now: float) -> None:
+        """Slow down the routes in use if the loop's delay is running away, and no measured step explains it."""
+        before_s, self._late_s = self._late_s, late_s
+        steps_s, self._steps_s = self._steps_s, 0.0
+        if before_s > TICK_S and late_s > max(BLOCKED_S, 1.25 * before_s, 4 * steps_s):
+            for route in self._routes.values():
+                is_in_use = now - route.arrived_at < late_s + before_s + 2 * TICK_S
+                if is_in_use and route.ran_s > QUICK_S and route.lane.pace is None:
+                    self._slow_down(route, now)
+
+    def _slow_down(self, route: _Route, now: float) -> None:
         self._move(route, self._paced if route.lane is self._unlimited else route.lane, now)
-        route.lane.slow_down(limit, now)
+        route.lane.slow_down(now)
 
     def _move(self, route: _Route, lane: Lane[Request], now: float) -> None:
         route.lane, route.waste, route.waited_at = lane, None, now
-        self._suspects[route.name] = route
+        self._moved[route.name] = route
 
-    def tick(self, now: float, *, has_backlog: bool) -> None:
-        """Measure the loop's delay, and adjust the limits. `has_backlog` says that connections wait to be accepted."""
+    def tick(self, now: float, *, cpu_s: float, has_backlog: bool) -> None:
+        """Measure the loop's delay, and adjust the limits. See `Tick` for the arguments."""
         late_s = now - self.tick_due
-        self.is_behind, self._latest = has_backlog or late_s > TICK_S, None
+        tick, self._ticked_at = Tick(now - self._ticked_at, late_s, cpu_s, has_backlog), now
+        self._note_delay(late_s, now)
         if not has_backlog:
             self._no_backlog_at = now
+            self._blocking.clear()
         if not has_backlog and late_s < TICK_S / 10:
             self._loop_calm_at = now
             if not any(lane.is_crowded for lane in self._lanes):
                 self._calm_at = now
         paces = []
         for lane in self._lanes:
-            lane.tick(now, is_late=late_s > TICK_S, has_backlog=has_backlog)
+            lane.tick(now, tick)
             if lane.pace is not None:
                 paces.append(lane.pace)
-        self._review_suspects(now)
+        self._send_routes_home(now, self._shares.take_cleared(tick.elapsed_s))
+        self._is_strained = has_backlog or late_s > TICK_S or bool(paces)
         self.busy_s = now - self._calm_at
-        if any(pace.is_paused for pace in paces):
-            self.tick_due = now + PAUSED_TICK_S
-        elif paces or self._suspects or self.busy_s or now - self._arrived_at < CALM_S:
+        if paces:
+            self.tick_due = now + min(pace.period_s for pace in paces)
+        elif self._moved or self.busy_s or now - self._arrived_at < CALM_S:
             self.tick_due = now + TICK_S
         else:
             self.tick_due = math.inf
 
-    def _review_suspects(self, now: float) -> None:
-        for route in [*self._suspects.values()]:
-            route.blocking_starts, route.blocked_s = 0, 0.0
-            if route.lane is route.home or now - route.waited_at > CALM_S:
+    def _send_routes_home(self, now: float, cleared: list[str]) -> None:
+        for route in [*self._moved.values()]:
+            is_cleared = route.lane is self._paced and route.name in cleared
+            if is_cleared or route.lane is route.home or now - route.waited_at > CALM_S:
                 route.lane = route.home
-                del self._suspects[route.name]
+                del self._moved[route.name]

@@ -1,0 +1,183 @@
+"""In virtual time: an overloaded instance serves at its capacity, and fails nobody who would be served without admission."""
+
+import pytest
+from admission_world import Call, World, served_rate, served_share
+from hypothesis import given
+from hypothesis import strategies as st
+
+from synod.framework.service.admission._overloads import Overloads
+from synod.framework.service.admission._queue import Queue
+
+CAPACITY = 25
+HANDLERS = {
+    "def": [("thread", 0.16)],
+    "computing": [("block", 0.04)],
+    "writing": [("wait", 0.002), ("block", 0.04), ("wait", 0.005)],
+    "in another task": [("wait", 0), ("hidden", 0.04), ("wait", 0)],
+}
+
+
+def overloaded(route, steps, factor=3, until=15, **options):
+    world = World(**options)
+    return world, world.arrivals(route, steps, rate=factor * CAPACITY, until=until)
+
+
+@pytest.mark.parametrize("new_connections", [False, True])
+@pytest.mark.parametrize("factor", [2, 5])
+@pytest.mark.parametrize("route", HANDLERS)
+def test_an_overloaded_instance_serves_at_its_capacity_and_recovers_at_once(route, factor, new_connections):
+    world, peak = overloaded(route, HANDLERS[route], factor, new_connections=new_connections)
+    after = world.arrivals(route, HANDLERS[route], rate=CAPACITY / 2, since=15, until=19)
+    world.run()
+    assert served_rate(peak, 5, 15) > 0.85 * CAPACITY  # reading the other requests takes up to 5%
+    assert served_share(after) == 1
+    assert world.longest_iteration_s < 2, "the instance keeps its session"
+    assert world.reported == {(route, "threads" if route == "def" else "cpu")}
+
+
+@pytest.mark.parametrize("route", HANDLERS)
+def test_without_admission_the_same_load_serves_nobody(route):
+    world, peak = overloaded(route, HANDLERS[route], has_admission=False)
+    world.run()
+    assert served_rate(peak, 5, 15) == 0
+
+
+def test_many_routes_can_overload_the_loop_together():
+    world = World(new_connections=True)
+    peak = [call for n in range(15) for call in world.arrivals(f"r{n}", HANDLERS["computing"], rate=5, until=15)]
+    world.run()
+    assert served_rate(peak, 5, 15) > 0.85 * CAPACITY
+
+
+def test_a_burst_in_one_iteration_does_not_cost_the_session():
+    world = World()
+    burst = [world.send(Call("computing", HANDLERS["computing"], 0, 60)) for _ in range(200)]
+    world.run()
+    assert (served_share(burst), world.longest_iteration_s < 1) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("route", "quiet_route", "steps", "rate"),
+    [("def", "def quiet", [("thread", 0.01)], 10), ("writing", "quiet", [("wait", 0.05)], 100)],
+)
+def test_a_quiet_route_is_served_beside_an_overloaded_one(route, quiet_route, steps, rate):
+    world, _ = overloaded(route, HANDLERS[route])
+    quiet = world.arrivals(quiet_route, steps, rate=rate, until=15)
+    world.run()
+    assert served_share([call for call in quiet if call.sent_at > 3]) == 1  # until a caller leaves, all wait in order
+
+
+def test_a_route_that_was_only_suspected_is_cleared():
+    world = World()
+    world.arrivals("costly", [("wait", 0.2), ("block", 0.04)], rate=5 * CAPACITY, until=15)
+    quiet = world.arrivals("quiet", [("wait", 0.05)], rate=100, until=15)
+    world.run()
+    assert served_share([call for call in quiet if call.sent_at > 7]) == 1
+
+
+def test_a_patient_caller_among_impatient_ones_is_served_no_later_than_without_admission():
+    def answers(has_admission):
+        world, _ = overloaded("def", HANDLERS["def"], until=40, has_admission=has_admission)
+        patient = world.arrivals("def", HANDLERS["def"], rate=2, until=40, patience_s=600)
+        world.run()
+        return [call.answered_at for call in patient]
+
+    assert all(ours <= plain + 0.01 for ours, plain in zip(answers(True), answers(False), strict=True))
+
+
+def patient_users(world):
+    world.arrivals("def", HANDLERS["def"], rate=5, until=60, patience_s=1)
+    return world.users("def", HANDLERS["def"], count=80, until=60, patience_s=5)
+
+
+def cheap_and_costly_requests_of_one_route(world):
+    costly = world.arrivals("query", [("block", 0.1)], rate=8, until=30, patience_s=4)
+    return costly + world.arrivals("query", [("wait", 0.1)], rate=200, until=30, patience_s=4)
+
+
+def a_busy_loop_whose_work_is_hidden(world):
+    costly = world.arrivals("costly", [("wait", 0.002), ("hidden", 0.12)], rate=7, until=30, patience_s=5)
+    return costly + world.arrivals("cheap", [("wait", 0.3)], rate=100, until=30, patience_s=5)
+
+
+def callers_that_leave_by_design_while_a_job_blocks_the_loop(world):
+    world.background(0.24, every_s=0, until=20)
+    world.arrivals("search", [("wait", 0.5)], rate=100, until=1, patience_s=0.1)
+    return world.arrivals("search", [("wait", 0.3)], rate=50, since=1, until=20, patience_s=5)
+
+
+def long_polls_with_a_def_dependency(world):
+    return world.arrivals("def", [("thread", 0.001), ("wait", 6)], rate=50, until=10, patience_s=7)
+
+
+@pytest.mark.parametrize("has_admission", [False, True])
+@pytest.mark.parametrize(
+    "load",
+    [
+        patient_users,
+        cheap_and_costly_requests_of_one_route,
+        a_busy_loop_whose_work_is_hidden,
+        callers_that_leave_by_design_while_a_job_blocks_the_loop,
+        long_polls_with_a_def_dependency,
+    ],
+)
+def test_a_load_that_is_served_without_admission_is_served_with_it(load, has_admission):
+    world = World(has_admission=has_admission)
+    calls = load(world)
+    world.run()
+    assert served_share(calls) == 1
+
+
+def test_requests_still_start_if_accepting_alone_would_fill_the_loop():
+    world = World(new_connections=True)
+    flood = world.arrivals("cheap", [("block", 0.0005)], rate=3000, until=4, patience_s=60)
+    world.run()
+    assert served_rate(flood, 2, 4) > 500
+
+
+def test_an_async_route_that_fills_a_pool_waits_for_that_pool():
+    world, peak = overloaded("to_thread", HANDLERS["def"], until=25)
+    world.run()
+    assert served_rate(peak, 15, 25) > 0.9 * CAPACITY
+
+
+@pytest.mark.parametrize(("concurrency", "bottleneck", "share"), [(None, "unknown", 0), (4, "concurrency", 1)])
+def test_a_hidden_bottleneck_is_reported_and_its_remedy_works(concurrency, bottleneck, share):
+    world, peak = overloaded("search", [("query", 0.16)], concurrency=concurrency)
+    world.run()
+    assert served_rate(peak, 5, 15) / CAPACITY == pytest.approx(share, abs=0.05)
+    assert world.reported == {("search", bottleneck)}
+
+
+def test_callers_that_all_leave_by_design_are_no_overload():
+    world = World()
+    world.arrivals("poll", [("wait", 10)], rate=20, until=30, patience_s=5)
+    world.run()
+    assert not world.reported
+
+
+def test_an_overload_is_logged_once_and_reported_for_another_minute(caplog):
+    overloads = Overloads("shop")
+    for second in range(0, 100, 2):
+        overloads.note("GET /rare", "cpu", second)
+    for second in range(100):
+        overloads.note("GET /items", "threads", second)
+    assert (overloads.current(159), overloads.current(160)) == ((("GET /items", "threads"),), ())
+    [message] = caplog.messages
+    assert "GET /items is overloaded. All threads are busy" in message
+
+
+@given(st.lists(st.sampled_from(["a", "a", "b", "take", "leave", "late"]), min_size=20, max_size=200))
+def test_no_request_starts_later_than_in_order_of_arrival(events):
+    queue, in_order = Queue(), []
+    for number, event in enumerate(events):
+        if event in "ab":
+            queue.add(number, event)
+            in_order.append(number)
+        elif event == "late":
+            queue.note_late_start()
+        elif queue.waiting and event == "leave":
+            queue.remove(next(iter(queue.waiting)))
+        elif queue.waiting:
+            queue.take()
+            assert in_order.pop(0) not in queue.waiting
