@@ -69,7 +69,8 @@ class Situation(NamedTuple):
 
     Attributes:
         is_read: the request changes nothing.
-        is_deduplicated: the request has a key and an `Idempotency-Key`, and the service is fenced.
+        is_deduplicated: the request has an `Idempotency-Key`, and either has a key in a fenced service, or goes to
+            instances that all store responses.
         is_in_doubt: the request is a write, and one of its attempts was lost.
         is_repeatable: the whole body is still available. A stream can be read only once.
         is_exhausted: the request has had `ATTEMPTS_MAX` losses.
