@@ -97,6 +97,54 @@ def test_timeouts_eject_a_tenth_of_the_endpoints_at_most():
     assert [state(made, name) for name in "abcd"].count(HealthState.EJECTED) == 1
 
 
+def traffic(made: Balancer, outcome_at, count: int = 2_000) -> tuple[int, int]:
+    """Send 100 requests per second. Return the failures of the second half, and the most endpoints ejected at once."""
+    failures = ejected_max = 0
+    for number in range(count):
+        now = number * SECOND // 100
+        lease = made.pick(now)
+        outcome = outcome_at(lease.endpoint.name, number)
+        lease.done(outcome, now)
+        failures += number >= count // 2 and outcome is not Outcome.SUCCESS
+        ejected_max = max(ejected_max, sum(line.state is not HealthState.HEALTHY for line in made.statistics()))
+    return failures, ejected_max
+
+
+@in_one_test("policy", ["round_robin", "random", "weighted"])
+@in_one_test("broken", ["ab", "abc", "abcde"])
+@in_one_test("outcomes", [[Outcome.ERROR], [Outcome.TIMEOUT], [Outcome.ERROR, Outcome.TIMEOUT]])
+def test_endpoints_that_keep_failing_beside_a_working_one_are_all_avoided(policy, broken, outcomes):
+    made, rng = balancer(*"abcdef", policy=policy), random.Random(1)
+    failures, _ = traffic(made, lambda name, _: rng.choice(outcomes) if name in broken else Outcome.SUCCESS)
+    assert failures < 50
+
+
+@in_one_test("share", [0.5, 0.9, 1.0])
+def test_a_route_that_fails_everywhere_ejects_only_a_tenth(share):
+    made, rng = balancer(*"abcdef"), random.Random(1)
+    _, ejected = traffic(
+        made, lambda _, number: Outcome.ERROR if number > 99 and rng.random() < share else Outcome.SUCCESS
+    )
+    assert ejected == 1
+
+
+def test_successes_from_before_the_failures_do_not_lift_the_limit():
+    """With affinity, the requests of one bad key fail at one endpoint after another, while the others are idle."""
+    made = balancer("a", "b", "c")
+    for name in "abc" * 5:
+        pick(made, name).done(Outcome.SUCCESS, 0)
+    for name in "a" * 5 + "b" * 30:
+        pick(made, name, 1).done(Outcome.ERROR, 1)
+    assert state(made, "b") is HealthState.HEALTHY
+
+
+@pytest.mark.parametrize(("percent", "expected"), [(0, 1), (10, 1), (34, 2)])
+def test_errors_never_exceed_a_limit_that_the_user_has_set(percent, expected):
+    made = balancer(*"abcdef", health=HealthOptions(errors_ejected_percent_max=percent))
+    _, ejected = traffic(made, lambda name, _: Outcome.ERROR if name in "abc" else Outcome.SUCCESS)
+    assert ejected == expected
+
+
 def test_an_endpoint_silent_for_ten_seconds_is_ejected_however_many_others_are():
     """Two of three hang. An endpoint that answers no request for ten seconds is not merely slow at one URL."""
     made = balancer("a", "b", "c")

@@ -457,7 +457,7 @@ class Balancer:
         health = member.health
         if outcome is Outcome.SUCCESS and health.state is HealthState.HEALTHY:
             if generation == health.generation:
-                health.answered()
+                health.answered(now)
             return  # the common case, which needs no count of the others
         is_last, too_many = self._ejection_limits(member)
         changed = health.observe(
@@ -480,4 +480,5 @@ class Balancer:
         healthy = sum(m.health.state is HealthState.HEALTHY for m in others)
         percent = self._options.health.errors_ejected_percent_max
         ejected_max = max(1, (len(others) + 1) * percent // 100)
-        return healthy == 0, len(others) - healthy + 1 > ejected_max
+        is_over_limit = len(others) - healthy + 1 > ejected_max
+        return healthy == 0, is_over_limit and not member.health.is_outlier(other.health for other in others)

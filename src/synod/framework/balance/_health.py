@@ -9,6 +9,8 @@
                 failure in a row
     HEALTHY     timeout or given up, and for     EJECTED, however many are (unless it is the last)
                 10 s five of these in a row
+    HEALTHY     the 20th failure in a row,       EJECTED, however many are (unless the user has set the limit)
+                while another endpoint succeeds
     EJECTED     its time is over                 ON_TRIAL          one request at a time may try it
     EJECTED     success (of a panic pick)        HEALTHY
     EJECTED     any failure (of a panic pick)    EJECTED, unchanged: a panic must not lengthen the backoff
@@ -28,12 +30,15 @@ Ref: Finagle FailFastFactory (one failed connect marks an endpoint dead; 1 s dou
 time); Envoy outlier detection (five consecutive 5xx; at most a tenth of the endpoints).
 Differs: broken connections count like refused ones, and one timeout is enough, because services have 3 to 20 endpoints
 here, too few for statistical rules. The limit of a tenth applies only to failures that are often caused by the request
-or a shared store: errors, and URLs that are always slow.
+or a shared store: errors, and URLs that are always slow. Those causes affect all endpoints alike. So the default limit does
+not protect an endpoint that keeps failing while another one has five successes in a row. A run of failures alone would not
+be enough: a route that fails everywhere would then move all load to the last endpoint.
 """
 
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum
 from typing import Final
@@ -44,6 +49,16 @@ from ._view import Outcome
 
 _SILENT: Final = frozenset({Outcome.TIMEOUT, Outcome.CANCELLED})
 """Outcomes without any answer."""
+
+_OUTLIER_FACTOR: Final = 4
+"""How many times `consecutive_errors` an endpoint must fail in a row to be ejected beyond the default limit."""
+
+
+class _DefaultPercent(int):
+    """Tells the default limit from an equal one that the user has set."""
+
+
+_EJECTED_PERCENT: Final = _DefaultPercent(10)
 
 
 class HealthState(Enum):
@@ -73,7 +88,8 @@ class HealthOptions:
             endpoint has been healthy for this long.
         consecutive_errors: How many error responses or abandoned requests in a row eject an endpoint. The default is 5.
         errors_ejected_percent_max: The largest percentage of endpoints that errors and timeouts may eject. The default
-            is 10. One endpoint may always be ejected.
+            is 10. One endpoint may always be ejected. Unless you set this option, so may any endpoint that fails four
+            times `consecutive_errors` requests in a row while another endpoint keeps succeeding.
         given_up: How long a caller must have waited for a canceled request to count as a failure. The default is 0.1
             seconds. Choose more than a typical response time, and less than a typical deadline.
         silence: How long an endpoint may leave repeated requests without a response before it is ejected regardless of
@@ -89,7 +105,7 @@ class HealthOptions:
     ejection: Micros = SECOND
     ejection_max: Micros = 32 * SECOND
     consecutive_errors: int = 5
-    errors_ejected_percent_max: int = 10
+    errors_ejected_percent_max: int = _EJECTED_PERCENT
     given_up: Micros = 100 * MILLISECOND
     silence: Micros = 10 * SECOND
     trial: Micros = 5 * SECOND
@@ -103,6 +119,7 @@ class Health:
     """
 
     __slots__ = (
+        "_failing_since",
         "_healthy_since",
         "_options",
         "_silent",
@@ -113,6 +130,8 @@ class Health:
         "generation",
         "on_trial_in_flight",
         "state",
+        "succeeded_at",
+        "successes",
         "trial_until",
     )
 
@@ -121,6 +140,9 @@ class Health:
         self.state = HealthState.HEALTHY
         self.generation = 0
         self.errors = 0  # failures in a row
+        self._failing_since: Micros = 0
+        self.successes = 0  # in a row, while healthy
+        self.succeeded_at: Micros = 0
         self._silent = 0  # how many of the last ones brought no answer
         self._silent_since: Micros = 0
         self.ejections = 0  # since the last time that it was healthy for `ejection_max`
@@ -157,9 +179,20 @@ class Health:
             self.on_trial_in_flight = True
             self.trial_until = sys.maxsize if now is None else now + self._options.trial
 
-    def answered(self) -> None:
+    def answered(self, now: Micros = 0) -> None:
         """Note that a healthy endpoint has answered; earlier failures no longer count."""
         self.errors = self._silent = 0
+        self.successes += 1
+        self.succeeded_at = now
+
+    def is_outlier(self, others: Iterable[Health]) -> bool:
+        """Whether one more failure may eject this endpoint beyond the limit, because another one keeps succeeding."""
+        if not isinstance(self._options.errors_ejected_percent_max, _DefaultPercent):
+            return False
+        enough = self._options.consecutive_errors
+        if self.errors + 1 < _OUTLIER_FACTOR * enough:
+            return False
+        return any(other.successes >= enough and other.succeeded_at >= self._failing_since for other in others)
 
     def observe(
         self,
@@ -189,7 +222,7 @@ class Health:
             changed, self.on_trial_in_flight = self.on_trial_in_flight, False
             return changed
         if outcome is Outcome.SUCCESS:
-            changed = self._succeeded()
+            changed = self._succeeded(now)
             if changed:
                 self._healthy_since = now
             return changed
@@ -200,8 +233,8 @@ class Health:
             return True
         return False
 
-    def _succeeded(self) -> bool:
-        self.answered()
+    def _succeeded(self, now: Micros) -> bool:
+        self.answered(now)
         if self.state is HealthState.HEALTHY:
             return False
         self._become(HealthState.HEALTHY)
@@ -215,7 +248,10 @@ class Health:
             self._silent += 1
         else:
             self._silent = 0
+        if not self.errors:
+            self._failing_since = now
         self.errors += 1
+        self.successes = 0
         if is_last:
             return False
         if outcome in (Outcome.REFUSED, Outcome.BROKEN):
@@ -237,5 +273,5 @@ class Health:
     def _become(self, state: HealthState) -> None:
         self.state = state
         self.generation += 1
-        self.answered()
+        self.errors = self._silent = self.successes = 0
         self.on_trial_in_flight = False
