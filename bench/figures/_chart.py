@@ -62,12 +62,16 @@ def chart(panels: Sequence[Panel], footnotes: Sequence[str]) -> str:
             parts += _panel(panel, MARGIN + column * (COLUMN + GUTTER), top)
         top += HEAD + LINE * max(len(panel.bars) for panel in pair) + 18
     for note in footnotes:
-        parts.append(_text(MARGIN, top + 6, note, "note"))
+        parts.append(text_at(MARGIN, top + 6, note, "note"))
         top += 17
-    height = top + MARGIN - 12
+    return svg("synod and its peers", parts, top + MARGIN - 12, STYLE)
+
+
+def svg(title: str, parts: Sequence[str], height: int, style: str) -> str:
+    """Put the elements of a chart on its background."""
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}">\n'
-        f"<title>synod and its peers</title>\n<style>{STYLE}</style>\n"
+        f"<title>{escape(title)}</title>\n<style>{style}</style>\n"
         f'<rect class="page" x="0.5" y="0.5" width="{WIDTH - 1}" height="{height - 1}" rx="8"/>\n'
         + "\n".join(parts)
         + "\n</svg>\n"
@@ -75,18 +79,18 @@ def chart(panels: Sequence[Panel], footnotes: Sequence[str]) -> str:
 
 
 def _panel(panel: Panel, left: int, top: int) -> list[str]:
-    parts = [_text(left, top + 13, panel.title, "title"), _text(left, top + 31, panel.note, "note")]
+    parts = [text_at(left, top + 13, panel.title, "title"), text_at(left, top + 31, panel.note, "note")]
     scale = (COLUMN - LABEL - VALUE) / max(panel.bars.values())
     for number, (name, value) in enumerate(panel.bars.items()):
         kind = "ours" if name.startswith("synod") else "peer"
         y, width = top + HEAD + LINE * number, max(1.0, scale * value)
         parts += [
-            _text(left, y + 12, name, kind),
+            text_at(left, y + 12, name, kind),
             f'<rect class="{kind}" x="{left + LABEL}" y="{y}" width="{width:.1f}" height="{BAR}" rx="2"/>',
-            _text(left + LABEL + width + 6, y + 12, two_digits(value), kind),
+            text_at(left + LABEL + width + 6, y + 12, two_digits(value), kind),
         ]
     return parts
 
 
-def _text(x: float, y: float, text: str, kind: str) -> str:
+def text_at(x: float, y: float, text: str, kind: str) -> str:
     return f'<text class="{kind}" x="{x:.0f}" y="{y:.0f}">{escape(text)}</text>'

@@ -10,6 +10,7 @@ from typing import Final
 
 from bench._report import table, two_digits
 
+from ._overload_chart import OVERLOAD_CHART, overload_chart
 from ._readme import CHART, PARAGRAPH, headline, readme_chart
 from ._results import Part, load
 from ._tables import Table, Verbatim, tables
@@ -39,7 +40,7 @@ def render(parts: Mapping[str, Part], root: Path = ROOT) -> dict[str, str]:
     """Return the text of each file that has figures, by its path in the checkout."""
     chinese = tomllib.loads(Path(__file__).with_name("zh.toml").read_text())
     texts = {PARAGRAPH: chinese["readme"]} | {name: name for name in chinese["names"]} | chinese["texts"]
-    files = {CHART: readme_chart(parts)}
+    files = {CHART: readme_chart(parts), OVERLOAD_CHART: overload_chart(parts["overload"])}
     is_smoke = any(part.conditions["is_smoke"] for part in parts.values())
     all_tables = tables(parts)
     for readme, page, translate in (

@@ -19,7 +19,18 @@ from bench._edge_costs import edge_costs
 from bench._proc import disk
 from bench._report import machine
 
-from . import _balancing, _cell, _failures, _increments, _lists, _popular_key, _requests, _services, _transfers
+from . import (
+    _balancing,
+    _cell,
+    _failures,
+    _increments,
+    _lists,
+    _overload,
+    _popular_key,
+    _requests,
+    _services,
+    _transfers,
+)
 from ._results import store
 from ._rounds import Effort, Result
 
@@ -45,6 +56,7 @@ PARTS: Final = {
     "requests": (_requests.compare, Effort(turns=5, turn_s=0.4, jvm_warm_s=20)),
     "increments": (_increments.compare, Effort(turns=7, turn_s=0.8, jvm_warm_s=30)),
     "balancing": (_balancing.compare, Effort(turns=5, turn_s=1.2)),
+    "overload": (_overload.compare, Effort(turns=1, turn_s=10)),
     "edge": (_edge, Effort(turns=9, turn_s=20)),
     "join": (_services.joining, Effort(turns=1, size=10_000)),
     "memory": (_cell.memory, Effort(turns=1, size=100_000)),

@@ -32,7 +32,7 @@ def test_a_new_figure_stands_once_in_every_page_and_in_the_chart():
     rates = parts["cell"].cases["Writes, 64 clients: synod"]["rate"]
     rates[:] = [7_712_345] * len(rates)
     counts = {name: text.count("7,700,000") for name, text in render(parts).items()}
-    assert counts.pop("bench/README.md") == 0
+    assert counts.pop("bench/README.md") == counts.pop("docs/images/overload.svg") == 0
     assert list(counts.values()) == [1] * 5
 
 
