@@ -60,6 +60,7 @@ class Instance(NamedTuple):
             of their own: with keys that are not fenced, or with no table but Django's sessions. Versions up to 0.7.0
             do not tell, and count as False. An edge site has no entry, and forwards its writes to these instances.
             An instance may forward a write, so retry only if all instances have the flag.
+        mount_path: where an outer application has mounted the service, if its routes show that; empty up to 0.7.0.
         route_overloads: the routes that get more requests than it can serve, or did in the last minute.
     """
 
@@ -86,6 +87,7 @@ class Instance(NamedTuple):
     copy: CopyState = CopyState.LOADED
     copied: tuple[str, ...] | None = None
     stores_responses: bool = False
+    mount_path: str = ""
     route_overloads: tuple[RouteOverload, ...] = ()
 
     def shares_port_with(self, other: Instance) -> bool:
@@ -108,6 +110,8 @@ class Instance(NamedTuple):
             del fields["copied"]
         if not self.stores_responses:
             del fields["stores_responses"]
+        if not self.mount_path:
+            del fields["mount_path"]
         if fields.pop("overloads"):
             fields["overloads"] = [overload._asdict() for overload in self.overloads]
         if fields.pop("route_overloads"):
@@ -147,7 +151,8 @@ class Instance(NamedTuple):
                 next((state for state in CopyState if state == entry.get("copy")), CopyState.LOADED),
                 tuple(map(str, list_of(entry, "copied"))) if "copied" in entry else None,
                 entry.get("stores_responses") is True,
-                route_overloads=RouteOverload.all_in(entry),
+                text_of(entry, "mount_path"),
+                RouteOverload.all_in(entry),
             )
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
             return None

@@ -42,7 +42,7 @@ from ._state_reads import StateReads
 from ._state_watch import StateWatch
 from ._table_functions import Task, TransactionFunction
 from .admission import ThreadPools
-from .asgi import OWN_KEYS, App, Receive, Scope, Send, checked_limit, layer_with, layers, no_application
+from .asgi import OWN_KEYS, App, Receive, Scope, Send, checked_limit, layer_with, layers, mount_path_of, no_application
 from .hosting import (
     RequestWatches,
     as_asgi,
@@ -934,6 +934,7 @@ class Service:
 
     def _make_instance(self) -> LocalInstance:
         instance = self._maker.regular(self._calls, self._dispatcher.internal, is_standby=self._lifespan.is_skipped)
+        instance.mount_path = mount_path_of(self, inside=self._dispatcher.outer_app)
         self._lifecycle.drain_s = self.drain_s  # its default depends on the routes, which are final now
         return instance
 

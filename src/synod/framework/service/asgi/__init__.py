@@ -25,6 +25,7 @@ from ._layers import (
     is_wsgi,
     layer_with,
     layers,
+    mount_path_of,
     no_application,
     root_of,
 )
@@ -77,6 +78,7 @@ __all__ = [
     "layer_with",
     "layers",
     "lazy_timeout",
+    "mount_path_of",
     "name_of_cause",
     "no_application",
     "note_cause",

@@ -173,6 +173,7 @@ class LocalInstance:
         self.is_discarded = False
         self.stores_responses = False
         """Set this before `start`: see `Instance.stores_responses`."""
+        self.mount_path = ""
         self.is_standby = False
         """Set this before `start`: see `Instance.standby`."""
         self.call_limits: dict[str, CallLimits] = {}
@@ -435,6 +436,7 @@ class LocalInstance:
             version=self._version,
             synod=__version__,
             public_address=_public_address(host),
+            mount_path=self.mount_path,
             started_ms=clock_here().wall_ms(),
             is_replaceable=self._fenced and state is not None and state.url is None,
             is_atomic=self.is_atomic,
