@@ -13,7 +13,7 @@ import _forks
 TOOLS = Path(__file__).parents[2] / "src" / "synod" / "tools"
 
 
-@pytest.mark.parametrize("package", ["backup", "common", "guarded", "runner"])
+@pytest.mark.parametrize("package", ["backup", "common", "guarded", "proxy", "runner"])
 def test_an_engine_does_not_print(package):
     """Its messages go to the functions that its caller passes, or to a logger."""
     printing = re.compile(r"\bprint\(|\bsys\.std(out|err)\.(buffer\.)?write")
