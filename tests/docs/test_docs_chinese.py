@@ -25,6 +25,7 @@ TRANSLATED = [
         DOCS / "operations" / f"{name}.md"
         for name in (
             "deploy",
+            "proxy",
             "machines",
             "containers",
             "security",

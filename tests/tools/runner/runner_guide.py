@@ -6,15 +6,16 @@ import re
 from pathlib import Path
 
 GUIDE = Path(__file__).parents[3] / "docs" / "guide" / "running-services.md"
+PAGES = {"nginx": GUIDE, "haproxy": GUIDE.parents[1] / "operations" / "proxy.md"}
 
 
 def configuration(proxy: str, directory: Path, port: int, machines: tuple[int, int]) -> list[str]:
     """Write the guide's text, with other ports; return the command."""
-    [text] = re.findall(rf"```{proxy}\n(.*?)```", GUIDE.read_text(), flags=re.DOTALL)
+    [text] = re.findall(rf"```{proxy}\n(.*?)```", PAGES[proxy].read_text(), flags=re.DOTALL)
     for number, machine in enumerate(machines, 1):
         text, count = re.subn(rf"10\.0\.0\.{number}:8000", f"127.0.0.1:{machine}", text)
         assert count == 1
-    text, count = re.subn(r"(listen |bind :)80\b", rf"\g<1>{port}", text)
+    text, count = re.subn(r"(listen |bind )(?:0\.0\.0\.0:)?80\b", rf"\g<1>127.0.0.1:{port}", text)
     assert count == 1
     file = directory / proxy
     if proxy == "haproxy":

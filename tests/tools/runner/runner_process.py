@@ -54,13 +54,14 @@ class Running:
         *,
         prelude: str = FEW_SHARDS,
         more: str = "",
+        keys=("--key", "/items/{sku}"),
         flags=("--linger", "0.5", "--drain", "300"),
         **options,
     ) -> None:
         self.directory = directory
         (directory / "shop.py").write_text(prelude + app + more)
         (self.port,) = free_ports(1)
-        command = [*SYNOD, "run", "shop:app", "--name", "shop", "--key", "/items/{sku}", "--instances", str(instances)]
+        command = [*SYNOD, "run", "shop:app", "--name", "shop", *keys, "--instances", str(instances)]
         self.said: list[str] = []
         self.answers: list[tuple[int, dict]] = []
         start = subprocess.Popen if "preexec_fn" in options else started

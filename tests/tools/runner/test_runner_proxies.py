@@ -1,4 +1,4 @@
-"""nginx and HAProxy in front of `synod run`, with the configurations of docs/guide/running-services.md."""
+"""nginx and HAProxy in front of `synod run`, with the configurations of the manual."""
 
 from __future__ import annotations
 

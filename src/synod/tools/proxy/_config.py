@@ -42,6 +42,7 @@ class ProxyOptions(NamedTuple):
 _TEMPLATE: Final = """\
 global
     fd-hard-limit 65536
+    no strict-limits
     max-spread-checks 1ms               # check all machines right after a start
     tune.bufsize 147456                 # limits the headers, and the size of a request that can be retried
     tune.http.maxhdr 1000
