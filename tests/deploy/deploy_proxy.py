@@ -246,6 +246,7 @@ async def main(directory: Path, rounds: int) -> None:
             await operations(cluster)
             await faults(cluster, leader=number % 2 == 1)
         assert proxy.log.read_text().count("started HAProxy") == 1
+        assert "responds to its health check with" not in proxy.log.read_text()
 
 
 if __name__ == "__main__":

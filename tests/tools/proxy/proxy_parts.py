@@ -10,6 +10,7 @@ import socket
 import subprocess
 import threading
 from pathlib import Path
+from typing import Self
 
 from _cells import SYNOD, clean_environment
 from _forks import started
@@ -86,7 +87,7 @@ class Proxy:
         with self.log.open("wb") as log:
             self.process = started(command, env=clean_environment(**variables), stdout=log, stderr=subprocess.STDOUT)
 
-    def __enter__(self) -> Proxy:
+    def __enter__(self) -> Self:
         self.logs("Ctrl-C stops")
         self.port = int(re.findall(r":(\d+); Ctrl-C", self.log.read_text())[0])
         return self

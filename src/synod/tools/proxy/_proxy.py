@@ -24,6 +24,7 @@ from synod.system.own_address import addresses_of
 from synod.system.platform import add_signal_handler
 from synod.tools.common import not_ignored
 
+from ._backend import ServerStatus
 from ._config import POLICIES, ProxyOptions, standalone_config
 from ._discovery import Discovery
 from ._haproxy import HAProxyFailed
@@ -191,22 +192,32 @@ class _Proxy:
             _log.warning("cannot read the cell; see `synod status`. Keeping the last list; health checks decide.")
 
     def _log_health(self) -> None:
-        problems = {}
-        for address, status in self._processes.health.items():
-            if not status.is_up:
-                reason = f"status {status.http_status}" if status.http_status else "no response"
-                problems[address] = f"fails its health check ({reason}), and gets no requests"
-            elif status.check == "L7OK" and status.http_status != "200":
-                problems[address] = (
-                    f"responds to its health check with {status.http_status}, so it gets requests even when it is not "
-                    f"ready. Let {self._discovery.machines.mount_path}/.synod/ready reach the service."
-                )
-            elif address in self._problems:
-                _log.info("%s passes its health check", address)
-        for address, problem in problems.items():
-            if problem != self._problems.get(address):
+        health = self._processes.health
+        self._problems = {address: self._problems.get(address, "") for address in health}
+        for address, status in health.items():
+            if status.http_status == "0":  # HAProxy forgets the status during the next check
+                continue
+            problem = _problem_of(status, self._discovery.machines.mount_path)
+            if problem == self._problems[address]:
+                continue
+            self._problems[address] = problem
+            if problem:
                 _log.warning("%s %s", address, problem)
-        self._problems = problems
+            else:
+                _log.info("%s passes its health check", address)
+
+
+def _problem_of(status: ServerStatus, mount_path: str) -> str:
+    """Return what is wrong with a machine's health check; empty if nothing is."""
+    if not status.is_up:
+        reason = f"status {status.http_status}" if status.http_status else "no response"
+        return f"fails its health check ({reason}), and gets no requests"
+    if status.check == "L7OK" and status.http_status != "200":
+        return (
+            f"responds to its health check with {status.http_status}, so it gets requests even when it is not ready. "
+            f"Let {mount_path}/.synod/ready reach the service."
+        )
+    return ""
 
 
 def _instances(cell: Cell, service: str) -> Cache:
