@@ -228,7 +228,7 @@ class Dispatcher:
             if not await respond_to_failure(error, scope, send):
                 raise
         finally:
-            if ticket is not None:
+            if ticket is not None and (ticket.is_running or ticket.body is not None):  # it saves a call
                 ticket.close()
             if meter is not None and meter.needs_end:
                 meter.end()

@@ -150,7 +150,7 @@ class World:
             self.at(self.now, partial(self._begin, self._waiting.pop(request)))
 
     def _begin(self, call):
-        call.is_measured = self.scheduler.is_behind_at(self.now)
+        call.is_measured = self.now >= self.scheduler.behind_from
         if call.is_measured:
             self.scheduler.note_step(call.request, self.now - OVERHEAD_S, self.now)
         self._step(call, 0)

@@ -85,6 +85,14 @@ def test_a_patient_caller_among_impatient_ones_is_served_no_later_than_without_a
     assert all(ours <= plain + 0.01 for ours, plain in zip(answers(True), answers(False), strict=True))
 
 
+def test_a_caller_that_outwaits_the_others_is_served_during_the_overload():
+    world, peak = overloaded("def", HANDLERS["def"], until=60)
+    patient = world.arrivals("def", HANDLERS["def"], rate=2, until=60, patience_s=10)
+    world.run()
+    assert served_share(patient) == 1
+    assert served_rate(peak + patient, 5, 60) > 0.9 * CAPACITY
+
+
 def patient_users(world):
     world.arrivals("def", HANDLERS["def"], rate=5, until=60, patience_s=1)
     return world.users("def", HANDLERS["def"], count=80, until=60, patience_s=5)
@@ -167,17 +175,15 @@ def test_an_overload_is_logged_once_and_reported_for_another_minute(caplog):
     assert "GET /items is overloaded. All threads are busy" in message
 
 
-@given(st.lists(st.sampled_from(["a", "a", "b", "take", "leave", "late"]), min_size=20, max_size=200))
+@given(st.lists(st.sampled_from(["a", "a", "b", "take", "leave"]), min_size=20, max_size=200))
 def test_no_request_starts_later_than_in_order_of_arrival(events):
     queue, in_order = Queue(), []
     for number, event in enumerate(events):
         if event in "ab":
             queue.add(number, event)
             in_order.append(number)
-        elif event == "late":
-            queue.note_late_start()
         elif queue.waiting and event == "leave":
-            queue.remove(next(iter(queue.waiting)))
+            queue.withdraw(next(iter(queue.waiting)))
         elif queue.waiting:
             queue.take()
             assert in_order.pop(0) not in queue.waiting

@@ -125,7 +125,7 @@ class Admission:
         """Return the ticket of a new request. Await `wait` at once unless the ticket is running, and always close it."""
         ticket, now = Ticket(scope, caller, send, self._finish), monotonic()
         ticket.is_running = self._scheduler.arrive(ticket.request, route, now)
-        if self._scheduler.is_behind_at(now):  # only then does the scheduler need the cost
+        if now >= self._scheduler.behind_from:  # only then does the scheduler need the cost
             scope[STEP_TIMER_IN_SCOPE] = StepTimer(partial(self._scheduler.note_step, ticket.request))
         if not self._is_ticking:
             self._plan_tick()
@@ -175,7 +175,7 @@ class Admission:
     def _finish(self, ticket: Ticket) -> None:
         scheduler, caller, now = self._scheduler, ticket.caller, monotonic()
         ticket.is_running = False
-        if self._waiting or scheduler.is_behind_at(now):
+        if self._waiting or now >= scheduler.behind_from:
             caller.ask_kernel()
         scheduler.finish(ticket.request, now, is_wasted=caller.has_left and ticket.has_caller_given_up())
         if self._waiting:

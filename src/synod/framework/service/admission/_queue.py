@@ -10,7 +10,7 @@ it never starts later than if every request ran in order. The turn of a request 
     ------------------------------------------------------  -----------------------------------------------
     that of a waiting request                               that request
     free                                                    the oldest request
-    free, and the oldest requests have started too late     the newest request, of each route in rotation
+    free, and the oldest caller has recently given up       the newest request, of each route in rotation
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from collections import OrderedDict
 from typing import Final, Generic, TypeVar
 
 PASSES: Final = 50
-"""How many free turns go to the newest requests for each start that came too late. Trying the oldest request again
-then wastes 2% of the capacity."""
+"""How many free turns go to the newest requests after the oldest caller has given up. A caller that stays the oldest
+for longer has outwaited the others, and is served."""
 
 T = TypeVar("T")
 
@@ -47,28 +47,26 @@ class Queue(Generic[T]):
         self._by_route.setdefault(route, OrderedDict())[request] = None
         self._arrivals += 1
 
-    def remove(self, request: T) -> None:
-        """Take a request out, which frees its turn."""
-        _, route = self.waiting.pop(request)
-        del self._by_route[route][request]
-        if not self._by_route[route]:
-            del self._by_route[route]
+    def withdraw(self, request: T) -> None:
+        """Remove a request that will not run, which frees its turn."""
+        if request is next(iter(self.waiting)):
+            self._passes = PASSES
+        self._remove(request)
 
-    def take(self) -> tuple[T, bool]:
-        """Remove the request that starts next. Return it, and whether it starts in order of arrival."""
+    def take(self) -> T:
+        """Remove and return the request that starts next."""
         request, (own_turn, _) = next(iter(self.waiting.items()))
-        is_in_order = own_turn <= self._turn or not self._passes
-        if is_in_order:
-            self._turn = own_turn + 1
-        else:
-            self._turn += 1
+        if own_turn > self._turn and self._passes:
             self._passes -= 1
             route = next(iter(self._by_route))
             self._by_route.move_to_end(route)
             request = next(reversed(self._by_route[route]))
-        self.remove(request)
-        return request, is_in_order
+        self._turn += 1
+        self._remove(request)
+        return request
 
-    def note_late_start(self) -> None:
-        """Note that a request has started in order of arrival, and that its caller has not waited for the response."""
-        self._passes += PASSES
+    def _remove(self, request: T) -> None:
+        _, route = self.waiting.pop(request)
+        del self._by_route[route][request]
+        if not self._by_route[route]:
+            del self._by_route[route]

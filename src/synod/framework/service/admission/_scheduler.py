@@ -56,7 +56,7 @@ class _Route:
 class Request:
     """The scheduler's record of one request. Only the scheduler writes its fields."""
 
-    __slots__ = ("arrived_at", "bottleneck", "is_in_order", "lane", "route", "started_at")
+    __slots__ = ("arrived_at", "bottleneck", "lane", "route", "started_at")
 
     route: _Route
     lane: Lane[Request]
@@ -64,7 +64,6 @@ class Request:
     started_at: float
     bottleneck: Bottleneck | None
     """What it has waited for."""
-    is_in_order: bool
 
 
 class Scheduler:
@@ -80,6 +79,8 @@ class Scheduler:
 
     Attributes:
         tick_due: infinite while the instance is idle.
+        behind_from: when the loop counts as behind. That is at once if the last tick was late, found connections to
+            accept, or paced the starts.
         busy_s: for how long the loop has been busy or requests have been waiting, at the last tick.
     """
 
@@ -91,7 +92,7 @@ class Scheduler:
         overloads: Overloads,
     ) -> None:
         self.tick_due = math.inf
-        self._is_strained = False
+        self.behind_from = math.inf
         self.busy_s = 0.0
         self._pool_of = pool_of
         self._overloads = overloads
@@ -111,7 +112,7 @@ class Scheduler:
     def arrive(self, request: Request, route_name: str, now: float) -> bool:
         """Take a new request, and return whether it has started. Otherwise it waits."""
         if self.tick_due == math.inf:
-            self.tick_due = now + TICK_S
+            self.tick_due, self.behind_from = now + TICK_S, now + 2 * TICK_S
             self._ticked_at = self._loop_calm_at = self._calm_at = self._no_backlog_at = now
         route = request.route = self._routes.get(route_name) or self._add_route(route_name)
         lane = request.lane = route.lane
@@ -129,10 +130,6 @@ class Scheduler:
         route.waited_at = now
         return False
 
-    def is_behind_at(self, now: float) -> bool:
-        """Return whether the loop is late, or at the last tick was late, had connections to accept, or needed pacing."""
-        return self._is_strained or now > self.tick_due + TICK_S
-
     def _add_route(self, name: str) -> _Route:
         lane = self._of_all or self._by_pool.get(self._pool_of(name), self._unlimited)
         route = self._routes[name] = _Route(name, lane, lane)
@@ -142,8 +139,8 @@ class Scheduler:
         """Yield the waiting requests that start now."""
         for lane in self._lanes:
             while lane.queue.waiting and lane.bottleneck() is None:
-                request, is_in_order = lane.queue.take()
-                request.started_at, request.is_in_order = now, is_in_order
+                request = lane.queue.take()
+                request.started_at = now
                 lane.start(request)
                 if now - request.arrived_at > STANDING_S:
                     self._note_suffering(request, now)
@@ -151,7 +148,7 @@ class Scheduler:
 
     def withdraw(self, request: Request, now: float) -> None:
         """Forget a waiting request that will not run."""
-        request.lane.queue.remove(request)
+        request.lane.queue.withdraw(request)
         self._note_suffering(request, now)
 
     def _note_suffering(self, request: Request, now: float) -> None:
@@ -169,14 +166,12 @@ class Scheduler:
             if request.route.waste is not None and not self._does_backlog_stand(now):
                 request.route.waste = None
             return
-        if request.bottleneck is not None and request.is_in_order:
-            request.lane.queue.note_late_start()
         if ran_s > request.started_at - request.arrived_at:  # otherwise the queue is to blame
             self._note_waste(request.route, ran_s, now)
 
     def _does_backlog_stand(self, now: float) -> bool:
         """Whether new connections wait for long. Callers that have a connection may be served all the while."""
-        return self._is_strained and now - self._no_backlog_at > STANDING_S
+        return now >= self.behind_from and now - self._no_backlog_at > STANDING_S
 
     def _note_waste(self, route: _Route, ran_s: float, now: float) -> None:
         waste = route.waste = route.waste or Waste()
@@ -236,7 +231,6 @@ class Scheduler:
             if lane.pace is not None:
                 paces.append(lane.pace)
         self._send_routes_home(now, self._shares.take_cleared(tick.elapsed_s))
-        self._is_strained = has_backlog or late_s > TICK_S or bool(paces)
         self.busy_s = now - self._calm_at
         if paces:
             self.tick_due = now + min(pace.period_s for pace in paces)
@@ -244,6 +238,7 @@ class Scheduler:
             self.tick_due = now + TICK_S
         else:
             self.tick_due = math.inf
+        self.behind_from = now if has_backlog or late_s > TICK_S or paces else self.tick_due + TICK_S
 
     def _send_routes_home(self, now: float, cleared: list[str]) -> None:
         for route in [*self._moved.values()]:
