@@ -194,10 +194,9 @@ def pid_at(connection, query=""):
     return int(connection.getresponse().read())
 
 
-def test_a_busy_instance_moves_a_caller_to_its_neighbor(start):
+def test_a_busy_instance_asks_a_caller_to_reconnect(start):
     connection = start(BLOCKING, "--instances", "2").connect()
-    first = pid_at(connection)
-    wait_for(lambda: pid_at(connection, "?block=0.3") != first, "the other instance")
+    wait_for(lambda: pid_at(connection, "?block=0.3") and connection.sock is None, "Connection: close")
 
 
 def test_a_drained_instance_leaves_its_port_and_a_drained_machine_fails_its_health_check(start):

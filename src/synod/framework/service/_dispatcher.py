@@ -42,11 +42,11 @@ from .hosting import (
     SiteCalls,
     supervisor,
 )
-from .instance import InstanceLifecycle, Meter, Traffic, respond_to_health_check
-from .kinds import Write, is_request, received
+from .instance import InstanceLifecycle, LocalInstance, Meter, Traffic, respond_to_health_check
+from .kinds import Handler, Write, is_request, received
 from .peers import ORIGINAL_PATH
 from .retries import UNKEYED_CHANGES
-from .routes import ADMISSION_IN_SCOPE, Creates, Keyed, KeyTable, RouteNames, RouteRule, ViewGuard
+from .routes import ADMISSION_IN_SCOPE, Creates, Keyed, KeyTable, Mark, RouteNames, RouteRule, ViewGuard
 from .saving import read_tables
 from .steps import FAILURES, UnprotectedWrites, keyed_write, respond_to_failure, run_without_key, with_connection_close
 from .transactions import without_saves
@@ -200,41 +200,48 @@ class Dispatcher:
                 send = ticket.send
                 if not ticket.is_running:
                     receive = await admission.wait(ticket, receive)
-            if not isinstance(mark, (Keyed, Creates)):
-                if not self._is_keyless_transaction(scope, is_declared=mark is not None):
-                    work: Awaitable[None] = self._serve_without_key(scope, receive, send, rule)
-                    await (scope[STEP_TIMER_IN_SCOPE].measured(work) if STEP_TIMER_IN_SCOPE in scope else work)
-                    return
-                mark, is_published = KEYLESS_WRITE, False
-            instance, loop = self._lifecycle.instance, get_running_loop()
-            if instance is None or ((instance.loop is not loop or instance.is_discarded) and instance.is_stranded):
-                instance = await self._lifecycle.joined()
-            if is_internal:
-                write = received(scope, receive)
-                meter.is_open |= write.may_forward  # only an edge site lets its writes be forwarded again
+            if isinstance(mark, (Keyed, Creates)) or self._is_keyless_transaction(scope, is_declared=mark is not None):
+                instance, loop = self._lifecycle.instance, get_running_loop()
+                if instance is None or ((instance.loop is not loop or instance.is_discarded) and instance.is_stranded):
+                    instance = await self._lifecycle.joined()
+                if is_internal:
+                    write = received(scope, receive)
+                    meter.is_open |= write.may_forward  # only an edge site lets its writes be forwarded again
+                else:
+                    write = Write("request", path, scope["headers"], Upload(receive), scope)
+                write.route_counts = meter.counts
+                handler = self._prepare(write, instance, key, mark, is_published=is_published)
+                work = keyed_write(instance, loop, write, handler, send)
             else:
-                write = Write("request", path, scope["headers"], Upload(receive), scope)
-            if isinstance(mark, Creates):
-                write.needs_owner = not (self._has_tables and mark is KEYLESS_WRITE)
-                key, mark = keys.key_for_creation(write, instance), mark.keyed
-            write.key, write.keyed, write.app, write.max_body_bytes = key, mark, self._app, self._max_body_bytes
-            write.route_counts = meter.counts
-            if not is_published:
-                keys.adapt_unpublished(write, path, instance)
-            app = scope[APP_IN_SCOPE] if APP_IN_SCOPE in scope else self._app  # noqa: SIM401 -- it saves a call
-            work = keyed_write(instance, loop, write, partial(app, scope, write.upload.receive), send)
+                work = self._serve_without_key(scope, receive, send, rule)
             await (scope[STEP_TIMER_IN_SCOPE].measured(work) if STEP_TIMER_IN_SCOPE in scope else work)
         except FAILURES as error:
             if not await respond_to_failure(error, scope, send):
                 raise
         finally:
-            if ticket is not None and (ticket.is_running or ticket.body is not None):  # it saves a call
+            if ticket is not None:
                 ticket.close()
             if meter is not None and meter.needs_end:
                 meter.end()
             if write is not None and write.upload.must_close:
                 write.upload.close()
             watches.end()
+
+    def _prepare(
+        self, write: Write, instance: LocalInstance, key: str, mark: Mark | None, *, is_published: bool
+    ) -> Handler:
+        """Give a write its key and its limits, and return its handler."""
+        keys, scope = self._keys, write.scope
+        if not isinstance(mark, Keyed):
+            if not isinstance(mark, Creates):
+                mark, is_published = KEYLESS_WRITE, False
+            write.needs_owner = not (self._has_tables and mark is KEYLESS_WRITE)
+            key, mark = keys.key_for_creation(write, instance), mark.keyed
+        write.key, write.keyed, write.app, write.max_body_bytes = key, mark, self._app, self._max_body_bytes
+        if not is_published:
+            keys.adapt_unpublished(write, scope["path"], instance)
+        app = scope[APP_IN_SCOPE] if APP_IN_SCOPE in scope else self._app  # noqa: SIM401 -- it saves a call
+        return partial(app, scope, write.upload.receive)
 
     async def _guard_views(self) -> None:
         """Prepare for the first request, or for the first one with other keys."""
