@@ -44,7 +44,7 @@ from .hosting import (
 )
 from .instance import InstanceLifecycle, LocalInstance, Meter, Traffic, respond_to_health_check
 from .kinds import Handler, Write, is_request, received
-from .peers import ORIGINAL_PATH
+from .peers import FUNCTIONS_PREFIX, ORIGINAL_PATH
 from .retries import UNKEYED_CHANGES
 from .routes import ADMISSION_IN_SCOPE, Creates, Keyed, KeyTable, Mark, RouteNames, RouteRule, ViewGuard
 from .saving import read_tables
@@ -130,7 +130,7 @@ class Dispatcher:
 
     def external(self, scope: Scope, receive: Receive, send: Send) -> Awaitable[None]:
         """Serve a request from the application's own server, or from the application around the service."""
-        if not is_request(scope["path"]):
+        if scope["path"].startswith(FUNCTIONS_PREFIX):
             return Problem(404, "keyed functions can only be called by instances of the service").respond(send)
         if DEADLINE_IN_SCOPE in scope:
             return self._arrive(scope, receive, send)
@@ -194,23 +194,22 @@ class Dispatcher:
             scope[ADMISSION_IN_SCOPE] = self._guard, scope["method"], path, mount, rule, key
             mark = None if rule is None else rule.mark
             admission = self._traffic.admission
-            # A keyed write has its key's queue, and a request without a caller comes from inside the process.
-            if admission is not None and meter.is_open and CALLER_IN_SCOPE in scope and not isinstance(mark, Keyed):
-                ticket = admission.enter(meter.route, scope, scope[CALLER_IN_SCOPE], send)
+            if admission is not None and meter.is_open and not isinstance(mark, Keyed):  # a key has its own queue
+                ticket = admission.enter(meter.route, scope, send)
+            if ticket is not None:
                 send = ticket.send
                 if not ticket.is_running:
+                    assert admission is not None
                     receive = await admission.wait(ticket, receive)
             if isinstance(mark, (Keyed, Creates)) or self._is_keyless_transaction(scope, is_declared=mark is not None):
                 instance, loop = self._lifecycle.instance, get_running_loop()
                 if instance is None or ((instance.loop is not loop or instance.is_discarded) and instance.is_stranded):
                     instance = await self._lifecycle.joined()
-                if is_internal:
-                    write = received(scope, receive)
-                    meter.is_open |= write.may_forward  # only an edge site lets its writes be forwarded again
-                else:
-                    write = Write("request", path, scope["headers"], Upload(receive), scope)
+                write, handler = self._make_write(
+                    scope, receive, instance, key, mark, is_published=is_published, is_internal=is_internal
+                )
                 write.route_counts = meter.counts
-                handler = self._prepare(write, instance, key, mark, is_published=is_published)
+                meter.is_open |= write.may_forward  # only an edge site lets its writes be forwarded again
                 work = keyed_write(instance, loop, write, handler, send)
             else:
                 work = self._serve_without_key(scope, receive, send, rule)
@@ -227,11 +226,23 @@ class Dispatcher:
                 write.upload.close()
             watches.end()
 
-    def _prepare(
-        self, write: Write, instance: LocalInstance, key: str, mark: Mark | None, *, is_published: bool
-    ) -> Handler:
-        """Give a write its key and its limits, and return its handler."""
-        keys, scope = self._keys, write.scope
+    def _make_write(
+        self,
+        scope: Scope,
+        receive: Receive,
+        instance: LocalInstance,
+        key: str,
+        mark: Mark | None,
+        *,
+        is_published: bool,
+        is_internal: bool,
+    ) -> tuple[Write, Handler]:
+        """Return a write with its key and its limits, and its handler."""
+        keys, path = self._keys, scope["path"]
+        if is_internal:
+            write = received(scope, receive)
+        else:
+            write = Write("request", path, scope["headers"], Upload(receive), scope)
         if not isinstance(mark, Keyed):
             if not isinstance(mark, Creates):
                 mark, is_published = KEYLESS_WRITE, False
@@ -239,9 +250,9 @@ class Dispatcher:
             key, mark = keys.key_for_creation(write, instance), mark.keyed
         write.key, write.keyed, write.app, write.max_body_bytes = key, mark, self._app, self._max_body_bytes
         if not is_published:
-            keys.adapt_unpublished(write, scope["path"], instance)
+            keys.adapt_unpublished(write, path, instance)
         app = scope[APP_IN_SCOPE] if APP_IN_SCOPE in scope else self._app  # noqa: SIM401 -- it saves a call
-        return partial(app, scope, write.upload.receive)
+        return write, partial(app, scope, write.upload.receive)
 
     async def _guard_views(self) -> None:
         """Prepare for the first request, or for the first one with other keys."""

@@ -32,7 +32,7 @@ class Call:
     steps: list
     sent_at: float
     patience_s: float
-    request: Request = field(default_factory=Request)
+    request: Request | None = field(default_factory=Request)
     answered_at: float = math.inf
     is_measured: bool = False
     then: object = None
@@ -133,7 +133,8 @@ class World:
 
     def _read(self, call):
         self.now += OVERHEAD_S
-        if not self._has_admission:
+        if not self._has_admission or self.scheduler.can_skip(call.route, self.now):
+            call.request = None
             self._step(call, 0)
         elif self.scheduler.arrive(call.request, call.route, self.now):
             self._begin(call)
@@ -165,7 +166,7 @@ class World:
             if kind == "block" and call.is_measured:
                 self.scheduler.note_step(call.request, self.now - seconds, self.now)
         call.answered_at = self.now
-        if self._has_admission:
+        if call.request is not None:
             self.scheduler.finish(call.request, self.now, is_wasted=not call.is_served)
             self._start_waiting()
         if call.then:

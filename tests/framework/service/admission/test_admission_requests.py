@@ -20,7 +20,7 @@ from synod.framework.service.admission._step_times import StepTimer
 from synod.framework.service.asgi import Problem
 from synod.framework.service.hosting import WsgiAdapter
 from synod.framework.service.routes._asgi_routes import routes_of
-from synod.system.callers import Caller
+from synod.system.callers import CALLER_IN_SCOPE, Caller
 
 
 def admission_of(app=None):
@@ -28,7 +28,9 @@ def admission_of(app=None):
 
 
 def enter(admission):
-    return admission.enter("GET /", {"method": "GET", "headers": []}, Caller(asyncio.BaseTransport()), lambda _: None)
+    return admission.enter(
+        "GET /", {"method": "GET", "headers": [], CALLER_IN_SCOPE: Caller(asyncio.BaseTransport())}, lambda _: None
+    )
 
 
 async def request(admission):

@@ -23,7 +23,7 @@ from time import monotonic, process_time
 from synod.formats.services import RouteOverload
 from synod.framework.service.asgi import LEFT, App, Message, Problem, Receive, Scope, Send, writes_by_method
 from synod.framework.service.hosting import THREAD_WAIT_S, WsgiAdapter
-from synod.system.callers import Caller
+from synod.system.callers import CALLER_IN_SCOPE, Caller
 
 from ._overloads import Overloads
 from ._read_ahead import UNAWAITED_S, BodyBudget, ReadAhead
@@ -121,9 +121,15 @@ class Admission:
         """Return the routes that are overloaded, or were in the last minute."""
         return self._overloads.current(monotonic())
 
-    def enter(self, route: str, scope: Scope, caller: Caller, send: Send) -> Ticket:
-        """Return the ticket of a new request. Await `wait` at once unless the ticket is running, and always close it."""
-        ticket, now = Ticket(scope, caller, send, self._finish), monotonic()
+    def enter(self, route: str, scope: Scope, send: Send) -> Ticket | None:
+        """Return the ticket of a new request. Await `wait` at once unless the ticket is running, and always close it.
+
+        Without a ticket, the request simply runs. That includes a request from inside the process, which has no caller.
+        """
+        now = monotonic()
+        if self._scheduler.can_skip(route, now) or CALLER_IN_SCOPE not in scope:
+            return None
+        ticket = Ticket(scope, scope[CALLER_IN_SCOPE], send, self._finish)
         ticket.is_running = self._scheduler.arrive(ticket.request, route, now)
         if now >= self._scheduler.behind_from:  # only then does the scheduler need the cost
             scope[STEP_TIMER_IN_SCOPE] = StepTimer(partial(self._scheduler.note_step, ticket.request))

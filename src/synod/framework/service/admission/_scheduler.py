@@ -109,6 +109,13 @@ class Scheduler:
         self._late_s = 0.0  # at the last tick
         self._arrived_at = self._ticked_at = self._loop_calm_at = self._calm_at = self._no_backlog_at = -math.inf
 
+    def can_skip(self, route_name: str, now: float) -> bool:
+        """Return whether a request may run unobserved, which is cheaper. While all is well, one in each tick is evidence enough."""
+        route = self._routes.get(route_name)
+        if route is None or route.lane is not self._unlimited or route.waste is not None:
+            return False
+        return now < self.behind_from and now - route.arrived_at < TICK_S
+
     def arrive(self, request: Request, route_name: str, now: float) -> bool:
         """Take a new request, and return whether it has started. Otherwise it waits."""
         if self.tick_due == math.inf:
