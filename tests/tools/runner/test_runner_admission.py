@@ -42,7 +42,8 @@ from django.conf import settings
 from django.core import asgi, wsgi
 from django.http import HttpResponse
 from django.urls import path
-settings.configure(ROOT_URLCONF=__name__, SECRET_KEY="example", ALLOWED_HOSTS=["*"])
+MIDDLEWARE = ["django.middleware.security.SecurityMiddleware", "django.middleware.common.CommonMiddleware"]
+settings.configure(MIDDLEWARE=MIDDLEWARE, ROOT_URLCONF=__name__, SECRET_KEY="example", ALLOWED_HOSTS=["*"])
 urlpatterns = [path("<name>", lambda request, name: HttpResponse(work(name, request.body)))]
 """
 

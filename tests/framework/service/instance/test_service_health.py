@@ -14,7 +14,7 @@ import synod
 from client.client_systems import wait_until
 from framework.state.state_databases import server, sql, url
 from synod.formats.services import Instance
-from synod.framework.service.instance import _health
+from synod.framework.service.instance import Traffic, _health
 from synod.framework.shards import ContendedKeys, Stalls
 
 
@@ -32,7 +32,7 @@ class Checked:
             directory=SimpleNamespace(service="shop", instances=self.instances),
             publish_health=self.published.update,
         )
-        self.health = _health.Health(self.cell, ownership, None, ContendedKeys("shop"))
+        self.health = _health.Health(self.cell, ownership, None, ContendedKeys("shop"), Traffic())
         self.database = SimpleNamespace(successes=0, rejections=0, last_rejection="disk full")
         self.durability = SimpleNamespace(stall="", warning="")
         rows = SimpleNamespace(database=self.database)

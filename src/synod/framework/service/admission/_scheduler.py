@@ -112,7 +112,7 @@ class Scheduler:
     def can_skip(self, route_name: str, now: float) -> bool:
         """Return whether a request may run unobserved, which is cheaper. While all is well, one in each tick is evidence enough."""
         route = self._routes.get(route_name)
-        if route is None or route.lane is not self._unlimited or route.waste is not None:
+        if route is None or route.lane is not self._unlimited or route.waste is not None or route.ran_s > TICK_S:
             return False
         return now < self.behind_from and now - route.arrived_at < TICK_S
 
