@@ -28,14 +28,19 @@ _CLOSE_WAIT: Final = 8
 class Caller:
     """The other end of one connection.
 
+    Args:
+        transport: of the connection.
+        is_uploading: returns whether a part of the latest request's body has yet to arrive.
+
     Attributes:
         has_left: whether it is known to have closed the connection.
         has_pipelined: whether it has ever sent a request before the previous response.
     """
 
-    __slots__ = ("_left_at", "_silent_s", "_transport", "_watchers", "has_left", "has_pipelined")
+    __slots__ = ("_left_at", "_silent_s", "_transport", "_watchers", "has_left", "has_pipelined", "is_uploading")
 
-    def __init__(self, transport: asyncio.BaseTransport) -> None:
+    def __init__(self, transport: asyncio.BaseTransport, is_uploading: Callable[[], bool]) -> None:
+        self.is_uploading = is_uploading
         self.has_left = self.has_pipelined = False
         self._transport = transport
         self._left_at = 0.0
@@ -44,7 +49,9 @@ class Caller:
 
     def ask_kernel(self) -> None:
         """Find out whether the caller has left, even if the event loop has not read that yet."""
-        if sys.platform != "linux" or self.has_left or (sock := self._transport.get_extra_info("socket")) is None:
+        if sys.platform != "linux":
+            return
+        if self.has_left or (sock := self._transport.get_extra_info("socket")) is None:
             return
         try:
             info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
@@ -68,6 +75,11 @@ class Caller:
         if not self.has_left:
             return None
         return max(0.0, self._left_at - arrived_at) if self._silent_s is None else self._silent_s
+
+    @property
+    def is_watched(self) -> bool:
+        """Whether a request is inside `watched`."""
+        return bool(self._watchers)
 
     @contextlib.contextmanager
     def watched(self, watcher: Callable[[], None]) -> Iterator[None]:

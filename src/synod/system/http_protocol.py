@@ -46,7 +46,7 @@ class LimitedProtocol(HttpToolsProtocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn has it
         """Follow the caller as well."""
-        self._caller = Caller(transport)
+        self._caller = Caller(transport, lambda: self.cycle.more_body)
         super().connection_made(transport)
 
     @property
@@ -94,11 +94,18 @@ class LimitedProtocol(HttpToolsProtocol):
         if not self.is_deaf:
             super().send_400_response(msg)
 
-    def eof_received(self) -> None:
-        """Find out when the caller has left, while the socket is still open."""
-        if self.is_busy:
-            self._caller.ask_kernel()
-        super().eof_received()
+    def eof_received(self) -> bool:  # type: ignore[override]  # as asyncio has it
+        """Find out when the caller has left, while the socket is still open. Return whether to keep it open.
+
+        uvicorn discards an unread body with the connection, but a write that waits for admission may still have to run.
+        """
+        if not self.is_busy:
+            return False
+        self._caller.ask_kernel()
+        self._caller.note_left()
+        self.cycle.keep_alive = False
+        is_body_unread = not self.cycle.more_body and self.cycle.message_event.is_set()
+        return self._caller.is_watched and is_body_unread and self.scheme == "http"  # TLS cannot stay half open
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Stop the timer as well, and tell the request."""

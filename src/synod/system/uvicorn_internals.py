@@ -25,9 +25,9 @@ require("uvicorn", HttpToolsProtocol, "on_response_complete", "send_400_response
 require("uvicorn", HttpToolsProtocol, "timeout_keep_alive_handler", "_unset_keepalive_if_required")
 require_fields("uvicorn", HttpToolsProtocol, "access_log", "connections", "cycle", "flow", "headers", "loop")
 require_fields(
-    "uvicorn", HttpToolsProtocol, "parser", "pipeline", "scope", "timeout_keep_alive_task", "transport", "url"
+    "uvicorn", HttpToolsProtocol, "parser", "pipeline", "scheme", "scope", "timeout_keep_alive_task", "transport", "url"
 )
-require_fields("uvicorn", RequestResponseCycle, "keep_alive", "response_complete")
+require_fields("uvicorn", RequestResponseCycle, "keep_alive", "message_event", "more_body", "response_complete")
 require("uvicorn", FlowControl, "resume_reading")
 
 require("uvicorn", Server, "capture_signals", "handle_exit", "on_tick", "serve", "shutdown", "startup")

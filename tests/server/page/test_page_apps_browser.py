@@ -15,6 +15,7 @@ from fastapi import FastAPI, Response
 import synod
 from _cells import STEADY, RealCell
 from _waiting import PATIENCE_S
+from synod.formats.services import COUNTS, Bottleneck, Instance, InstanceReport, RouteCounts, RouteOverload
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("chromium")]
 
@@ -68,6 +69,20 @@ def test_an_instance_that_loads_its_tables_is_not_shown_as_draining(browser, tmp
         starting.get_by_text("loading its tables").wait_for()
         client.delete("/shards/shop/loading-web2-7-0123abcd")
         starting.get_by_text("draining").wait_for()
+        page.close()
+
+
+def test_an_overloaded_route_is_marked_and_has_its_remedy(browser, tmp_path):
+    entry = Instance("web1", "10.0.0.1:7200", route_overloads=(RouteOverload("GET /search", Bottleneck.THREADS),))
+    routes = [RouteCounts(name, [1] * COUNTS) for name in ("GET /search", "GET /items")]
+    report = InstanceReport(0, 0, 0, 0, [], False, "", routes)
+    with RealCell(tmp_path, settings=STEADY) as cell, synod.BlockingCell(cell.hosts) as client:
+        client.create("/shards/shop/instances/web1", entry.encode(), ephemeral=True, makepath=True)
+        client.create("/callers/shop/i-web1", report.encode(), ephemeral=True, makepath=True)
+        page = browser(f"http://127.0.0.1:{cell.http_ports[0]}/")
+        page.get_by_text("All threads are busy").first.wait_for(state="attached")
+        page.get_by_role("link", name="Services").click()
+        assert "GET /search" in page.locator(".row.route", has_text="overloaded").inner_text()
         page.close()
 
 

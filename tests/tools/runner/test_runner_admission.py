@@ -163,6 +163,17 @@ def test_only_requests_that_nobody_wants_are_dropped(start, framework):
     assert not shop.found_in_log("Traceback")
 
 
+def test_an_unawaited_write_keeps_a_body_that_was_not_read_ahead(start):
+    shop = start(APPS["flask"])
+    shop.occupy()
+    with socket.create_connection(("127.0.0.1", shop.port)) as beacon:
+        beacon.sendall(b"POST /beacon HTTP/1.1\r\nhost: shop\r\nexpect: 100-continue\r\ncontent-length: 5\r\n\r\nevent")
+    time_out(shop.send("GET", "late"))
+    (shop.directory / "open").touch()
+    assert shop.send("GET", "last").getresponse().status == 200
+    assert shop.ran().get("beacon") == b"event"
+
+
 def test_without_admission_an_abandoned_request_runs(start):
     shop = start(APPS["flask"], "--no-admission")
     shop.occupy()

@@ -184,8 +184,8 @@ class Service:
             with Starlette's `TestClient`.
         concurrency: How many requests each instance runs at once under `synod run`. Set it to the size of a bottleneck
             that synod cannot see, such as a pool of database connections. Further requests wait for as long as their
-            callers do. A request counts until its response starts, so leave capacity for long polls, slow uploads and
-            HTTP calls to the same service. Writes with a key do not count. By default, there is no such limit.
+            callers do. A request counts until its response starts, so leave capacity for long polls and for HTTP calls
+            to the same service. Slow uploads and writes with a key do not count. By default, there is no such limit.
 
     Raises:
         UserError: An argument is invalid.

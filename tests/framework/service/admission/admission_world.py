@@ -34,6 +34,7 @@ class Call:
     patience_s: float
     request: Request | None = field(default_factory=Request)
     answered_at: float = math.inf
+    is_canceled: bool = False
     is_measured: bool = False
     then: object = None
 
@@ -51,19 +52,28 @@ class Pool:
 
     def __init__(self, world, size):
         self.size, self._world, self._free_at = size, world, [0.0] * size
+        self._ends = []
 
     @property
     def free(self):
         return sum(at <= self._world.now for at in self._free_at)
 
+    @property
+    def progress(self):
+        return sum(end <= self._world.now for end in self._ends)
+
     def end_of(self, seconds):
         end = max(self._world.now, self._free_at[0]) + seconds
         heapq.heapreplace(self._free_at, end)
+        self._ends.append(end)
         return end
 
 
 class World:
-    """With `has_admission=False`, every request starts at once. Routes that begin with `def` are known to need a thread."""
+    """With `has_admission=False`, every request starts at once.
+
+    Routes that begin with `def` are known to need a thread. Those that begin with `django` end when their callers leave.
+    """
 
     def __init__(self, *, threads=4, concurrency=None, has_admission=True, new_connections=False, seed=1):
         self.now = self.longest_iteration_s = 0.0
@@ -160,13 +170,17 @@ class World:
         for at, (kind, seconds) in enumerate(call.steps[number:], number + 1):
             if kind not in ("block", "hidden"):
                 end = self.now + seconds if kind == "wait" else self._pools[kind].end_of(seconds)
-                self.at(end, partial(self._step, call, at))
+                left_at = call.sent_at + call.patience_s + OVERHEAD_S
+                call.is_canceled = call.route.startswith("django") and left_at < end
+                self.at(left_at if call.is_canceled else end, partial(self._step, call, at))
                 return
             self.now += seconds
             if kind == "block" and call.is_measured:
                 self.scheduler.note_step(call.request, self.now - seconds, self.now)
         call.answered_at = self.now
         if call.request is not None:
+            if call.is_canceled:
+                self.scheduler.note_cut_short(call.request, self.now)
             self.scheduler.finish(call.request, self.now, is_wasted=not call.is_served)
             self._start_waiting()
         if call.then:

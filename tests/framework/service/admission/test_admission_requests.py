@@ -27,9 +27,11 @@ def admission_of(app=None):
     return Admission("shop", app, ThreadPools(), pool_of=lambda _: "", has_backlog=lambda: False, concurrency=1)
 
 
-def enter(admission):
+def enter(admission, is_uploading=False):
     return admission.enter(
-        "GET /", {"method": "GET", "headers": [], CALLER_IN_SCOPE: Caller(asyncio.BaseTransport())}, lambda _: None
+        "GET /",
+        {"method": "GET", "headers": [], CALLER_IN_SCOPE: Caller(asyncio.BaseTransport(), lambda: is_uploading)},
+        lambda _: None,
     )
 
 
@@ -55,6 +57,13 @@ async def test_a_canceled_request_gives_its_capacity_back(order, steps):
 async def test_a_stream_counts_only_until_its_response_starts():
     admission = admission_of()
     enter(admission).send({"type": "http.response.start", "status": 200})
+    assert enter(admission).is_running
+
+
+async def test_a_stalled_upload_stops_counting():
+    admission = admission_of()
+    upload = enter(admission, is_uploading=True)
+    await wait_until(lambda: not upload.is_running)
     assert enter(admission).is_running
 
 
@@ -102,7 +111,7 @@ def test_the_kernel_tells_how_long_a_caller_has_waited_before_the_loop_has_read_
             with pytest.raises(TimeoutError):
                 client.recv(1)
         with listening.accept()[0] as accepted:
-            caller = Caller(asyncio.BaseTransport({"socket": accepted}))
+            caller = Caller(asyncio.BaseTransport({"socket": accepted}), lambda: False)
             wait_for(lambda: caller.ask_kernel() or caller.has_left)
     assert caller.waited_s(time.monotonic()) > 0.2
 

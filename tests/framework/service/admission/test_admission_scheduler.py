@@ -42,6 +42,14 @@ def test_without_admission_the_same_load_serves_nobody(route):
     assert served_rate(peak, 5, 15) == 0
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_a_cost_between_two_slow_queries_is_not_underestimated(seed):
+    steps = [("wait", 0.02), ("block", 0.04), ("wait", 0.03)]
+    world, _ = overloaded("report", steps, factor=5, new_connections=True, seed=seed)
+    world.run()
+    assert world.longest_iteration_s < 2
+
+
 def test_many_routes_can_overload_the_loop_together():
     world = World(new_connections=True)
     peak = [call for n in range(15) for call in world.arrivals(f"r{n}", HANDLERS["computing"], rate=5, until=15)]
@@ -118,6 +126,16 @@ def long_polls_with_a_def_dependency(world):
     return world.arrivals("def", [("thread", 0.001), ("wait", 6)], rate=50, until=10, patience_s=7)
 
 
+def long_polls_beside_work_that_fills_the_pool_without_admission(world):
+    world.arrivals("def poll", [("thread", 0.001), ("wait", 30)], rate=20, until=1, patience_s=60)
+    world.at(1, lambda: world.users("keyed", [("thread", 0.1)], count=8, until=15, patience_s=60))
+    return world.arrivals("def page", [("thread", 0.001)], rate=10, since=2, until=15)
+
+
+def a_burst_that_computes_and_then_waits_for_long(world):
+    return [world.send(Call("chat", [("block", 0.01), ("wait", 10)], 0, 12)) for _ in range(150)]
+
+
 @pytest.mark.parametrize("has_admission", [False, True])
 @pytest.mark.parametrize(
     "load",
@@ -127,6 +145,8 @@ def long_polls_with_a_def_dependency(world):
         a_busy_loop_whose_work_is_hidden,
         callers_that_leave_by_design_while_a_job_blocks_the_loop,
         long_polls_with_a_def_dependency,
+        long_polls_beside_work_that_fills_the_pool_without_admission,
+        a_burst_that_computes_and_then_waits_for_long,
     ],
 )
 def test_a_load_that_is_served_without_admission_is_served_with_it(load, has_admission):
@@ -155,6 +175,18 @@ def test_a_hidden_bottleneck_is_reported_and_its_remedy_works(concurrency, bottl
     world.run()
     assert served_rate(peak, 5, 15) / CAPACITY == pytest.approx(share, abs=0.05)
     assert world.reported == {("search", bottleneck)}
+
+
+def test_a_handler_that_is_canceled_at_a_disconnect_serves_at_its_capacity():
+    world, peak = overloaded("django", [("wait", 0.16)], concurrency=4)
+    world.run()
+    assert served_rate(peak, 5, 15) > 0.9 * CAPACITY
+
+
+def test_a_hidden_bottleneck_of_such_a_handler_is_reported():
+    world, _ = overloaded("django", [("query", 0.16)])
+    world.run()
+    assert world.reported == {("django", "unknown")}
 
 
 def test_callers_that_all_leave_by_design_are_no_overload():

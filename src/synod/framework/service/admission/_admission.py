@@ -19,6 +19,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from functools import partial
 from time import monotonic, process_time
+from typing import Final
 
 from synod.formats.services import RouteOverload
 from synod.framework.service.asgi import LEFT, App, Message, Problem, Receive, Scope, Send, writes_by_method
@@ -31,33 +32,43 @@ from ._scheduler import BUSY_S, Request, Scheduler
 from ._step_times import STEP_TIMER_IN_SCOPE, StepTimer
 from ._threads import ThreadPools
 
+UPLOAD_S: Final = 0.25
+"""A request whose body is still arriving after so long stops counting, or a few slow callers could use up `concurrency`."""
+
 
 class Ticket:
-    """One request, from its arrival until its response starts. A stream therefore occupies nothing.
+    """One request. It counts as running until its response starts, so a stream occupies nothing.
 
     Attributes:
         is_running: whether the request counts as running.
+        is_done: whether the application has done all of its work for the response.
         body: of a write that has waited.
     """
 
-    __slots__ = ("_finish", "_send", "body", "caller", "is_running", "request", "scope")
+    __slots__ = ("_admission", "_send", "body", "caller", "is_done", "is_running", "request", "scope")
 
-    def __init__(self, scope: Scope, caller: Caller, send: Send, finish: Callable[[Ticket], None]) -> None:
-        self.scope, self.caller, self._send, self._finish = scope, caller, send, finish
+    def __init__(self, admission: Admission, scope: Scope, send: Send) -> None:
+        self._admission, self.scope, self._send = admission, scope, send
+        self.caller: Caller = scope[CALLER_IN_SCOPE]
         self.request = Request()
-        self.is_running = False
+        self.is_running = self.is_done = False
         self.body: ReadAhead | None = None
 
     def send(self, message: Message) -> Awaitable[None]:
         """Pass a message on."""
         if self.is_running:
-            self._finish(self)
+            self._admission.finish(self)
+            self.is_done = self.caller.has_left and message.get("status", 0) < LEFT
+        elif not self.caller.has_left:
+            self.is_done = not message.get("more_body")
         return self._send(message)
 
     def close(self) -> None:
         """Note that the request has ended, with or without a response."""
+        if not self.is_done and self.has_caller_given_up():
+            self._admission.note_cut_short(self)
         if self.is_running:
-            self._finish(self)
+            self._admission.finish(self)
         if self.body is not None:
             self.body.close()
 
@@ -104,6 +115,7 @@ class Admission:
             concurrency,
             self._overloads,
         )
+        self._has_concurrency = concurrency is not None
         self._has_backlog = has_backlog
         self._loop = asyncio.get_running_loop()
         self._is_ticking = False
@@ -129,10 +141,12 @@ class Admission:
         now = monotonic()
         if self._scheduler.can_skip(route, now) or CALLER_IN_SCOPE not in scope:
             return None
-        ticket = Ticket(scope, scope[CALLER_IN_SCOPE], send, self._finish)
+        ticket = Ticket(self, scope, send)
         ticket.is_running = self._scheduler.arrive(ticket.request, route, now)
         if now >= self._scheduler.behind_from:  # only then does the scheduler need the cost
             scope[STEP_TIMER_IN_SCOPE] = StepTimer(partial(self._scheduler.note_step, ticket.request))
+        if self._has_concurrency:
+            self._watch_upload(ticket)
         if not self._is_ticking:
             self._plan_tick()
         return ticket
@@ -165,6 +179,8 @@ class Admission:
         ticket.caller.ask_kernel()
         if ticket.has_caller_given_up():
             raise _caller_left()
+        if self._has_concurrency:
+            self._watch_upload(ticket)
         return receive if ticket.body is None else ticket.body.receive
 
     def _withdraw(self, request: Request, problem: Problem | None) -> None:
@@ -178,7 +194,20 @@ class Admission:
             turn.set_result(problem)
         return ticket
 
-    def _finish(self, ticket: Ticket) -> None:
+    def _watch_upload(self, ticket: Ticket) -> None:
+        def release() -> None:
+            if ticket.is_running and ticket.caller.is_uploading():
+                self.finish(ticket)
+
+        if ticket.is_running and ticket.caller.is_uploading():
+            self._loop.call_later(UPLOAD_S, release)
+
+    def note_cut_short(self, ticket: Ticket) -> None:
+        """See `Scheduler.note_cut_short`."""
+        self._scheduler.note_cut_short(ticket.request, monotonic())
+
+    def finish(self, ticket: Ticket) -> None:
+        """Stop counting a running request, and start the next ones."""
         scheduler, caller, now = self._scheduler, ticket.caller, monotonic()
         ticket.is_running = False
         if self._waiting or now >= scheduler.behind_from:

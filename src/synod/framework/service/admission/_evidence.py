@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from dataclasses import dataclass
 from typing import Final
@@ -71,6 +72,19 @@ class Shares:
 
 
 @dataclass(slots=True)
+class Served:
+    """How long a route's requests took whose callers were served."""
+
+    shortest_s: float = math.inf
+    recent_s: float = 0.0
+
+    def add(self, ran_s: float) -> None:
+        """Count a request that has run for so long."""
+        self.shortest_s = min(self.shortest_s, ran_s)
+        self.recent_s += (ran_s - self.recent_s) / 8
+
+
+@dataclass(slots=True)
 class Waste:
     """A route's latest requests, whose responses have all reached nobody."""
 
@@ -92,7 +106,10 @@ class Waste:
         is_costly = self.total_s > min(BLOCKED_S, self.count * QUICK_S)
         return is_costly and (does_backlog_stand or self.count >= WASTED_MIN)
 
-    @property
-    def is_growing(self) -> bool:
-        """Whether the requests take ever longer, as in a queue. Long polls that their callers end do not."""
-        return self.latest_s > 1.5 * self.longest_at_first_s
+    def suggests_queue(self, served: Served) -> bool:
+        """Whether the requests have taken ever longer. Long polls that their callers end have not.
+
+        Django cancels a request at its caller's timeout, so there only the earlier, served requests show the growth.
+        """
+        has_grown_to_timeout = 2 * served.shortest_s < 0.7 * self.latest_s < served.recent_s < self.latest_s
+        return has_grown_to_timeout or self.latest_s > 1.5 * self.longest_at_first_s

@@ -1,7 +1,7 @@
 """Spaces the starts of requests that keep the event loop busy, so that the loop still notices callers come and go.
 
 The cost of a request is unknown, and may come long after its start, or in a thread. But the mean cost can be measured: the
-time in which the process was busy, over the requests that have finished. A token bucket starts requests a little faster
+time in which the process was busy, over the number of requests. A token bucket starts requests a little faster
 than that, so the loop is hardly ever idle while requests wait.
 
 A timer, the *tick*, shows when that was too fast.
@@ -17,6 +17,7 @@ A timer, the *tick*, shows when that was too fast.
 from __future__ import annotations
 
 import math
+from collections import deque
 from typing import Final, NamedTuple
 
 PACED_TICK_S: Final = 0.005
@@ -35,6 +36,9 @@ GAIN: Final = 1.2
 
 MEMORY_S: Final = 2.0
 """The time constant of that measurement."""
+
+SETTLE_S: Final = 0.25
+"""A start counts in the measurement only after so long, because its cost may come after a query."""
 
 BATCH_S: Final = 0.05
 """The most work that starts between two ticks."""
@@ -64,7 +68,9 @@ class Pace:
 
     def __init__(self) -> None:
         self._busy_s = BATCH_S
-        self._finished = 0.0
+        self._started = self._finished = 0.0
+        self._age_s = 0.0
+        self._unsettled: deque[float] = deque()  # the age of this pace at each start
         self._bucket_s = self._batch_s = 0.0
         self._behind_s = self._accepting_s = 0.0
         self._ticks_behind = 0
@@ -85,12 +91,18 @@ class Pace:
 
     @property
     def _cost_s(self) -> float:
-        return min(self._busy_s / (self._finished + 1) / GAIN, BUCKET_S)
+        """Requests from before the pace only finish, and those that wait for long only start. So the larger number counts."""
+        return min(self._busy_s / (max(self._started, self._finished) + 1) / GAIN, BUCKET_S)
 
     def note_start(self) -> None:
         """Take a request's tokens."""
         self._bucket_s -= self._cost_s
         self._batch_s -= self._cost_s
+        self._unsettled.append(self._age_s)
+
+    def note_earlier_starts(self, count: int) -> None:
+        """Count requests that have started in this period, before their route was paced."""
+        self._started += count
 
     def note_finish(self) -> None:
         """Count a request that has run."""
@@ -98,10 +110,7 @@ class Pace:
 
     def tick(self, tick: Tick) -> None:
         """Decide on the next period."""
-        decay = math.exp(-tick.elapsed_s / MEMORY_S)
-        busy_s = min(max(tick.late_s, tick.cpu_s), tick.elapsed_s)  # a blocking call uses no CPU
-        self._busy_s = (self._busy_s + busy_s) * decay
-        self._finished *= decay
+        self._measure(tick)
         self._bucket_s += tick.elapsed_s
         if tick.late_s >= BEHIND_S:
             self._catch_up(tick)
@@ -115,6 +124,17 @@ class Pace:
         self._batch_s = min(self._batch_s, 0.0)
         if self._accepting_s > PAUSE_S_MAX:
             self._batch_s = min(self._bucket_s, self._batch_s + tick.elapsed_s)
+
+    def _measure(self, tick: Tick) -> None:
+        decay = math.exp(-tick.elapsed_s / MEMORY_S)
+        busy_s = min(max(tick.late_s, tick.cpu_s), tick.elapsed_s)  # a blocking call uses no CPU
+        self._busy_s = (self._busy_s + busy_s) * decay
+        self._age_s += tick.elapsed_s
+        while self._unsettled and self._age_s - self._unsettled[0] > SETTLE_S:
+            self._unsettled.popleft()
+            self._started += 1
+        self._started *= decay
+        self._finished *= decay
 
     def _catch_up(self, tick: Tick) -> None:
         if self._ticks_behind:

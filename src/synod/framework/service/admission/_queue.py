@@ -5,6 +5,7 @@ Newest first cures that, but starves callers who would have waited. This queue c
 
 Each request has a *turn*: its place in the order of arrival. A request that still waits at its turn gets that turn, so
 it never starts later than if every request ran in order. The turn of a request that has left the queue is *free*.
+So is that of a request which the application has cut short, because its caller left just after the start.
 
     the turn is                                             it goes to
     ------------------------------------------------------  -----------------------------------------------
@@ -52,6 +53,11 @@ class Queue(Generic[T]):
         if request is next(iter(self.waiting)):
             self._passes = PASSES
         self._remove(request)
+
+    def give_turn_back(self) -> None:
+        """Free the turn of a request that was cut short. Such requests end so quickly that no caller gives up in the queue."""
+        self._turn -= 1
+        self._passes = PASSES
 
     def take(self) -> T:
         """Remove and return the request that starts next."""

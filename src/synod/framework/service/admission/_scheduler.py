@@ -18,13 +18,14 @@ The rows that depend on evidence stop applying when the overload ends. Start wit
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from synod.formats.services import Bottleneck
 
-from ._evidence import BLOCKED_S, QUICK_S, Blocking, Shares, Waste
+from ._evidence import BLOCKED_S, QUICK_S, Blocking, Served, Shares, Waste
 from ._lane import CALM_S, Lane, Threads
 from ._overloads import Overloads
 from ._pace import Tick
@@ -46,6 +47,7 @@ class _Route:
     name: str
     home: Lane[Request]
     lane: Lane[Request]
+    served: Served = field(default_factory=Served)
     waste: Waste | None = None
     waited_at: float = -math.inf
     arrived_at: float = -math.inf
@@ -79,8 +81,8 @@ class Scheduler:
 
     Attributes:
         tick_due: infinite while the instance is idle.
-        behind_from: when the loop counts as behind. That is at once if the last tick was late, found connections to
-            accept, or paced the starts.
+        behind_from: when the loop counts as behind. That is at once if a tick of the last second was late,
+            connections wait to be accepted, or starts are paced.
         busy_s: for how long the loop has been busy or requests have been waiting, at the last tick.
     """
 
@@ -105,7 +107,9 @@ class Scheduler:
         self._moved: dict[str, _Route] = {}  # away from their home lanes
         self._blocking = Blocking()
         self._shares = Shares()
+        self._unpaced: Counter[str] = Counter()  # starts by route, since the last tick
         self._steps_s = 0.0  # since the last tick
+        self._late_at = -math.inf
         self._late_s = 0.0  # at the last tick
         self._arrived_at = self._ticked_at = self._loop_calm_at = self._calm_at = self._no_backlog_at = -math.inf
 
@@ -125,6 +129,8 @@ class Scheduler:
         lane = request.lane = route.lane
         self._arrived_at = route.arrived_at = request.arrived_at = request.started_at = now
         request.bottleneck = None
+        if lane.pace is None and not lane.queue.waiting:
+            self._unpaced[route_name] += 1
         if lane is self._unlimited:
             return True
         request.bottleneck = lane.bottleneck()
@@ -170,11 +176,17 @@ class Scheduler:
             request.route.lane.pace.note_finish()
         ran_s = request.route.ran_s = now - request.started_at
         if not is_wasted:
+            request.route.served.add(ran_s)
             if request.route.waste is not None and not self._does_backlog_stand(now):
                 request.route.waste = None
             return
         if ran_s > request.started_at - request.arrived_at:  # otherwise the queue is to blame
             self._note_waste(request.route, ran_s, now)
+
+    def note_cut_short(self, request: Request, now: float) -> None:
+        """Note that a request has ended early, or its stream has, because its caller has given up."""
+        if request.started_at - request.arrived_at > now - request.started_at:
+            request.lane.queue.give_turn_back()
 
     def _does_backlog_stand(self, now: float) -> bool:
         """Whether new connections wait for long. Callers that have a connection may be served all the while."""
@@ -190,7 +202,7 @@ class Scheduler:
             self._slow_down(route, now)
         elif full and route.lane.threads is None and self._of_all is None:
             self._move(route, full[0], now)
-        elif waste.is_growing:
+        elif route.lane is route.home and waste.suggests_queue(route.served):
             self._overloads.note(route.name, Bottleneck.UNKNOWN, now)
 
     def note_step(self, request: Request, began: float, now: float) -> None:
@@ -214,7 +226,7 @@ class Scheduler:
 
     def _slow_down(self, route: _Route, now: float) -> None:
         self._move(route, self._paced if route.lane is self._unlimited else route.lane, now)
-        route.lane.slow_down(now)
+        route.lane.slow_down(now, self._unpaced.pop(route.name, 0))
 
     def _move(self, route: _Route, lane: Lane[Request], now: float) -> None:
         route.lane, route.waste, route.waited_at = lane, None, now
@@ -225,6 +237,7 @@ class Scheduler:
         late_s = now - self.tick_due
         tick, self._ticked_at = Tick(now - self._ticked_at, late_s, cpu_s, has_backlog), now
         self._note_delay(late_s, now)
+        self._unpaced.clear()
         if not has_backlog:
             self._no_backlog_at = now
             self._blocking.clear()
@@ -245,11 +258,15 @@ class Scheduler:
             self.tick_due = now + TICK_S
         else:
             self.tick_due = math.inf
-        self.behind_from = now if has_backlog or late_s > TICK_S or paces else self.tick_due + TICK_S
+        if late_s > TICK_S:
+            self._late_at = now
+        is_behind = has_backlog or bool(paces) or (now - self._late_at < STANDING_S and self.tick_due < math.inf)
+        self.behind_from = now if is_behind else self.tick_due + TICK_S
 
     def _send_routes_home(self, now: float, cleared: list[str]) -> None:
         for route in [*self._moved.values()]:
             is_cleared = route.lane is self._paced and route.name in cleared
-            if is_cleared or route.lane is route.home or now - route.waited_at > CALM_S:
+            is_over = now - route.waited_at > CALM_S and not route.lane.queue.waiting
+            if is_cleared or is_over or route.lane is route.home:
                 route.lane = route.home
                 del self._moved[route.name]

@@ -35,6 +35,10 @@ class _AnyioThreads:
     def free(self) -> float:
         return self._limiter.available_tokens
 
+    @property
+    def progress(self) -> object:
+        return {*map(id, self._limiter.statistics().borrowers)}
+
 
 class _ExecutorThreads:
     """Counts the unfinished work of an executor, which tells neither its size nor its load."""
@@ -42,11 +46,13 @@ class _ExecutorThreads:
     def __init__(self, executor: ThreadPoolExecutor) -> None:
         self.size: float = getattr(executor, "_max_workers", math.inf)
         self._executor = executor
+        self._submitted = 0
         self._unfinished: set[Future[Any]] = set()
         executor.submit = self._submit  # type: ignore[method-assign]  # executors have no hook
 
     def _submit(self, /, *args: Any, **kwargs: Any) -> Future[Any]:  # noqa: ANN401 -- those of the function
         work = type(self._executor).submit(self._executor, *args, **kwargs)  # the class may be patched later
+        self._submitted += 1
         self._unfinished.add(work)
         work.add_done_callback(self._unfinished.discard)
         return work
@@ -54,6 +60,10 @@ class _ExecutorThreads:
     @property
     def free(self) -> float:
         return self.size - len(self._unfinished)
+
+    @property
+    def progress(self) -> object:
+        return self._submitted - len(self._unfinished)
 
 
 class ThreadPools:
