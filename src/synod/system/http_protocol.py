@@ -22,6 +22,9 @@ PIPELINED_MAX: Final = 1024
 LINGER_S: Final = 1.0
 """How long a connection stays open after a refusal. Closing it with unread data would discard the response."""
 
+ARRIVAL_S: Final = 0.05
+"""Time for a request to pass the middleware in front of admission."""
+
 
 class StopParsing(Exception):
     """Raised in a callback of the parser after `is_deaf` was set, to skip the rest of the received data."""
@@ -103,9 +106,18 @@ class LimitedProtocol(HttpToolsProtocol):
             return False
         self._caller.ask_kernel()
         self._caller.note_left()
-        self.cycle.keep_alive = False
         is_body_unread = not self.cycle.more_body and self.cycle.message_event.is_set()
-        return self._caller.is_watched and is_body_unread and self.scheme == "http"  # TLS cannot stay half open
+        if (
+            not is_body_unread or self.scope.get("method") == "GET" or self.scheme != "http"
+        ):  # TLS cannot stay half open
+            return False
+        self.cycle.keep_alive = False
+        self.loop.call_later(ARRIVAL_S, self._close_unless_waiting)
+        return True
+
+    def _close_unless_waiting(self) -> None:
+        if not self._caller.is_watched:
+            self.transport.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Stop the timer as well, and tell the request."""

@@ -112,4 +112,4 @@ class Waste:
         Django cancels a request at its caller's timeout, so there only the earlier, served requests show the growth.
         """
         has_grown_to_timeout = 2 * served.shortest_s < 0.7 * self.latest_s < served.recent_s < self.latest_s
-        return has_grown_to_timeout or self.latest_s > 1.5 * self.longest_at_first_s
+        return has_grown_to_timeout or self.latest_s > 1.1 * self.longest_at_first_s
