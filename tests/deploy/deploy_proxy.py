@@ -30,6 +30,7 @@ APP = """
 import asyncio, pathlib, socket, uuid, synod
 from fastapi import FastAPI
 from pydantic import BaseModel
+from starlette.middleware.cors import CORSMiddleware
 
 class Note(BaseModel):
     id: str
@@ -51,17 +52,18 @@ async def saved():
         writes += [note.write for note in found]
     return writes
 
-async def server(scope, receive, send):
+async def withhold(self, scope, receive, send):
     async def send_late(message):
         if message["type"] == "http.response.start" and scope["method"] == "POST":
             while pathlib.Path("hold").exists():  # committed, and not acknowledged
-                pathlib.Path("held").touch()
+                pathlib.Path("held-" + scope["query_string"].decode().removeprefix("write=")).touch()
                 await asyncio.sleep(0.05)
         await send(message)
 
-    await service(scope, receive, send_late)
+    await self.app(scope, receive, send_late)
 
-service, app = app, server
+CORSMiddleware.__call__ = withhold  # unknown middleware would stop the proxy's retries
+app = CORSMiddleware(app)
 """
 
 CALLERS, PAUSE_S = 6, 0.15
@@ -77,7 +79,8 @@ class Writes:
     def __init__(self, address: str) -> None:
         self.acknowledged: dict[str, str] = {}
         """The machine that ran each write."""
-        self.failures: Counter[str] = Counter()
+        self.failures: dict[str, str] = {}
+        self.may_fail: set[str] = set()
         self.longest_s = 0.0
         self.is_calling = True
         self._address = address
@@ -92,15 +95,19 @@ class Writes:
                     self._address, "POST", f"/notes?write={key}", f"Idempotency-Key: {key}", limit_s=PATIENCE_S
                 )
             except (ConnectionError, EOFError):
-                self.failures["broken"] += 1
+                self.failures[key] = "broken"
             else:
                 if status == 200:
                     self.acknowledged[key] = json.loads(body)
                 else:
-                    self.failures[f"{status} {body[:200].decode()}"] += 1
+                    self.failures[key] = f"{status} {body[:200].decode()}"
             self._in_flight.remove(key)
             self.longest_s = max(self.longest_s, time.monotonic() - began)
             await asyncio.sleep(PAUSE_S)
+
+    def excuse_in_transit(self, *, arrived: set[str]) -> None:
+        """Let the writes fail that the proxy may be sending right now. It cannot retry those after a power loss."""
+        self.may_fail = self._in_flight - arrived
 
     async def settled(self) -> None:
         """Wait until the writes that are in flight now have ended."""
@@ -133,14 +140,14 @@ async def event(cluster: Cluster, name: str, *, failures_max: float = 0) -> Asyn
     status, body = await exchange(cluster[PROXY].address, "GET", "/saved", limit_s=PATIENCE_S)
     assert status == 200, body
     saved = Counter(json.loads(body))
-    failed, doubled, lost = writes.failures.total(), saved.total() - len(saved), len(writes.acknowledged.keys() - saved)
+    failed, doubled, lost = len(writes.failures), saved.total() - len(saved), len(writes.acknowledged.keys() - saved)
     print(
         f"{name}: {len(writes.acknowledged) + failed} writes, {failed} failed, {doubled} doubled, {lost} lost, "
         f"longest {writes.longest_s:.1f} s",
         flush=True,
     )
     assert doubled == lost == 0
-    assert failed <= failures_max, writes.failures
+    assert len(writes.failures.keys() - writes.may_fail) <= failures_max, writes.failures
 
 
 def start(cluster: Cluster, names: str) -> None:
@@ -155,13 +162,17 @@ async def choose(cluster: Cluster, *, leader: bool) -> tuple[str, str]:
     return victim, "abc".replace(victim, "")
 
 
+def withheld(cluster: Cluster, name: str) -> set[str]:
+    """Return the writes whose responses a machine has withheld so far."""
+    return {path.name.removeprefix("held-") for path in cluster[name].directory.glob("held-*")}
+
+
 @contextlib.asynccontextmanager
 async def unacknowledged_write(cluster: Cluster, name: str) -> AsyncIterator[None]:
     """Let a machine withhold the response to a committed write, so that every fault has a write that it could double."""
-    hold, held = cluster[name].directory / "hold", cluster[name].directory / "held"
-    held.unlink(missing_ok=True)
+    hold, before = cluster[name].directory / "hold", withheld(cluster, name)
     hold.touch()
-    await until(held.exists, "a withheld response")
+    await until(lambda: withheld(cluster, name) - before, "a withheld response")
     yield
     hold.unlink()
 
@@ -197,6 +208,7 @@ async def faults(cluster: Cluster, *, leader: bool) -> None:
     async with event(cluster, "a power loss") as writes, unacknowledged_write(cluster, victim):
         with cluster.cable_cut(victim):
             cluster.crash(victim)
+            writes.excuse_in_transit(arrived=withheld(cluster, victim))
             await writes.settled()
             await writes.served_by(others)
         start(cluster, victim)

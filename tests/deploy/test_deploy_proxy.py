@@ -17,7 +17,7 @@ from deploy.deploy_scenarios import output_of
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("rounds", [1, pytest.param(4, marks=pytest.mark.thorough)])
 def test_no_write_is_doubled_and_none_fails_while_a_majority_lives(rounds: int, tmp_path: Path) -> None:
-    """Callers never retry. `pytest -s` shows the counts of each event."""
+    """Callers never retry. Only a write in transit at a power loss may fail. `pytest -s` shows the counts of each event."""
     output = output_of(Path(__file__).with_name("deploy_proxy.py"), tmp_path, rounds)
     print(output)
     assert output.count(" 0 doubled, 0 lost") == 7 * rounds
