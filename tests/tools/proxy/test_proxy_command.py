@@ -220,6 +220,36 @@ def test_ipv6(site):
     wait_for(lambda: {call(proxy.port, host="::1")[1] for _ in range(4)} == {first.address, second.address})
 
 
+STORING = """
+import synod
+from fastapi import FastAPI
+
+api, app = FastAPI(), FastAPI()
+api.post("/items/{sku}")(lambda sku: None)
+app.mount("/v1", synod.Service("shop", api, key="/items/{sku}", state=True, atomic=True))
+"""
+
+
+@pytest.mark.parametrize(
+    ("addition", "cause"),
+    [
+        ("", ""),
+        ('app.post("/outer")(lambda: None)', "the route /outer"),
+        ('api.mount("/inner", synod.Service("inner", FastAPI(), key="/{id}"))', "the service inner"),
+    ],
+    ids=["plain mount", "outer route", "nested service"],
+)
+def test_writes_are_retried_only_if_the_service_handles_all_of_them(site, tmp_path, caplog, addition, cause):
+    """Other code stores no response, so a retry would apply its write twice."""
+    environment = clean_environment(PYTHONUNBUFFERED="1", SYNOD_CELL=site.hosts)
+    running = Running(tmp_path, 1, STORING + addition, keys=(), env=environment)
+    site.stack.callback(running.end)
+    running.wait_said("1 instance at")
+    printed = command("proxy", "shop", "--print-config", cell=site.hosts)
+    assert f"proc.stores_responses int({0 if cause else 1})" in printed.stdout
+    assert cause in caplog.text
+
+
 MOUNTED = """
 import synod
 from fastapi import FastAPI, Request, WebSocket

@@ -68,6 +68,14 @@ def test_one_instance_that_may_not_store_responses_forbids_retries(other):
     assert not machines(entry(A), other).stores_responses
 
 
+def test_one_instance_with_a_bypass_forbids_retries():
+    """Releases may differ. The warning names the cause, on one line."""
+    found, (warning,) = machines_of({"a": entry(A), "b": entry(B, 0, bypass="the route /outer\n")}, is_weighted=True)
+    assert not found.stores_responses
+    assert "the route /outer" in warning
+    assert warning.isprintable()
+
+
 def test_the_last_list_outlives_its_entries():
     """Sessions may expire while the machines still serve."""
     discovery = Discovery("shop", is_weighted=True)

@@ -62,6 +62,8 @@ class Instance(NamedTuple):
             An instance may forward a write, so retry only if all instances have the flag.
         mount_path: where an outer application has mounted the service, if its routes show that; empty up to 0.7.0.
         route_overloads: the routes that get more requests than it can serve, or did in the last minute.
+        bypass: names code that may handle a write at the public address in place of the service, such as a route of an
+            outer application; empty if there is none. `stores_responses` does not cover such a write.
     """
 
     name: str
@@ -89,6 +91,7 @@ class Instance(NamedTuple):
     stores_responses: bool = False
     mount_path: str = ""
     route_overloads: tuple[RouteOverload, ...] = ()
+    bypass: str = ""
 
     def shares_port_with(self, other: Instance) -> bool:
         """Return whether two instances may accept the same connections. Only `synod run` tells the public address."""
@@ -112,6 +115,8 @@ class Instance(NamedTuple):
             del fields["stores_responses"]
         if not self.mount_path:
             del fields["mount_path"]
+        if not self.bypass:
+            del fields["bypass"]
         if fields.pop("overloads"):
             fields["overloads"] = [overload._asdict() for overload in self.overloads]
         if fields.pop("route_overloads"):
@@ -153,6 +158,7 @@ class Instance(NamedTuple):
                 entry.get("stores_responses") is True,
                 text_of(entry, "mount_path"),
                 RouteOverload.all_in(entry),
+                text_of(entry, "bypass"),
             )
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
             return None

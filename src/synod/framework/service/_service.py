@@ -42,7 +42,19 @@ from ._state_reads import StateReads
 from ._state_watch import StateWatch
 from ._table_functions import Task, TransactionFunction
 from .admission import ThreadPools
-from .asgi import OWN_KEYS, App, Receive, Scope, Send, checked_limit, layer_with, layers, mount_path_of, no_application
+from .asgi import (
+    OWN_KEYS,
+    App,
+    Receive,
+    Scope,
+    Send,
+    bypasses_of,
+    checked_limit,
+    layer_with,
+    layers,
+    mount_path_of,
+    no_application,
+)
 from .hosting import (
     RequestWatches,
     as_asgi,
@@ -935,8 +947,16 @@ class Service:
     def _make_instance(self) -> LocalInstance:
         instance = self._maker.regular(self._calls, self._dispatcher.internal, is_standby=self._lifespan.is_skipped)
         instance.mount_path = mount_path_of(self, inside=self._dispatcher.outer_app)
+        instance.bypass = self._bypass()
         self._lifecycle.drain_s = self.drain_s  # its default depends on the routes, which are final now
         return instance
+
+    def _bypass(self) -> str:
+        """Return the value of `Instance.bypass`."""
+        for other in all_services():  # it may be nested in this service, where no route shows it
+            if other.name != self.name and other._app is not no_application:  # noqa: SLF001 -- its own class
+                return f"the service {other.name}"
+        return next(bypasses_of(self, inside=self._dispatcher.outer_app), "")
 
     def _make_provisional(self, internal: App) -> LocalInstance:
         return self._maker.provisional(self._calls, internal)

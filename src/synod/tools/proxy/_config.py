@@ -46,7 +46,7 @@ global
     max-spread-checks 1ms               # check all machines right after a start
     tune.bufsize 147456                 # limits the headers, and the size of a request that can be retried
     tune.http.maxhdr 1000
-    set-var proc.stores_responses int({stores_responses:d})  # 1 only if every instance stores responses
+    set-var proc.stores_responses int({stores_responses:d})  # 1 only if every write stores its response
 
 defaults
     mode http

@@ -59,4 +59,4 @@ class Discovery:
             if new.stores_responses:
                 _log.info("writes with an Idempotency-Key are retried")
             else:
-                _log.info("writes are not retried, because not every instance stores responses")
+                _log.info("writes are not retried, because not every instance stores responses for all writes")

@@ -54,7 +54,7 @@ class Machines:
 
     Attributes:
         weights: from 0 to `WEIGHT_MAX`. A machine with 0 gets no new requests.
-        stores_responses: whether every instance recognizes the retry of a write.
+        stores_responses: whether every instance recognizes the retry of any write that its port accepts.
         mount_path: precedes the path of the health check; percent-encoded.
     """
 
@@ -89,6 +89,13 @@ def machines_of(entries: Mapping[str, bytes], *, is_weighted: bool) -> tuple[Mac
         weights = dict.fromkeys(weights, WEIGHT_MAX)
     # Ignored and drained instances count too, because a write may be forwarded to them.
     stores_responses = all(instance is not None and instance.stores_responses for instance in instances.values())
+    bypasses = [instance.bypass for _, instance in usable if instance.bypass]
+    if stores_responses and bypasses:
+        stores_responses = False
+        warnings.append(
+            f"writes are not retried, because {bypasses[0][:200]!r} may handle some without storing their responses. "
+            "Move such routes and middleware into the service, and give each service its own process."
+        )
     mount = statistics.mode(instance.mount_path for _, instance in usable)[:_MOUNT_CHARS_MAX].strip("/")
     return Machines(weights, stores_responses, quote(f"/{mount}", errors="replace") if mount else ""), warnings
 

@@ -1,6 +1,7 @@
 """ASGI building blocks that both request models use.
 
 `_types`, `_layers`        type aliases, and the inspection of an application behind its middleware
+`_bypasses`                finds code around a service that may handle writes itself
 `_upload`, `_body_limit`   buffers a request's body before its key is acquired
 `_fencing_token`           calls an application with a fencing token
 `_problems`                the error responses of `synod.Service`
@@ -12,6 +13,7 @@
 from __future__ import annotations
 
 from ._body_limit import checked_limit
+from ._bypasses import bypasses_of
 from ._causes import CAUSE_IN_SCOPE, name_of_cause, note_cause
 from ._effects import Effects, separate_commit
 from ._fencing_token import PAUSE_S, TOKEN_HEADER, run_with_token
@@ -68,6 +70,7 @@ __all__ = [
     "Send",
     "Upload",
     "awaited",
+    "bypasses_of",
     "check_application",
     "checked_limit",
     "deferring_django",

@@ -174,6 +174,7 @@ class LocalInstance:
         self.stores_responses = False
         """Set this before `start`: see `Instance.stores_responses`."""
         self.mount_path = ""
+        self.bypass = ""
         self.is_standby = False
         """Set this before `start`: see `Instance.standby`."""
         self.call_limits: dict[str, CallLimits] = {}
@@ -437,6 +438,7 @@ class LocalInstance:
             synod=__version__,
             public_address=_public_address(host),
             mount_path=self.mount_path,
+            bypass=self.bypass,
             started_ms=clock_here().wall_ms(),
             is_replaceable=self._fenced and state is not None and state.url is None,
             is_atomic=self.is_atomic,
