@@ -25,6 +25,15 @@ _ESTABLISHED: Final = 1
 _CLOSE_WAIT: Final = 8
 
 
+def _tcp_info(transport: asyncio.BaseTransport) -> bytes | None:
+    if sys.platform == "linux":
+        sock: socket.socket | None = transport.get_extra_info("socket")
+        if sock is not None:
+            with contextlib.suppress(OSError, ValueError):  # it is closed, or does not use TCP
+                return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+    return None
+
+
 class Caller:
     """The other end of one connection.
 
@@ -47,15 +56,17 @@ class Caller:
         self._silent_s: float | None = None  # between its last data and its FIN
         self._watchers: list[Callable[[], None]] = []
 
+    def __deepcopy__(self, _memo: object) -> Caller:
+        """Middleware may copy a scope."""
+        return self
+
+    def __reduce__(self) -> tuple[type, tuple[()]]:
+        """A pickled scope has None instead."""
+        return type(None), ()
+
     def ask_kernel(self) -> None:
         """Find out whether the caller has left, even if the event loop has not read that yet."""
-        if sys.platform != "linux":
-            return
-        if self.has_left or (sock := self._transport.get_extra_info("socket")) is None:
-            return
-        try:
-            info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
-        except (OSError, ValueError):  # it is closed, or does not use TCP
+        if self.has_left or (info := _tcp_info(self._transport)) is None:
             return
         state, data_age_ms, ack_age_ms = _TCP_INFO.unpack(info)
         if state == _CLOSE_WAIT:

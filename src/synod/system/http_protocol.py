@@ -112,12 +112,14 @@ class LimitedProtocol(HttpToolsProtocol):
         ):  # TLS cannot stay half open
             return False
         self.cycle.keep_alive = False
-        self.loop.call_later(ARRIVAL_S, self._close_unless_waiting)
+        self.loop.call_later(ARRIVAL_S, self._close_unless_waiting, 0.0)
         return True
 
-    def _close_unless_waiting(self) -> None:
+    def _close_unless_waiting(self, delay_s: float) -> None:
         if not self._caller.is_watched:
-            self.transport.close()
+            self.loop.call_later(delay_s, self.transport.close)
+        else:  # after its wait, the request gets time to read its body
+            self.loop.call_later(LINGER_S, self._close_unless_waiting, LINGER_S)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Stop the timer as well, and tell the request."""

@@ -21,7 +21,7 @@ import asyncio, concurrent.futures, contextlib, dataclasses, os, pathlib, time, 
 
 def work(name, body):
     pathlib.Path("ran-" + name).write_bytes(body)
-    while name.startswith("holder") and not os.path.exists("open"):
+    while name.startswith("holder") and not os.path.exists("open") and not os.path.exists("open-" + name):
         time.sleep(0.01)
     return str(os.getpid())
 
@@ -172,6 +172,25 @@ def test_an_unawaited_write_keeps_a_body_that_was_not_read_ahead(start):
     (shop.directory / "open").touch()
     assert shop.send("GET", "last").getresponse().status == 200
     assert shop.ran().get("beacon") == b"event"
+
+
+def test_a_large_upload_does_not_pause_while_the_threads_are_busy(start):
+    shop, body = start(APPS["flask"]), bytes(30 << 20)
+    shop.occupy()
+    upload = shop.send("POST", "large", body)
+    (shop.directory / "open").touch()
+    assert (upload.getresponse().status, len(shop.ran()["large"])) == (200, len(body))
+
+
+def test_a_connection_that_was_kept_for_its_body_is_closed_while_its_request_runs(start):
+    shop = start(APPS["flask"])
+    shop.occupy()
+    with socket.create_connection(("127.0.0.1", shop.port), timeout=60) as beacon:
+        beacon.sendall(b"POST /holder2 HTTP/1.1\r\nhost: shop\r\nexpect: nothing\r\ncontent-length: 5\r\n\r\nevent")
+        beacon.shutdown(socket.SHUT_WR)
+        time_out(shop.send("GET", "late"))
+        (shop.directory / "open-holder").touch()
+        assert beacon.recv(1) == b""
 
 
 def test_without_admission_an_abandoned_request_runs(start):

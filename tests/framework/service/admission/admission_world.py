@@ -52,20 +52,21 @@ class Pool:
 
     def __init__(self, world, size):
         self.size, self._world, self._free_at = size, world, [0.0] * size
-        self._ends = []
+        self._work = []
 
     @property
     def free(self):
-        return sum(at <= self._world.now for at in self._free_at)
+        return self.size - len(self.users)
 
     @property
-    def progress(self):
-        return sum(end <= self._world.now for end in self._ends)
+    def users(self):
+        self._work = [(end, call) for end, call in self._work if end > self._world.now]
+        return [call for _, call in self._work]
 
-    def end_of(self, seconds):
+    def end_of(self, call, seconds):
         end = max(self._world.now, self._free_at[0]) + seconds
         heapq.heapreplace(self._free_at, end)
-        self._ends.append(end)
+        self._work.append((end, call))
         return end
 
 
@@ -169,7 +170,7 @@ class World:
     def _step(self, call, number):
         for at, (kind, seconds) in enumerate(call.steps[number:], number + 1):
             if kind not in ("block", "hidden"):
-                end = self.now + seconds if kind == "wait" else self._pools[kind].end_of(seconds)
+                end = self.now + seconds if kind == "wait" else self._pools[kind].end_of(call, seconds)
                 left_at = call.sent_at + call.patience_s + OVERHEAD_S
                 call.is_canceled = call.route.startswith("django") and left_at < end
                 self.at(left_at if call.is_canceled else end, partial(self._step, call, at))
@@ -179,8 +180,7 @@ class World:
                 self.scheduler.note_step(call.request, self.now - seconds, self.now)
         call.answered_at = self.now
         if call.request is not None:
-            if call.is_canceled:
-                self.scheduler.note_cut_short(call.request, self.now)
+            self.scheduler.close(call.request, self.now, is_cut_short=call.is_canceled)
             self.scheduler.finish(call.request, self.now, is_wasted=not call.is_served)
             self._start_waiting()
         if call.then:

@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import copy
+import pickle
 import socket
 import sys
 import time
@@ -65,6 +67,11 @@ async def test_a_stalled_upload_stops_counting():
     upload = enter(admission, is_uploading=True)
     await wait_until(lambda: not upload.is_running)
     assert enter(admission).is_running
+
+
+def test_middleware_can_copy_and_pickle_a_scope():
+    scope = {CALLER_IN_SCOPE: Caller(asyncio.BaseTransport(), lambda: False)}
+    assert (copy.deepcopy(scope), pickle.loads(pickle.dumps(scope))) == (scope, {CALLER_IN_SCOPE: None})
 
 
 async def test_a_wsgi_request_waits_no_longer_than_for_a_thread(monkeypatch):

@@ -47,7 +47,16 @@ def test_a_cost_between_two_slow_queries_is_not_underestimated(seed):
     steps = [("wait", 0.02), ("block", 0.04), ("wait", 0.03)]
     world, _ = overloaded("report", steps, factor=5, new_connections=True, seed=seed)
     world.run()
-    assert world.longest_iteration_s < 2
+    assert world.longest_iteration_s < 4 * 2 / 3, (
+        "a client drops its connection after two thirds of its session timeout"
+    )
+
+
+def test_a_route_that_needs_a_thread_several_times_serves_at_its_capacity():
+    world = World(threads=40)
+    peak = world.arrivals("def", [("thread", 0.001), ("thread", 0.8), ("thread", 0.001)], rate=150, until=20)
+    world.run()
+    assert served_rate(peak, 6, 20) > 0.9 * 50
 
 
 def test_many_routes_can_overload_the_loop_together():
@@ -123,13 +132,22 @@ def callers_that_leave_by_design_while_a_job_blocks_the_loop(world):
 
 
 def long_polls_with_a_def_dependency(world):
-    return world.arrivals("def", [("thread", 0.001), ("wait", 6)], rate=50, until=10, patience_s=7)
+    return world.arrivals("def", [("thread", 0.001), ("wait", 6)], rate=400, until=10, patience_s=7)
 
 
 def long_polls_beside_work_that_fills_the_pool_without_admission(world):
     world.arrivals("def poll", [("thread", 0.001), ("wait", 30)], rate=20, until=1, patience_s=60)
     world.at(1, lambda: world.users("keyed", [("thread", 0.1)], count=8, until=15, patience_s=60))
     return world.arrivals("def page", [("thread", 0.001)], rate=10, since=2, until=15)
+
+
+def reads_beside_keyed_writes_that_fill_the_pool(world):
+    world.users("keyed", [("thread", 0.2)], count=20, until=15, patience_s=60)
+    return world.arrivals("def page", [("thread", 0.02)], rate=20, since=1, until=15)
+
+
+def a_burst_that_uses_another_pool_than_the_expected_one(world):
+    return [world.send(Call("def", [("wait", 2)], 0, 3)) for _ in range(280)]
 
 
 def a_burst_that_computes_and_then_waits_for_long(world):
@@ -145,6 +163,8 @@ def a_burst_that_computes_and_then_waits_for_long(world):
         a_busy_loop_whose_work_is_hidden,
         callers_that_leave_by_design_while_a_job_blocks_the_loop,
         long_polls_with_a_def_dependency,
+        reads_beside_keyed_writes_that_fill_the_pool,
+        a_burst_that_uses_another_pool_than_the_expected_one,
         long_polls_beside_work_that_fills_the_pool_without_admission,
         a_burst_that_computes_and_then_waits_for_long,
     ],
@@ -161,12 +181,6 @@ def test_requests_still_start_if_accepting_alone_would_fill_the_loop():
     flood = world.arrivals("cheap", [("block", 0.0005)], rate=3000, until=4, patience_s=60)
     world.run()
     assert served_rate(flood, 2, 4) > 500
-
-
-def test_an_async_route_that_fills_a_pool_waits_for_that_pool():
-    world, peak = overloaded("to_thread", HANDLERS["def"], until=25)
-    world.run()
-    assert served_rate(peak, 15, 25) > 0.9 * CAPACITY
 
 
 @pytest.mark.parametrize(("concurrency", "bottleneck", "share"), [(None, "unknown", 0), (4, "concurrency", 1)])

@@ -27,7 +27,7 @@ from synod.framework.service.hosting import THREAD_WAIT_S, WsgiAdapter
 from synod.system.callers import CALLER_IN_SCOPE, Caller
 
 from ._overloads import Overloads
-from ._read_ahead import UNAWAITED_S, BodyBudget, ReadAhead
+from ._read_ahead import UNAWAITED_S, BodyBudget, ReadAhead, is_too_large
 from ._scheduler import BUSY_S, Request, Scheduler
 from ._step_times import STEP_TIMER_IN_SCOPE, StepTimer
 from ._threads import ThreadPools
@@ -65,10 +65,7 @@ class Ticket:
 
     def close(self) -> None:
         """Note that the request has ended, with or without a response."""
-        if not self.is_done and self.has_caller_given_up():
-            self._admission.note_cut_short(self)
-        if self.is_running:
-            self._admission.finish(self)
+        self._admission.close(self)
         if self.body is not None:
             self.body.close()
 
@@ -139,7 +136,7 @@ class Admission:
         Without a ticket, the request simply runs. That includes a request from inside the process, which has no caller.
         """
         now = monotonic()
-        if self._scheduler.can_skip(route, now) or CALLER_IN_SCOPE not in scope:
+        if self._scheduler.can_skip(route, now) or scope.get(CALLER_IN_SCOPE) is None:
             return None
         ticket = Ticket(self, scope, send)
         ticket.is_running = self._scheduler.arrive(ticket.request, route, now)
@@ -149,6 +146,9 @@ class Admission:
             self._watch_upload(ticket)
         if not self._is_ticking:
             self._plan_tick()
+        if not ticket.is_running and not self._has_concurrency and is_too_large(scope):
+            self._scheduler.withdraw(ticket.request, now)  # a pause of the upload would time out in some clients
+            return None
         return ticket
 
     async def wait(self, ticket: Ticket, receive: Receive) -> Receive:
@@ -202,9 +202,12 @@ class Admission:
         if ticket.is_running and ticket.caller.is_uploading():
             self._loop.call_later(UPLOAD_S, release)
 
-    def note_cut_short(self, ticket: Ticket) -> None:
-        """See `Scheduler.note_cut_short`."""
-        self._scheduler.note_cut_short(ticket.request, monotonic())
+    def close(self, ticket: Ticket) -> None:
+        """Forget a request that has ended."""
+        is_cut_short = not ticket.is_done and ticket.has_caller_given_up()
+        self._scheduler.close(ticket.request, monotonic(), is_cut_short=is_cut_short)
+        if ticket.is_running:
+            self.finish(ticket)
 
     def finish(self, ticket: Ticket) -> None:
         """Stop counting a running request, and start the next ones."""

@@ -17,6 +17,9 @@ QUICK_S: Final = 0.005
 WASTED_MIN: Final = 16
 """So many responses in a row must reach nobody. A search box that cancels half of its requests rarely gets there."""
 
+GROWTH_S: Final = 0.25
+"""A difference between two response times that is more than jitter."""
+
 
 class Blocking:
     """The steps of requests since the loop has last caught up."""
@@ -91,15 +94,19 @@ class Waste:
     count: int = 0
     total_s: float = 0.0
     latest_s: float = 0.0
-    longest_at_first_s: float = 0.0
+    first_s: float = 0.0
+    longest_s: float = 0.0
+    rises: int = 0
+    """How many of them took about as long as any before, or longer."""
 
     def add(self, ran_s: float) -> None:
         """Count a request that has run for so long."""
         self.count += 1
         self.total_s += ran_s
         self.latest_s = ran_s
-        if self.count <= WASTED_MIN:
-            self.longest_at_first_s = max(self.longest_at_first_s, ran_s)
+        self.first_s = self.first_s or ran_s
+        self.rises += ran_s > self.longest_s - GROWTH_S
+        self.longest_s = max(self.longest_s, ran_s)
 
     def is_conclusive(self, *, does_backlog_stand: bool) -> bool:
         """Whether the route is failing. One loss is enough while new connections wait for long."""
@@ -112,4 +119,4 @@ class Waste:
         Django cancels a request at its caller's timeout, so there only the earlier, served requests show the growth.
         """
         has_grown_to_timeout = 2 * served.shortest_s < 0.7 * self.latest_s < served.recent_s < self.latest_s
-        return has_grown_to_timeout or self.latest_s > 1.1 * self.longest_at_first_s
+        return has_grown_to_timeout or (self.latest_s > self.first_s + GROWTH_S and self.rises > self.count / 2)

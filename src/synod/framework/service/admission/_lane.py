@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from typing import Final, Generic, Protocol, TypeVar
 
 from synod.formats.services import Bottleneck
@@ -16,9 +17,6 @@ CALM_S: Final = 3.0
 QUICK_QUEUE_S: Final = 0.1
 """A pool's own queue gets as much as it empties in this time, so quick handlers never wait in the lane."""
 
-PASSED_OVER_TICKS: Final = 5
-"""In so many ticks, the pool has finished work, while no request of the lane has started or finished."""
-
 T = TypeVar("T")
 
 
@@ -31,11 +29,11 @@ class Threads(Protocol):
 
     @property
     def free(self) -> float:
-        """How many more it could start now."""
+        """How many more it could start now. This is negative while functions wait in its queue."""
 
     @property
-    def progress(self) -> object:
-        """A value that changes when a function ends."""
+    def users(self) -> Iterable[object]:
+        """The tasks or the futures for which it works now."""
 
 
 class Lane(Generic[T]):
@@ -52,24 +50,30 @@ class Lane(Generic[T]):
         self.threads = threads
         self._concurrency = concurrency
         self._running: set[T] = set()
-        self._pool_progress: object = None
-        self._passed_over_ticks = 0
+        self._open: set[T] = set()  # those too that have responded, and may use a thread for a stream or a task
+        self._pool_users: set[object] = set()  # since a request of the lane has last started or finished
         self._young: set[T] = set()  # the running requests that have started since the last tick
-        self._recently_finished = 0.0  # in about `QUICK_QUEUE_S`
+        self._recently_finished = 0.0  # quick requests, in about `QUICK_QUEUE_S`
         self._pace_needed_at = -math.inf
 
     def bottleneck(self) -> Bottleneck | None:
         """Return what keeps one more request from starting, or None."""
         if len(self._running) >= self._concurrency:
             return Bottleneck.CONCURRENCY
-        if self.threads is not None and len(self._running) + 1 > self.threads.size + self._recently_finished:
-            # A running request may hold no thread, as during its upload. A young one may be about to take a thread.
-            free = self.threads.free
-            if free <= 0 or len(self._young) + 1 > free + self._recently_finished:
-                return Bottleneck.THREADS
+        if self.threads is not None and self._must_wait_for(self.threads):
+            return Bottleneck.THREADS
         if self.pace is not None and not self.pace.has_token:
             return Bottleneck.CPU
         return None
+
+    def _must_wait_for(self, threads: Threads) -> bool:
+        if len(self._running) + 1 <= threads.size + self._recently_finished:
+            return False
+        free = threads.free
+        if -free >= len(self._open):  # other work alone fills the pool, and would overtake whatever waits here
+            return False
+        # A running request may hold no thread, as during its upload. A young one may be about to take a thread.
+        return free <= 0 or len(self._young) + 1 > free + self._recently_finished
 
     @property
     def is_crowded(self) -> bool:
@@ -80,18 +84,24 @@ class Lane(Generic[T]):
 
     def start(self, request: T) -> None:
         """Count a request as running."""
-        self._passed_over_ticks = 0
+        self._pool_users.clear()
         self._running.add(request)
+        self._open.add(request)
         self._young.add(request)
         if self.pace is not None:
             self.pace.note_start()
 
-    def finish(self, request: T) -> None:
-        """Stop counting a request."""
+    def finish(self, request: T, ran_s: float) -> None:
+        """Stop counting a request as running."""
         self._running.discard(request)
-        self._recently_finished += 1
-        self._passed_over_ticks = 0
+        if ran_s < 2 * QUICK_QUEUE_S:  # behind slow handlers, a request would wait again for each of its dependencies
+            self._recently_finished += 1
+        self._pool_users.clear()
         self._young.discard(request)
+
+    def close(self, request: T) -> None:
+        """Forget a request that has ended."""
+        self._open.discard(request)
 
     def slow_down(self, now: float, starts: int) -> None:
         """Pace the starts. So many requests of a route have started without that since the last tick."""
@@ -106,15 +116,15 @@ class Lane(Generic[T]):
                 self._pace_needed_at = now
             elif now - self._pace_needed_at > CALM_S:
                 self.pace = None
+        if self.threads is not None and self.queue.waiting and self.threads.free > self.threads.size / 2:
+            self._recently_finished += len(self._young)  # they are done with this pool, or use another one
         self._young.clear()
         self._recently_finished *= QUICK_QUEUE_S / (QUICK_QUEUE_S + tick.elapsed_s)
         if self.threads is not None and self.queue.waiting and self.bottleneck() is Bottleneck.THREADS:
-            self._prevent_starvation(self.threads.progress)
+            self._prevent_starvation(self.threads)
 
-    def _prevent_starvation(self, progress: object) -> None:
+    def _prevent_starvation(self, threads: Threads) -> None:
         """Work from outside the lane can keep the pool full, while the lane's running requests are only long polls."""
-        if progress != self._pool_progress:
-            self._pool_progress = progress
-            self._passed_over_ticks += 1
-        if self._passed_over_ticks > PASSED_OVER_TICKS:
+        self._pool_users.update(threads.users)
+        if len(self._pool_users) > 2 * len(self._open):  # more than the lane's own requests explain
             self._running.clear()

@@ -11,7 +11,7 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Final
 
-from synod.framework.service.asgi import Message, Receive
+from synod.framework.service.asgi import Message, Receive, Scope
 
 BODY_BYTES_MAX: Final = 4 << 20
 TOTAL_BYTES_MAX: Final = 64 << 20
@@ -19,6 +19,12 @@ TOTAL_BYTES_MAX: Final = 64 << 20
 
 UNAWAITED_S: Final = 1.0
 """A caller that leaves a write within this time did not want the response, like a page that is being closed."""
+
+
+def is_too_large(scope: Scope) -> bool:
+    """Return whether a request declares a body that cannot be read ahead."""
+    length = dict(scope["headers"]).get(b"content-length", b"")
+    return bool(length.isdigit() and float(length) > BODY_BYTES_MAX)
 
 
 @dataclass(slots=True)

@@ -8,7 +8,6 @@
     in use while the loop gets later and later for no known    for the pace of the loop: the work may be in
     reason, unless it responds at once                         a thread, or in another task
     whose responses reach nobody, while the loop is busy       for the pace of the loop
-    whose responses reach nobody, while a pool is full         while that pool is full
     whose responses reach nobody, and take ever longer         never: operators are told to set `concurrency`
     any other                                                  never
 
@@ -42,10 +41,9 @@ BUSY_S: Final = 0.2
 
 @dataclass(slots=True)
 class _Route:
-    """What is known about a route. `lane` differs from `home` while there is evidence against the route."""
+    """What is known about a route."""
 
     name: str
-    home: Lane[Request]
     lane: Lane[Request]
     served: Served = field(default_factory=Served)
     waste: Waste | None = None
@@ -104,7 +102,7 @@ class Scheduler:
         self._of_all: Lane[Request] | None = None if concurrency is None else Lane(concurrency=concurrency)
         self._lanes = [self._of_all] if self._of_all else [self._unlimited, self._paced, *self._by_pool.values()]
         self._routes: dict[str, _Route] = {}
-        self._moved: dict[str, _Route] = {}  # away from their home lanes
+        self._paced_routes: list[_Route] = []
         self._blocking = Blocking()
         self._shares = Shares()
         self._unpaced: Counter[str] = Counter()  # starts by route, since the last tick
@@ -145,7 +143,7 @@ class Scheduler:
 
     def _add_route(self, name: str) -> _Route:
         lane = self._of_all or self._by_pool.get(self._pool_of(name), self._unlimited)
-        route = self._routes[name] = _Route(name, lane, lane)
+        route = self._routes[name] = _Route(name, lane)
         return route
 
     def starts(self, now: float) -> Iterator[Request]:
@@ -169,12 +167,12 @@ class Scheduler:
         self._overloads.note(request.route.name, request.bottleneck, now)
 
     def finish(self, request: Request, now: float, *, is_wasted: bool) -> None:
-        """Forget a running request. `is_wasted` says that its caller has given up."""
+        """Stop counting a request as running. `is_wasted` says that its caller has given up."""
+        ran_s = request.route.ran_s = now - request.started_at
         if request.lane is not self._unlimited:
-            request.lane.finish(request)
+            request.lane.finish(request, ran_s)
         if request.route.lane.pace is not None:
             request.route.lane.pace.note_finish()
-        ran_s = request.route.ran_s = now - request.started_at
         if not is_wasted:
             request.route.served.add(ran_s)
             if request.route.waste is not None and not self._does_backlog_stand(now):
@@ -183,9 +181,10 @@ class Scheduler:
         if ran_s > request.started_at - request.arrived_at:  # otherwise the queue is to blame
             self._note_waste(request.route, ran_s, now)
 
-    def note_cut_short(self, request: Request, now: float) -> None:
-        """Note that a request has ended early, or its stream has, because its caller has given up."""
-        if request.started_at - request.arrived_at > now - request.started_at:
+    def close(self, request: Request, now: float, *, is_cut_short: bool) -> None:
+        """Forget a request that has ended. `is_cut_short` says that it or its stream has ended early, as its caller gave up."""
+        request.lane.close(request)
+        if is_cut_short and request.started_at - request.arrived_at > now - request.started_at:
             request.lane.queue.give_turn_back()
 
     def _does_backlog_stand(self, now: float) -> bool:
@@ -197,12 +196,9 @@ class Scheduler:
         waste.add(ran_s)
         if not waste.is_conclusive(does_backlog_stand=self._does_backlog_stand(now)):
             return
-        full = [lane for pool, lane in self._by_pool.items() if pool is not None and pool.free <= 0]
         if self.tick_due < math.inf and now - self._loop_calm_at > BUSY_S:
             self._slow_down(route, now)
-        elif full and route.lane.threads is None and self._of_all is None:
-            self._move(route, full[0], now)
-        elif route.lane is route.home and waste.suggests_queue(route.served):
+        elif not route.lane.queue.waiting and waste.suggests_queue(route.served):
             self._overloads.note(route.name, Bottleneck.UNKNOWN, now)
 
     def note_step(self, request: Request, began: float, now: float) -> None:
@@ -225,12 +221,11 @@ class Scheduler:
                     self._slow_down(route, now)
 
     def _slow_down(self, route: _Route, now: float) -> None:
-        self._move(route, self._paced if route.lane is self._unlimited else route.lane, now)
+        if route.lane is self._unlimited:
+            route.lane, route.waited_at = self._paced, now
+            self._paced_routes.append(route)
+        route.waste = None
         route.lane.slow_down(now, self._unpaced.pop(route.name, 0))
-
-    def _move(self, route: _Route, lane: Lane[Request], now: float) -> None:
-        route.lane, route.waste, route.waited_at = lane, None, now
-        self._moved[route.name] = route
 
     def tick(self, now: float, *, cpu_s: float, has_backlog: bool) -> None:
         """Measure the loop's delay, and adjust the limits. See `Tick` for the arguments."""
@@ -250,11 +245,11 @@ class Scheduler:
             lane.tick(now, tick)
             if lane.pace is not None:
                 paces.append(lane.pace)
-        self._send_routes_home(now, self._shares.take_cleared(tick.elapsed_s))
+        self._release_routes(now, self._shares.take_cleared(tick.elapsed_s))
         self.busy_s = now - self._calm_at
         if paces:
             self.tick_due = now + min(pace.period_s for pace in paces)
-        elif self._moved or self.busy_s or now - self._arrived_at < CALM_S:
+        elif self._paced_routes or self.busy_s or now - self._arrived_at < CALM_S:
             self.tick_due = now + TICK_S
         else:
             self.tick_due = math.inf
@@ -263,10 +258,9 @@ class Scheduler:
         is_behind = has_backlog or bool(paces) or (now - self._late_at < STANDING_S and self.tick_due < math.inf)
         self.behind_from = now if is_behind else self.tick_due + TICK_S
 
-    def _send_routes_home(self, now: float, cleared: list[str]) -> None:
-        for route in [*self._moved.values()]:
-            is_cleared = route.lane is self._paced and route.name in cleared
-            is_over = now - route.waited_at > CALM_S and not route.lane.queue.waiting
-            if is_cleared or is_over or route.lane is route.home:
-                route.lane = route.home
-                del self._moved[route.name]
+    def _release_routes(self, now: float, cleared: list[str]) -> None:
+        for route in [*self._paced_routes]:
+            is_over = now - route.waited_at > CALM_S and not self._paced.queue.waiting
+            if is_over or route.name in cleared:
+                route.lane = self._unlimited
+                self._paced_routes.remove(route)

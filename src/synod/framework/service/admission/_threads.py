@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import math
 import sys
+from collections.abc import Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
@@ -33,11 +34,11 @@ class _AnyioThreads:
 
     @property
     def free(self) -> float:
-        return self._limiter.available_tokens
+        return self._limiter.available_tokens or -self._limiter.statistics().tasks_waiting
 
     @property
-    def progress(self) -> object:
-        return {*map(id, self._limiter.statistics().borrowers)}
+    def users(self) -> Iterable[object]:
+        return self._limiter.statistics().borrowers
 
 
 class _ExecutorThreads:
@@ -46,13 +47,11 @@ class _ExecutorThreads:
     def __init__(self, executor: ThreadPoolExecutor) -> None:
         self.size: float = getattr(executor, "_max_workers", math.inf)
         self._executor = executor
-        self._submitted = 0
         self._unfinished: set[Future[Any]] = set()
         executor.submit = self._submit  # type: ignore[method-assign]  # executors have no hook
 
     def _submit(self, /, *args: Any, **kwargs: Any) -> Future[Any]:  # noqa: ANN401 -- those of the function
         work = type(self._executor).submit(self._executor, *args, **kwargs)  # the class may be patched later
-        self._submitted += 1
         self._unfinished.add(work)
         work.add_done_callback(self._unfinished.discard)
         return work
@@ -62,33 +61,38 @@ class _ExecutorThreads:
         return self.size - len(self._unfinished)
 
     @property
-    def progress(self) -> object:
-        return self._submitted - len(self._unfinished)
+    def users(self) -> Iterable[object]:
+        return self._unfinished.copy()
 
 
 class ThreadPools:
-    """The pools of this process. Create them in the running loop, before the application's lifespan.
-
-    The loop gets a default executor like the one that it would create, because a loop does not reveal its own.
-    """
+    """The pools of this process. Create them in the running loop, before the application's lifespan."""
 
     def __init__(self) -> None:
-        self._default = ThreadPoolExecutor(thread_name_prefix="asyncio")
-        asyncio.get_running_loop().set_default_executor(self._default)
+        self._litestar = _litestar_executor()
         self._counted: dict[ThreadPoolExecutor, Threads] = {}
 
     def by_name(self, wsgi: ThreadPoolExecutor | None) -> dict[str, Threads]:
         """Return the pools of one application by the names in `Route.pool`, given its executor if it uses WSGI."""
         if wsgi is not None:
             return {"wsgi": self._count(wsgi)}
-        litestar = sys.modules.get("litestar.concurrency")
-        return {
-            "anyio": _AnyioThreads(),
-            "asyncio": self._count(self._default),
-            "litestar": self._count((litestar and litestar.get_asyncio_executor()) or self._default),
-        }
+        pools: dict[str, Threads] = {"anyio": _AnyioThreads()}
+        if self._litestar is not None:
+            pools["litestar"] = self._count(self._litestar)
+        return pools
 
     def _count(self, executor: ThreadPoolExecutor) -> Threads:
         if executor not in self._counted:
             self._counted[executor] = _ExecutorThreads(executor)
         return self._counted[executor]
+
+
+def _litestar_executor() -> ThreadPoolExecutor | None:
+    """A loop does not reveal its default executor, so it gets one like the one that it would create."""
+    if (litestar := sys.modules.get("litestar.concurrency")) is None:
+        return None
+    executor: ThreadPoolExecutor | None = litestar.get_asyncio_executor()
+    if executor is None:
+        executor = ThreadPoolExecutor(thread_name_prefix="asyncio")
+        asyncio.get_running_loop().set_default_executor(executor)
+    return executor
