@@ -13,8 +13,8 @@ import synod
 
 WAIT_S: Final = 1.0
 """Saturated threads respond in waves, so the time that counts must be a multiple of this."""
-STEPS: Final = 200_000
-"""A fixed amount of work, about 20 ms. A loop until a deadline would do less work while threads compete."""
+COMPUTE_S: Final = 0.03
+"""CPU time of the handler's thread. The time for a fixed amount of work can vary by half on a shared host."""
 NAME: Final = "BENCH_NAME"
 THREADS: Final = "BENCH_THREADS"
 _KEY: Final = "/items/{sku}"
@@ -27,7 +27,10 @@ def _wait() -> str:
 
 
 def _compute() -> str:
-    return str(sum(step * step % 7 for step in range(STEPS)))
+    total, end = 0, time.thread_time() + COMPUTE_S
+    while time.thread_time() < end:
+        total += sum(step * step % 7 for step in range(1000))
+    return str(total)
 
 
 async def _compute_in_loop() -> str:

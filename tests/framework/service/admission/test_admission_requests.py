@@ -110,6 +110,18 @@ async def test_a_body_that_arrives_after_the_start_is_received_once():
     assert budget.free_bytes == 10
 
 
+async def test_an_unawaited_write_gets_time_before_it_hears_of_the_disconnect():
+    queue, loop = asyncio.Queue(), asyncio.get_running_loop()
+    queue.put_nowait({"type": "http.request", "body": b"event"})
+    body = ReadAhead(queue.get, BodyBudget())
+    await wait_until(queue.empty)
+    queue.put_nowait({"type": "http.disconnect"})
+    started_at = loop.time()
+    body.stop(has_caller_left=True)
+    assert [(await body.receive())["type"] for _ in range(2)] == ["http.request", "http.disconnect"]
+    assert loop.time() - started_at > 0.9
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells")
 def test_the_kernel_tells_how_long_a_caller_has_waited_before_the_loop_has_read_anything():
     with socket.create_server(("127.0.0.1", 0)) as listening:
