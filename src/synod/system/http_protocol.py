@@ -42,6 +42,7 @@ class LimitedProtocol(HttpToolsProtocol):
     def __init__(self, *args: Any, **options: Any) -> None:  # noqa: ANN401 -- uvicorn's arguments
         super().__init__(*args, **options)
         self.is_deaf = False
+        self._caller = Caller(asyncio.BaseTransport(), lambda: False)  # a TLS connection can be lost before it is made
         self._held_bytes = 0  # received since the parser last passed something on; this also covers trailers
         self._read_bytes = 0  # of the latest read
         self._head_bytes_bound = 0  # received since the read in which the previous headers ended

@@ -51,6 +51,15 @@ async def port():
         await server.shutdown()
 
 
+async def test_a_connection_can_be_lost_before_it_was_made():
+    """That happens behind a TLS handshake that fails."""
+    config = config_for(Starlette())
+    config.load()
+    state = uvicorn.Server(config).server_state
+    config.http_protocol_class(config=config, server_state=state, app_state={}).connection_lost(ConnectionResetError())
+    assert not state.connections
+
+
 async def exchange(port: int, *steps: bytes) -> bytes:
     """Send each part but the last, wait for the head of a response, and return everything that the server sends."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
