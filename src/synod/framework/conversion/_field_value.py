@@ -7,10 +7,9 @@
     decodes bytes, as that of `Base64Bytes` does       the value stays as it is
     rejects the value                                  the value stays as it is
     changes its own result again, as a hash does       the value stays as it is
-    returns None, or what it returns for nonsense      the value stays as it is
+    returns None, or another fallback                  the value stays as it is
 
-The last row keeps a search for a blank token from finding every record that has no token. It also covers a fallback, such as the
-role "member" for any unknown role.
+The last row keeps a search for a blank token from finding every record that has no token. See `_fallbacks`.
 """
 
 # ruff: noqa: ANN401 -- a value can have any type
@@ -21,18 +20,19 @@ import contextlib
 import copy
 import functools
 import json
-from collections.abc import Callable, Iterator
-from typing import Any, Final
+import logging
+from collections.abc import Callable
+from typing import Any
 
 from ._dump import DumpedModel, dump, serialize_field
-from ._fields import alternatives, stored_fields
+from ._fallbacks import Verdict, judge
+from ._field_schema import NOT_SCHEMAS, TEXT_OPTIONS, annotation_of, choices_of, field_schema, schema_parts
+from ._fields import alternatives
 from ._load import load
 from ._round_trip import fields_with_serializers
 from ._warnings import warn_once
 
-_TEXT_OPTIONS: Final = ("to_lower", "to_upper", "strip_whitespace")
-_NONSENSE: Final = ("", "\ue000")  # a character for private use, which is neither a letter nor a digit
-_NOT_SCHEMAS: Final = ("default", "metadata", "serialization", "expected", "members")
+_log = logging.getLogger("synod.state")
 
 
 def field_value(model: type, name: str, given: object, *, is_item: bool = False) -> object:
@@ -40,16 +40,35 @@ def field_value(model: type, name: str, given: object, *, is_item: bool = False)
 
     With `is_item`, the field is a list, and the value is one of its items.
     """
-    if given is None or (convert := _converter(model, name)) is None:
+    if given is None or (converter := _converter(model, name)) is None:
         return given
+    convert = functools.partial(_converted, converter, is_item=is_item)
     with contextlib.suppress(Exception):  # a validator may raise anything
-        form = dump(value := _converted(convert, copy.copy(given), is_item=is_item))
-        is_respelled = str(form).lower() == str(given).strip().lower() != ""
-        is_fallback = form in _fallbacks(model, name, is_item=is_item) and not is_respelled
-        is_stable = dump(_converted(convert, json.loads(json.dumps(form)), is_item=is_item)) == form
-        if form != dump(given) and is_stable and not is_fallback:
+        form = dump(value := convert(copy.copy(given)))
+        if form == dump(given) or dump(convert(json.loads(json.dumps(form)))) != form:
+            return given
+        verdict = judge(convert, given, value, choices=choices_of(model, name))
+        if verdict in (Verdict.PERHAPS_CONVERSION, Verdict.PERHAPS_FALLBACK):
+            _warn_of_doubt(model, name, given, value, is_followed=verdict is Verdict.PERHAPS_CONVERSION)
+        if verdict in (Verdict.CONVERSION, Verdict.PERHAPS_CONVERSION):
             return value
     return given
+
+
+def _warn_of_doubt(model: type, name: str, given: object, value: object, *, is_followed: bool) -> None:
+    if name not in (warned := _doubted_fields(model)):
+        warned.add(name)
+        given = value if hasattr(value, "get_secret_value") else given  # which is masked
+        _log.warning(
+            "%s.%s turns %.60r into %.60r, which may be another spelling or a fallback. The lookup finds %s. Pass the value "
+            "as it is stored, or make the validator reject values that it does not know.",
+            *(model.__name__, name, given, value, "both values" if is_followed else "only the first value"),
+        )
+
+
+@functools.lru_cache(maxsize=1024)
+def _doubted_fields(_model: type) -> set[str]:
+    return set()
 
 
 def encoded_text(model: Any, name: str, value: object) -> str | None:
@@ -73,62 +92,30 @@ def _converted(convert: Callable[[Any], Any], value: object, *, is_item: bool) -
     return result
 
 
-@functools.lru_cache(maxsize=4096)
-def _fallbacks(model: type, name: str, *, is_item: bool) -> list[object]:
-    """Return the JSON forms that a field gives to values which mean nothing."""
-    convert, forms = _converter(model, name), list[object]([None])
-    assert convert is not None
-    for nonsense in _NONSENSE:
-        with contextlib.suppress(Exception):
-            forms.append(dump(_converted(convert, nonsense, is_item=is_item)))
-    return forms
-
-
 @functools.lru_cache(maxsize=4096)  # more fields than an application has
 def _converter(model: type, name: str) -> Callable[[Any], Any] | None:
     """Return None for a field that converts nothing."""
     if not hasattr(model, "__pydantic_validator__"):
-        kind = next(field.annotation for field in stored_fields(model) if field.name == name)
+        kind = annotation_of(model, name)
         is_plain = all(option in (str, int, type(None)) for option in alternatives(kind))
         return None if is_plain else lambda value: load(dump(value), kind)
     import pydantic
     import pydantic_core
 
     with contextlib.suppress(Exception):  # a class may build a schema of any shape, and its queries must still work
-        field, config, definitions = _field_schema(pydantic.TypeAdapter(model).core_schema, name)
-        owners = [getattr(part.get("function"), "__self__", None) for part in _parts(field)]
+        field, config, definitions, _ = field_schema(model, name)
+        owners = [getattr(part.get("function"), "__self__", None) for part in schema_parts(field)]
         if any(isinstance(owner, pydantic.EncodedBytes) for owner in owners):
             return None
-        if any(config.get(f"str_{option}") for option in _TEXT_OPTIONS) or any(map(_converts, _parts(field))):
+        if any(config.get(f"str_{option}") for option in TEXT_OPTIONS) or any(map(_converts, schema_parts(field))):
             schema = {"type": "definitions", "schema": field, "definitions": definitions}
             validator = pydantic_core.SchemaValidator(_isolated(schema, name), config)
             return functools.partial(validator.validate_python, strict=False)  # the value may be text from a URL
     return None
 
 
-def _field_schema(schema: Any, name: str) -> tuple[Any, Any, list[Any]]:
-    """Return pydantic's schema of a field, the configuration of its class, and the definitions that it may refer to."""
-    definitions = {one["ref"]: one for one in schema.get("definitions", ())}
-    config: dict[str, Any] = {}
-    while "fields" not in schema or "schema" in schema:
-        config = schema.get("config", config)
-        schema = definitions[schema["schema_ref"]] if schema["type"] == "definition-ref" else schema["schema"]
-    fields = schema["fields"]
-    by_name = fields if isinstance(fields, dict) else {field["name"]: field for field in fields}
-    return by_name[name]["schema"], config, list(definitions.values())
-
-
-def _parts(schema: Any) -> Iterator[dict[str, Any]]:
-    if type(schema) is dict:
-        yield schema
-        schema = [item for key, item in schema.items() if key not in _NOT_SCHEMAS]
-    if type(schema) in (list, tuple):
-        for item in schema:
-            yield from _parts(item)
-
-
 def _converts(part: dict[str, Any]) -> bool:
-    return any(part.get(key) for key in ("function", "missing", "schema_ref", *_TEXT_OPTIONS))
+    return any(part.get(key) for key in ("function", "missing", "schema_ref", *TEXT_OPTIONS))
 
 
 def _isolated(schema: Any, name: str) -> Any:
@@ -137,7 +124,7 @@ def _isolated(schema: Any, name: str) -> Any:
         return type(schema)(_isolated(item, name) for item in schema)
     if type(schema) is not dict:
         return schema
-    part = {key: item if key in _NOT_SCHEMAS else _isolated(item, name) for key, item in schema.items()}
+    part = {key: item if key in NOT_SCHEMAS else _isolated(item, name) for key, item in schema.items()}
     if "items_schema" in part:
         part.pop("min_length", None)
     if part.get("type") == "with-info":

@@ -7,13 +7,14 @@ converts further types, and names an invalid field.
 from __future__ import annotations
 
 import contextlib
+import copy
 from collections.abc import Callable, Hashable
 from datetime import date
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
 from synod.base import UserError
-from synod.framework.conversion import attribute_names, dump
+from synod.framework.conversion import attribute_names, dump, encoded_text
 from synod.framework.state import StateMismatch, unsaved
 from synod.framework.state.commit import Versioned, is_same_state
 from synod.framework.state.models import EMPTY, ModelView, WorkingCopy, decode
@@ -35,8 +36,17 @@ class RecordMark(NamedTuple):
 
     exists: bool
     is_put: bool
+    is_replaced: bool
     value: object
     view: ModelView | None
+    fingerprint: object
+
+
+class _Preview(NamedTuple):
+    """The forms that a save would store, for as long as the object is unchanged. See `RecordMark` for `fingerprint`."""
+
+    form_of: Callable[[str], object]
+    contents: Snapshot
     fingerprint: object
 
 
@@ -58,10 +68,11 @@ class Record:
         "_exists",
         "_ids",
         "_is_put",
+        "_is_replaced",
         "_is_rewritten",
+        "_preview",
         "_shared",
         "_unique",
-        "_validated",
         "_view",
         "is_checked",
         "key",
@@ -75,9 +86,10 @@ class Record:
         self.is_checked = False
         self.value: Any = None
         self._base = versioned.state  # with the ID, once the object is loaded
-        self._unique: dict[str, tuple[object, Hashable]] = {}
-        self._validated: dict[str, tuple[object, object]] = {}  # a field's form, and what validators make of it
+        self._unique: dict[tuple[str, ...], tuple[object, tuple[Hashable, ...]]] = {}  # with the fields that gave them
+        self._preview: _Preview | None = None
         self._is_put = self._is_rewritten = False
+        self._is_replaced = False  # by an object that cannot have come from the stored record
         self._exists, self._shared = versioned.state != EMPTY, shared
         self._view: ModelView | None = None
         self._as_loaded: tuple[RecordMark, Snapshot] | None = None  # only if it was loaded after a mark
@@ -122,8 +134,13 @@ class Record:
     def _view_of(self, state: bytes) -> ModelView:
         return ModelView.load(self.key, decode(state), self.schema.model, can_save=True)
 
-    def put(self, value: object) -> None:
-        """Make an object the record. Stored fields that its class lacks are kept, unless the old state does not fit."""
+    def put(self, value: object, *, is_loaded: bool = False) -> None:
+        """Make an object the record. Stored fields that its class lacks are kept, unless the old state does not fit.
+
+        If the attempt has loaded the record, or the object `is_loaded` elsewhere, only the differences are changes.
+        """
+        self._forget_forms()
+        self._is_replaced |= self.value is None and self._exists and self._shared is None and not is_loaded
         if self._shared is not None:
             self._shared.replace(value)
         elif value is not self.value:
@@ -140,6 +157,7 @@ class Record:
 
     def rewrite(self, state: bytes) -> None:
         """Replace the stored fields by those of a state that fits, in the model's form."""
+        self._forget_forms()
         if exact := self.schema.load_exact(self.key, state):
             self.value, self._view, self._ids = exact[0], None, None  # nothing of `_base` is kept
         else:
@@ -182,13 +200,9 @@ class Record:
 
     def change(self) -> bytes | None:
         """Return the state to write, or None. A `put` restarts the lifetime even if nothing has changed."""
-        state = self.state()
-        is_converted = self._view is not None or self._shared is not None
-        is_exact = not is_converted and self._ids is not None
-        is_same = state == self._base if is_exact else is_same_state(state, self._base)
-        if is_converted and (self._is_put or not is_same) and state != EMPTY and self.schema.has_validators:
-            state = self._normalized(state)
-            is_same = is_same_state(state, self._base)
+        state, is_same, validated = self._to_save()
+        if validated is not None:
+            self._take_scalars(validated)
         if is_same and not (self._is_put and self.schema.ttl_s):
             return None
         ids = self._ids if self.value is None or state == EMPTY else self.schema.id_of(self.value)
@@ -197,27 +211,42 @@ class Record:
             raise unsaved(UserError, f"the ID of the record {self.key} was changed", advice)
         return state
 
-    def _normalized(self, state: bytes) -> bytes:
-        """Return the form that the next load gives. Queries and unique values see only what is stored.
+    def _to_save(self) -> tuple[bytes, bool, object]:
+        """Return the state to store, whether that is stored already, and the object that validators have made, if any."""
+        state = self.state()
+        is_converted = self._view is not None or self._shared is not None
+        is_exact = not is_converted and self._ids is not None
+        is_same = state == self._base if is_exact else is_same_state(state, self._base)
+        # There is no object if a request has changed its own key through `synod.state()`.
+        if not is_converted or state == EMPTY or self.value is None:
+            return state, is_same, None
+        if not self._is_replaced and (is_same or not self.schema.has_validators):
+            return state, is_same, None
+        validated = self.schema.load(self.key, state)
+        state = self._normalized(state, dump(validated))
+        return state, is_same_state(state, self._base), validated
 
-        The object gets its new scalars too. Its collections stay, because code may hold references to them.
-        """
-        if self.value is None:  # a request has changed its own key through `synod.state()`
+    def _normalized(self, state: bytes, shown: object) -> bytes:
+        """Add what validators make of the program's changes. Queries and unique values see only what is stored."""
+        if shown == decode(state):  # the usual case, which needs no view
             return state
-        loaded = self.schema.load(self.key, state)
+        if self._is_rewritten or self._is_replaced:
+            return self._view_of(state).as_shown() or state
+        saved = dump(self.value)
+        return state if shown == saved else self._view_of(state).as_validated(saved)
+
+    def _take_scalars(self, validated: object) -> None:
+        """Show what validators have made of the object. Its collections stay, because code may hold references to them."""
         for name in attribute_names(self.value.__class__):
-            if isinstance(item := getattr(loaded, name, ()), _SCALARS) and item != getattr(self.value, name, ()):
+            if isinstance(item := getattr(validated, name, ()), _SCALARS) and item != getattr(self.value, name, ()):
                 object.__setattr__(self.value, name, item)
-        if dump(loaded) == decode(state):  # the usual case, which needs no view
-            return state
-        return self._view_of(state).as_shown() or state
 
     def showed(self, claim: Claim) -> bool:
         """Return whether the record had a unique value when it was loaded, even if it was stored in another spelling."""
         if self._is_rewritten or self.versioned.state == EMPTY:
             return False
         try:
-            return claim in claims_of(self.schema, _forms_of(self.schema.load(self.key, self.versioned.state)))
+            return claim in claims_of(self.schema, self.forms_of(self.schema.load(self.key, self.versioned.state)))
         except UserError:
             return False
 
@@ -227,51 +256,92 @@ class Record:
             self._ids = None
 
     def forms(self) -> Callable[[str], object]:
-        """Return the JSON form of each field as it is now. The record must exist, and need not be valid."""
+        """Return the JSON form of each field as a save would store it now. The record must exist, and need not be valid."""
         if self.value is None or self._shared is not None:
-            return self.schema.spec.forms(self.key, decode(self.state()))
-        return self.forms_of(self.value)
+            return self.schema.spec.forms(self.key, decode(self._to_save()[0]))
+        return self._form
+
+    def _form(self, name: str) -> object:
+        """Each query asks every record of its transaction, so a save is tried only if it may change the field."""
+        if type(item := getattr(self.value, name)) in self.schema.verbatim_types[name]:
+            return item if type(item) in _PLAIN else dump(item)
+        preview = self._preview
+        if (
+            preview is None
+            or preview.contents.is_outdated()
+            or preview.fingerprint != self._fingerprint(preview.contents)
+        ):
+            contents = Snapshot([self.value], with_others=True)
+            preview = self._preview = _Preview(self._try_save(), contents, self._fingerprint(contents))
+        return preview.form_of(name)
+
+    def _try_save(self) -> Callable[[str], object]:
+        """Save a copy, because a query must change neither the object nor what counts as untouched."""
+        trial = copy.copy(self)
+        trial._view = None if self._view is None else self._view.fork()  # noqa: SLF001 -- the same class
+        try:
+            return self.schema.spec.forms(self.key, decode(trial._to_save()[0]))  # noqa: SLF001
+        except UserError:
+            return self._form_while_invalid
+
+    def _form_while_invalid(self, name: str) -> object:
+        """Return the stored form of an unchanged field, and the assigned value of a changed one."""
+        schema, item = self.schema, getattr(self.value, name)
+        with contextlib.suppress(UserError):
+            if self._base != EMPTY and item == getattr(schema.load(self.key, self._base), name):
+                return schema.spec.forms(self.key, decode(self._base))(name)
+        form = _plain_form(schema, name, item)
+        column = schema.spec.columns[name]
+        return column.parse(form) if column.spelling == "bytes" else form
+
+    def _forget_forms(self) -> None:
+        self._preview, self._unique = None, {}
 
     def forms_of(self, value: object) -> Callable[[str], object]:
-        """Return the JSON form of each field of an object, as a save would store it."""
-        given = _forms_of(value)
-        if not self.schema.has_validators:
-            return given
-
-        def form_of(name: str) -> object:
-            form = given(name)
-            if (known := self._validated.get(name)) is None or known[0] != form:
-                known = self._validated[name] = form, _forms_of(self.schema.validated(value))(name)
-            return known[1]
-
-        return form_of
+        """Return the JSON form of each unique field of an object that is about to be put."""
+        schema = self.schema
+        if schema.has_validators:
+            names = [name for names in schema.unique for name in names]
+            if any(type(getattr(value, name)) not in schema.verbatim_types[name] for name in names):
+                validated = schema.validated(value)
+                return lambda name: _plain_form(schema, name, getattr(validated, name))
+        return lambda name: item if type(item := getattr(value, name)) in _PLAIN else dump(item)
 
     def addend(self, name: str) -> str | None:
         """Return what the record adds to the sum of a field now. It must exist."""
         if self.value is None or self._shared is not None:
-            return self.schema.spec.stored_addend(name, self.key, decode(self.state()))
-        return self.schema.spec.object_addend(name, self.key, self.forms_of(self.value)(name))
+            return self.schema.spec.stored_addend(name, self.key, decode(self._to_save()[0]))
+        return self.schema.spec.object_addend(name, self.key, self._form(name))
 
     def has(self, fields: tuple[str, ...], values: tuple[Hashable, ...]) -> bool:
-        """Return whether the record has these unique values now. Each `add` asks every record, so the answers are kept."""
-        for name, wanted in zip(fields, values, strict=True):
-            item = object() if self.value is None or self._shared is not None else getattr(self.value, name)
-            if (known := self._unique.get(name)) is None or known[0] is not item:
-                known = self._unique[name] = item, self.schema.spec.value(name, self.forms()(name))
-            if known[1] != wanted:
-                return False
-        return True
+        """Return whether the record has these unique values now.
+
+        Each `add` asks every record, so a negative answer is kept until a field is assigned. If a validator derives the value
+        from a list that has changed in place, the commit finds the duplicate.
+        """
+        assigned = object() if self.value is None or self._shared is not None else self.schema.fields_of(self.value)
+        if (known := self._unique.get(fields)) is None or known[1] == values or _differs(known[0], assigned):
+            form_of = self.forms()
+            known = self._unique[fields] = (
+                assigned,
+                tuple(self.schema.spec.value(name, form_of(name), is_new=False) for name in fields),
+            )
+        return known[1] == values
+
+    def _fingerprint(self, contents: Snapshot) -> object:
+        return self.schema.fingerprint(self.value) if contents.others else None
 
     def mark(self, contents: Snapshot) -> RecordMark:
         """Return what `restore` needs beyond a snapshot that has its object. The record need not be valid."""
-        fingerprint = self.schema.fingerprint(self.value) if contents.others else None
         view = None if self._view is None else self._view.fork()
-        return RecordMark(self.exists, self._is_put, self.value, view, fingerprint)
+        return RecordMark(self.exists, self._is_put, self._is_replaced, self.value, view, self._fingerprint(contents))
 
     def restore(self, mark: RecordMark | None) -> bool:
         """Undo the changes since a mark whose snapshot was restored, or all changes. Return whether that was possible."""
         if self._shared is not None:
             return True
+        self._forget_forms()
+        self._is_replaced = mark is not None and mark.is_replaced
         exists = self._base != EMPTY if mark is None else mark.exists
         if mark is None or mark.value is None:
             if not exists or self._as_loaded is None:
@@ -284,5 +354,12 @@ class Record:
         return mark.fingerprint is None or mark.fingerprint == self.schema.fingerprint(self.value)
 
 
-def _forms_of(value: object) -> Callable[[str], object]:
-    return lambda name: item if type(item := getattr(value, name)) in _PLAIN else dump(item)
+def _plain_form(schema: Schema, name: str, item: object) -> object:
+    return encoded_text(schema.model, name, item) or dump(item)
+
+
+def _differs(one: object, other: object) -> bool:
+    try:
+        return one != other
+    except (ValueError, TypeError, ArithmeticError):  # as for an array of NumPy
+        return True

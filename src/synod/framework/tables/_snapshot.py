@@ -96,6 +96,10 @@ class Snapshot:
             if not _are_same(now, before)
         ]
 
+    def is_outdated(self) -> bool:
+        """Return whether there are any `changes`."""
+        return not all(all(map(_are_same, access.read(values), before)) for access, values, before in self._groups)
+
     def restore(self) -> None:
         """Give each object its contents back. An unchanged object is not touched, because a loop may be running over it."""
         for value, before, _ in self.changes():

@@ -27,6 +27,7 @@ from synod.framework.state import StateMismatch, unsaved
 from ._defaults import Defaults, fields_of, warn_of_renames
 from ._encoding import STATE_BYTES_MAX, check_size, encode_and_copy
 from ._unknown_fields import stored_names, with_unknown_fields
+from ._untouched import Origin, with_untouched
 from ._warnings import warn_once
 
 T = TypeVar("T")
@@ -123,6 +124,12 @@ class ModelView:
             return None
         self._write({}, keeps_spellings=False)
         return encode_and_copy(self._key, self._data)[0]
+
+    def as_validated(self, saved: dict[str, Any]) -> bytes:
+        """Return the dict of a freshly loaded model, with the values in which that differs from the form that was `saved`."""
+        now, origin = self._form, Origin(saved, self._seen)
+        self._write({}, keeps_spellings=False)
+        return encode_and_copy(self._key, with_untouched(self._data, now, origin, is_reloaded=True))[0]
 
     @property
     def has_unsaved_defaults(self) -> bool:
@@ -234,6 +241,9 @@ class ModelView:
             wanted = self._copy(wanted)
             self._drop_migrated(wanted, known)
             self._drop_stale_details(wanted, form)
+            if keeps_spellings and seen:
+                kept = with_untouched(wanted, form, Origin(self._form, seen))
+                wanted = wanted if kept is wanted else self._copy(kept)
             merged = self._merge(wanted, form, unchanged)
             if merged != wanted:
                 load(self._copy(merged), model)

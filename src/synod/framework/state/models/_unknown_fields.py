@@ -102,11 +102,11 @@ def origins(form: Any, stored: Any) -> Iterator[tuple[DumpedModel, dict[str, Any
             if isinstance(item, dict | list):
                 yield from origins(item, stored.get(stored_names(form, key, stored)[0]))
     elif isinstance(form, list) and isinstance(stored, list) and not are_plain(form):
-        for item, raw in _match(form, stored):
+        for item, raw in match_items(form, stored):
             yield from origins(item, raw)
 
 
-def _match(items: list[Any], stored: list[Any]) -> Iterator[tuple[Any, Any]]:
+def match_items(items: list[Any], stored: list[Any]) -> Iterator[tuple[Any, Any]]:
     """Pair loaded items with stored ones. A set or a validator may have reordered them, or left some out."""
     if not all(isinstance(item, DumpedModel) for item in items) or not all(isinstance(raw, dict) for raw in stored):
         yield from zip(items, stored, strict=False)

@@ -155,9 +155,9 @@ class TableSpec(ViewSpec):
             for key, state in zip(keys, states, strict=True):
                 state[column.names[0]] = _id_form(column, key)
 
-    def value(self, name: str, form: object) -> Hashable | None:
-        """Return `unique_value` for a field of a record that is to be saved."""
-        return unique_value(self.model.__name__, name, self.columns[name], form, is_new=True)
+    def value(self, name: str, form: object, *, is_new: bool = True) -> Hashable | None:
+        """Return `unique_value` for a field of a record."""
+        return unique_value(self.model.__name__, name, self.columns[name], form, is_new=is_new)
 
     def check_summable(self, name: object) -> None:
         """Raise `UserError` unless this is the name of a field that has a sum."""
