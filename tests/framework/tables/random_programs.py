@@ -10,7 +10,7 @@ import itertools
 from collections import deque
 from decimal import Decimal
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, model_validator
 
 
 class Line(BaseModel):
@@ -56,6 +56,23 @@ class PlainOrder:
     by_name: dict[str, PlainLine] = dataclasses.field(default_factory=dict)
 
 
+def derive_total(order):
+    order.total = order.count + sum(line.count + len(line.tags) + 1 for line in order.lines)
+    return order
+
+
+class SummedOrder(Order):
+    total: int = 0
+    derive = model_validator(mode="after")(derive_total)
+
+
+@dataclasses.dataclass
+class PlainSummedOrder(PlainOrder):
+    total: int = 0
+    __post_init__ = derive_total
+
+
+SUMMED = {"pydantic": (SummedOrder, Line), "dataclass": (PlainSummedOrder, PlainLine)}
 CLASSES = {"pydantic": (Order, Line), "extra": (OpenOrder, OpenLine), "dataclass": (PlainOrder, PlainLine)}
 IDS = range(4)
 _PRICES = [Decimal(1), Decimal("1.0"), Decimal("1.00"), Decimal(2)]  # three are equal, but are stored differently

@@ -2,7 +2,10 @@
 
 # ruff: noqa: F401, F811 -- pytest collects the imported fixtures
 
+import enum
 import hashlib
+import re
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from typing import Annotated, Literal
 from uuid import uuid4
@@ -185,6 +188,93 @@ async def test_the_fallback_of_a_validator_matches_no_record(options):
             assert await release.names(**filters) == [], filters
         assert await release.members.get("123") is None
         assert await release.names(role="MEMBER", public="false") == ["untitled"]
+
+
+def holding(kind, validator, **constraints):
+    return pydantic.create_model("Holder", item=Annotated[kind, Field(**constraints), AfterValidator(validator)])
+
+
+def known(*values):
+    return lambda value: value if value in values else values[0]
+
+
+def clamp(low, high):
+    return lambda value: max(low, min(high, value))
+
+
+def with_checksum(text):
+    digits = text.replace(" ", "")
+    assert int(digits) % 97 == 1
+    return digits
+
+
+class Priority(enum.IntEnum):
+    UNKNOWN, HIGH = 1, 2
+
+    @classmethod
+    def _missing_(cls, _value):
+        return cls.UNKNOWN
+
+
+@pytest.mark.parametrize(
+    ("model", "given"),
+    [
+        (holding(str, known("en", "de"), min_length=2, max_length=2), "fr"),
+        (holding(str, known("en", "de"), min_length=2, max_length=2), "cd"),
+        (holding(str, known("北京", "上海"), min_length=2), "深圳"),
+        (holding(str, known("#000000"), pattern="^#[0-9a-f]{6}$"), "#ff00aa"),
+        (holding(str, known("plan_free", "plan_pro"), pattern="^plan_"), "plan_gold"),
+        (holding(Literal["en", "de", "fr", "it"], known("en", "de")), "fr"),
+        *((holding(int, clamp(1, 5)), given) for given in (0, -1, 6, "0", "9")),
+        (holding(int, clamp(1, 5), le=10), 7),
+        (holding(int, known(20, 50, 100)), 49),
+        (holding(float, clamp(0.0, 1.0)), 1.001),
+        (holding(Decimal, clamp(Decimal(1), Decimal(5))), Decimal("0.99")),
+        (holding(Priority, Priority), 7),
+        *((holding(date, clamp(date(2020, 1, 1), date.max)), given) for given in (date(2019, 12, 31), "1999-01-01")),
+        (holding(timedelta, clamp(timedelta(0), timedelta(hours=1))), timedelta(hours=2)),
+    ],
+)
+def test_a_lookup_does_not_follow_a_result_that_other_values_give_too(model, given, caplog):
+    assert field_value(model, "item", given) is given
+    assert not caplog.text
+
+
+@pytest.mark.parametrize(
+    ("model", "given", "meant"),
+    [
+        (holding(str, lambda text: re.sub(r"\W+", "-", text.lower()), min_length=3), "Red Wine", "red-wine"),
+        (holding(str, lambda text: re.sub(r"\D", "", text), pattern=r"^\+?49"), "+49 (30) 1234", "49301234"),
+        (holding(str, lambda text: re.sub("^0", "+49", text), pattern="^[0+]"), "0301234", "+49301234"),
+        (holding(str, lambda text: re.sub(r"\+\w*", "", text), pattern="@x.org$"), "ann+a@x.org", "ann@x.org"),
+        (holding(str, lambda text: {"UK": "GB"}.get(text, text)), "UK", "GB"),
+        (holding(str, lambda text: text.zfill(5)), "123", "00123"),
+        (holding(str, with_checksum), "97 01", "9701"),
+        (holding(pydantic.HttpUrl, lambda url: url), "https://EXAMPLE.org", pydantic.HttpUrl("https://example.org/")),
+        (holding(Decimal, lambda price: round(price, 2)), Decimal("9.999"), Decimal(10)),
+        (holding(Decimal, lambda price: round(price, 2), ge=0), "0.001", Decimal(0)),
+        (holding(float, lambda share: round(share, 2), ge=0, le=1), 0.1 + 0.2, 0.3),
+        (holding(int, lambda cents: round(cents, -2)), 1201, 1200),
+        (holding(int, lambda degrees: degrees % 360), 370, 10),
+        (holding(date, lambda day: day.replace(day=1)), date(2030, 5, 2), date(2030, 5, 1)),
+        (holding(datetime, lambda at: at.replace(tzinfo=UTC)), "2030-01-01T00:00", datetime(2030, 1, 1, tzinfo=UTC)),
+    ],
+)
+def test_a_lookup_follows_a_conversion(model, given, meant, caplog):
+    assert field_value(model, "item", given) == meant
+    assert not caplog.text
+
+
+@pytest.mark.parametrize(
+    ("model", "given", "meant", "warning"),
+    [
+        (holding(int, clamp(1, 5), ge=0), 0, 0, "turns 0 into 1"),
+        (holding(str, lambda text: {"Germany": "DE", "DE": "DE"}[text]), "Germany", "DE", "turns 'Germany' into 'DE'"),
+    ],
+)
+def test_a_lookup_warns_once_if_the_field_rejects_all_other_values(model, given, meant, warning, caplog):
+    assert [field_value(model, "item", given) for _ in range(2)] == [meant, meant]
+    assert caplog.text.count(warning) == 1
 
 
 def decoded(text):

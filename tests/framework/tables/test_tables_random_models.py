@@ -71,6 +71,33 @@ class Case:
                         found = await self.table.find(order_by="id", **{f"{name}__{kind.filter}": value})
                         assert [one.id for one in found] == expected, (name, value)
 
+    async def answers(self):
+        """Return what the queries for each given value find."""
+        found = []
+        for name, kind in self.model.kinds.items():
+            for given in [self.given[number][name] for number in self.records] if kind.filter else ():
+                for value in given if kind.filter == "contains" else [given]:
+                    records = await self.table.find(**{f"{name}__{kind.filter}": value})
+                    found.append((name, value, [record.id for record in records]))
+        return found
+
+    async def check_own_changes(self, rng, transact):
+        """Of the loaded records, one gets the fields of another, one is replaced, and one is deleted."""
+
+        async def change():
+            records = await self.table.find()
+            assert await self.answers() == before
+            source = self.model.cls(id=records[-1].id, **copy.deepcopy(self.given[rng.choice([*self.records])]))
+            for name in rng.sample([*self.model.kinds], 2):
+                object.__setattr__(records[0], name, copy.deepcopy(getattr(source, name)))
+            await self.table.delete(rng.choice(records))
+            await self.table.put(source)
+            return await self.answers()
+
+        if self.records:
+            before = await self.answers()
+            assert await transact(change) == await self.answers()
+
 
 def matches(field, value, suffix):
     return value in field if suffix == "contains" else field == value
@@ -121,3 +148,17 @@ def test_a_record_of_a_random_model_is_kept_and_found_or_refused(options, seed, 
     asyncio.run(run_steps(app.connect(), Case.empty))
     run("state", "zoo", "--import", str(export), *database)  # no instance runs, so the published schemas check it
     asyncio.run(run_steps(app.connect(), Case.check_records))
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 30))])
+async def test_a_query_in_a_transaction_equals_that_query_after_the_commit(synod_cell, seed):
+    rng, app = random.Random(seed), synod.Service("zoo")
+    cases = [Case(rng, app, number) for number in range(_MODELS)]
+
+    @app.transaction
+    async def transact(function, *arguments):
+        return await function(*arguments)
+
+    async with app.connect():
+        await for_each(cases, lambda case: case.fill(transact))
+        await for_each(cases, lambda case: case.check_own_changes(rng, transact))

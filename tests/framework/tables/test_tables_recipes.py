@@ -224,12 +224,13 @@ async def test_adding_a_validator_that_makes_unique_values_equal(fleet):
 
     late = await add_duplicate_of(4)
     await fleet.deploy(LOWERCASE)
-    await fleet.deposit(fleet.serving[0], late)  # this stores the duplicate, so the migration has nothing to refuse
+    await fleet.deposit(fleet.serving[0], late)
+    with pytest.raises(synod.Taken):
+        await fleet.migrate(MIGRATE)
+    await fleet.serving[0].wallets.migrate(lambda data: data["id"] == late and data.update(email="late"))
+    fleet.expect(late, email="late")
     await fleet.migrate(MIGRATE)
     fleet.unsettled = set()
-    with pytest.raises(Duplicate):
-        await fleet.audit()
-    await fleet.migrate(example(GUIDE, "wallet-unique-2"))
     await fleet.audit()
 
 

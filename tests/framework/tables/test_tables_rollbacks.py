@@ -5,12 +5,10 @@
 import array
 import asyncio
 import contextlib
-import copy
 import io
 import random
 import uuid
 from collections import Counter, OrderedDict, deque
-from contextvars import Context
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Annotated
@@ -23,60 +21,9 @@ from pydantic_core import core_schema
 import synod
 from framework.state.state_stores import few_shards, options, zookeeper
 from framework.tables.library_world import Loan, Member, in_cell, library
-from framework.tables.random_programs import CLASSES, IDS, Line, Model, Order, Refused, run_steps, shown
+from framework.tables.random_programs import CLASSES, IDS, SUMMED, Line, Model, Order, Refused, run_steps, shown
+from framework.tables.shop_world import Shop
 from synod.framework.state.models import _typed
-
-
-@dataclass
-class Tally:
-    count: int = 0
-
-
-class Shop:
-    """A table of one model, and transactions that can be made to lose a conflict."""
-
-    def __init__(self, model, name=None, **table_options):
-        self.app = app = synod.Service(name or f"shop-{uuid.uuid4().hex}")
-        self.table, self._tally = app.table("/records/{id}", model, **table_options), app.table("/tally", Tally)
-
-        @app.transaction
-        async def transact(function, *arguments):
-            return await function(*arguments)
-
-        self.transact = transact
-
-    async def restarted(self, function, *arguments, restarts=1):
-        """Run a function as a transaction whose first attempts lose."""
-        left = [restarts]
-
-        async def count():
-            (await self._tally.get() or await self._tally.add(Tally())).count += 1
-
-        async def attempt(*arguments):
-            await count()
-            result = await function(*arguments)
-            if left[0]:
-                left[0] -= 1
-                await asyncio.create_task(self.transact(count), context=Context())
-            return result
-
-        return await self.transact(attempt, *arguments)
-
-    async def undone(self, change):
-        """Call a function that makes a change and raises."""
-
-        async def fail():
-            change()
-            raise Refused
-
-        with pytest.raises(Refused):
-            await self.transact(fail)
-
-    async def stored(self):
-        """Return the JSON of the records."""
-        found = {}
-        await self.table.migrate(lambda data: found.update({data["id"]: copy.deepcopy(dict(data))}))
-        return found
 
 
 def lines_of(data):
@@ -112,6 +59,30 @@ async def test_a_random_program_saves_what_a_model_with_deep_copies_has(synod_ce
             for data in (await shop.stored()).values() if noted else ():
                 for line in lines_of(data):
                     assert line["serial"] not in noted or line.get("note") == line["serial"], (number, steps)
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 20))])
+@pytest.mark.parametrize("classes", SUMMED)
+async def test_the_last_queries_of_a_random_program_equal_those_after_its_commit(synod_cell, classes, seed):
+    rng, shop = random.Random(f"{classes} {seed}"), Shop(SUMMED[classes][0])
+    model, table = Model(rng, SUMMED[classes]), shop.table
+
+    async def answers():
+        ranking = [order.id for order in await table.find(order_by=["-total", "price"])]
+        return ranking, await table.sum("total"), await table.sum("price"), await table.count(total__gt=3, count=0)
+
+    async def program(argument, steps):
+        references = [argument]
+        for start in range(0, len(steps), 8):
+            await run_steps(steps[start : start + 8], references, table, shop.transact)
+            found = await answers()
+        return found
+
+    async with shop.app.connect():
+        for _ in range(12):
+            argument = model.new_order(rng.choice(IDS))
+            steps = model.run(argument)
+            assert await shop.transact(program, argument, steps) == await answers(), steps
 
 
 class Basket(BaseModel):

@@ -79,9 +79,9 @@ def release(model, name="club"):
 
 
 def stored(table):
-    found = []
-    table.migrate(lambda data: found.append(dict(data)))
-    return sorted(found, key=lambda data: data["id"])
+    found = {}
+    table.migrate(lambda data: found.update({data["id"]: dict(data)}))
+    return [found[number] for number in sorted(found)]
 
 
 @pytest.mark.parametrize("model", [Member, PlainMember])
@@ -122,19 +122,69 @@ def visit(members, number):
     members.get(number).visits += 1
 
 
-def test_any_change_of_an_old_record_stores_all_of_it_as_it_is_shown(synod_cell, caplog):
+def test_an_old_value_is_converted_only_if_the_program_writes_it(synod_cell, caplog):
     before, transact = release(Before)
-    for number, email in enumerate(["Ann", "bob", "Bob", "Cat"]):
+    for number, email in enumerate(["Ann", "bob", "Bob", "Cat", "Dan", "Eve"]):
         transact(before.add, Before(id=number, email=email))
     members, transact = release(Member)
-    transact(visit, members, 0)
-    transact(members.get, 3)
-    assert "have the same email" not in caplog.text
+    synod_cell.restart_transactions()
     transact(visit, members, 2)
-    assert "/members/1 and /members/2 have the same email" in caplog.text
-    assert [data["email"] for data in stored(members)] == ["ann", "bob", "bob", "Cat"]
+    transact(lambda: members.put(members.get(2)))
+    transact(lambda: members.put(members.get(3).model_copy(update={"visits": 1})))
+    transact(members.put, members.get(4))
+    assert "have the same email" not in caplog.text
+    transact(lambda: setattr(members.get(0), "email", "ANN"))
+    transact(members.put, Member(id=5, email="eve"))
+    assert [data["email"] for data in stored(members)] == ["ann", "bob", "Bob", "Cat", "Dan", "eve"]
     with pytest.raises(synod.Taken):
-        transact(members.add, Member(id=4, email="ANN"))
+        transact(members.add, Member(id=6, email="ANN"))
+    transact(members.put, Member(id=2, email="bob"))
+    assert "/members/1 and /members/2 have the same email" in caplog.text
+
+
+@dataclass
+class Derived:
+    id: int
+    name: str
+    email: str = ""
+
+    def __post_init__(self):
+        self.email = f"{self.name}@example.org"
+
+
+def test_a_derived_unique_value_follows_the_field_that_it_comes_from(synod_cell):
+    members, transact = release(Derived)
+
+    def edit():
+        ann, _ = members.add(Derived(1, "ann")), members.add(Derived(2, "bob"))
+        ann.name = "cat"
+        with pytest.raises(synod.Taken):
+            members.add(Derived(3, "cat"))
+        members.add(Derived(3, "ann"))
+
+    transact(edit)
+    assert [member.name for member in members.find()] == ["cat", "bob", "ann"]
+
+
+class Signed(Member):
+    digest: bytes = b"\xff"
+    visits: int = Field(0, ge=0)
+
+
+def test_a_query_changes_no_object_and_finds_a_record_that_is_invalid_for_a_while(synod_cell):
+    members, transact = release(Signed)
+
+    def edit():
+        ann = members.get(1)
+        ann.visits = -1
+        assert members.count(digest=b"\xff", email="ann", visits=-1) == 1
+        ann.digest = b"\xfe"
+        assert members.count(digest=b"\xfe") == 1
+        ann.visits, ann.email = 0, "Anne"
+        assert (members.count(email="anne"), ann.email) == (1, "Anne")
+
+    transact(members.add, Signed(id=1, email="ann"))
+    transact(edit)
 
 
 def test_migrate_without_a_function_stores_what_the_model_shows(synod_cell):

@@ -7,7 +7,7 @@ values that have the form of the caller's value, but are clearly different. If t
     -----------------------------  ---------------------------------------------------------------------------------
     a number, date or duration     one that is as far beyond it, seen from the result, as the field accepts
     text                           other letters and digits in the same places. If the field rejects those, as with a
-                                   fixed prefix, one word is changed at a time
+                                   fixed prefix, one part is changed at a time
 """
 
 # ruff: noqa: ANN401 -- a value can have any type
@@ -36,8 +36,8 @@ _SHIFTS: Final = (1, -1, 3)
 _ALPHABETS: Final = (string.digits, "abcdef", "ABCDEF", string.ascii_lowercase[6:], string.ascii_uppercase[6:])
 """A character stays in its alphabet, so that hexadecimal text stays valid."""
 
-_FACTORS: Final = (1_000_000_007, 1_000_003, 10_007, 1009, 101, 31, 11, 3, 1)
-"""Multiples of the distance between a value and its result. They are not round, because a validator may take a remainder."""
+_STEPS: Final = (10**15 + 37, 10**9 + 7, 1_000_003, 10_007, 1009, 101, 31, 11, 3, 1, 0.3, 0.11, 0.03)
+"""How far other values lie beyond a number, or beyond a time in days. They are not round, because a validator may take a remainder."""
 
 
 class Verdict(enum.Enum):
@@ -63,9 +63,9 @@ def judge(convert: Convert, given: object, result: object, *, choices: list[obje
         return _judge_text(convert, text, form)
     if quantities[0] == quantities[1]:
         return Verdict.CONVERSION
-    for other in _results(convert, _further_out(given, *quantities)):
-        return Verdict.FALLBACK if other == form else Verdict.CONVERSION
-    return Verdict.PERHAPS_FALLBACK
+    if (other := next(_results(convert, _further_out(given, *quantities)), ...)) is ...:
+        return Verdict.PERHAPS_FALLBACK
+    return Verdict.FALLBACK if other == form else Verdict.CONVERSION
 
 
 def _results(convert: Convert, values: Iterable[object]) -> Iterator[object]:
@@ -90,26 +90,20 @@ def _quantities(given: Any, result: Any) -> tuple[Any, Any] | None:
 
 def _further_out(given: Any, start: Any, end: Any) -> Iterator[object]:
     """Yield values of the caller's type that lie beyond the caller's value, the farthest first."""
-    distance = start - end
-    steps = [(distance, factor) for factor in _FACTORS]
-    if isinstance(distance, Decimal):  # the distance may be the tiny error of a float, or most of the field's range
-        steps += [(Decimal(size).copy_sign(distance), 1) for size in ("1009", "11", "1", "0.1")]
-        steps.sort(key=lambda step: abs(step[0] * step[1]), reverse=True)
-    else:
-        steps.insert(0, (dt.timedelta(days=1009), 1 if start > end else -1))
-    for size, factor in steps:
+    for step in _STEPS:
         with contextlib.suppress(OverflowError):
-            if (other := _like(given, start + size * factor)) != given:
+            size = Decimal(str(step)) if isinstance(start, Decimal) else dt.timedelta(days=step)
+            if (other := _like(given, start + size if start > end else start - size)) != given:
                 yield other
 
 
 def _like(given: object, quantity: Any) -> object:
-    if isinstance(given, str | dt.date) and isinstance(quantity, dt.datetime) and ":" not in str(given):
+    if isinstance(quantity, dt.datetime) and ":" not in str(given):
         quantity = quantity.date()
     if isinstance(given, str):
         return str(dump(quantity))
     if isinstance(given, int):
-        return int(quantity)
+        return round(quantity)
     return float(quantity) if isinstance(given, float) else quantity
 
 
@@ -124,6 +118,8 @@ def _judge_text(convert: Convert, text: str, form: object) -> Verdict:
         for word in [*_WORD.finditer(text)][-_WORDS_MAX:]
         for shift in _SHIFTS
     ]
+    middle = len(text) // 2  # a prefix may be a part of a word, as in a phone number
+    variants += [text[:middle] + _shifted(text[middle:], shift) for shift in _SHIFTS]
     results = [*_results(convert, variants)]
     if len(set(map(repr, results)) - {repr(form)}) > 1:  # one may be a value that the validator knows
         return Verdict.CONVERSION

@@ -94,11 +94,13 @@ class TransactionFunction(Protocol[P, R_co]):
 
         In another transaction, the function joins it. Its changes are then undone if it raises an exception.
 
-        Before a restart, the records among its arguments are changed back. The first 10,000 lists, dicts, sets and models in
-        the arguments are compared. Objects of other classes, such as a queue, are not looked into.
+        Before a restart, the records among its arguments are changed back. Of any other argument that has changed, the next
+        attempt gets a copy as it was at the call. The first 10,000 lists, dicts, sets and models in the arguments are compared.
+        Objects of other classes, such as a queue, are not looked into.
 
         Raises:
-            UserError: Nothing was saved, because a conflict requires a restart, and an argument is an iterator or a file, or has changed.
+            UserError: Nothing was saved, because the function changed a record that was loaded before the transaction. Or a
+                conflict requires a restart, and the function gets an iterator or a file, or adds or removes items of an argument.
             NotApplied: Nothing was saved, because of an outage, an invalid record, or other transactions that kept winning.
             OutcomeUnknown: The store did not confirm the commit.
         """
@@ -127,8 +129,7 @@ def as_transaction(catalog: Catalog, function: Callable[..., Any]) -> Callable[.
     @functools.wraps(function)
     async def call(*args: object, **kwargs: object) -> object:
         with _counted(catalog, name):
-            attempt = functools.partial(function, *args, **kwargs)
-            return await run_transaction(catalog, name, attempt, arguments=(*args, *kwargs.values()))
+            return await run_transaction(catalog, name, function, args=args, kwargs=kwargs)
 
     def run_blocking(*args: object, **kwargs: object) -> object:
         if inspect.isawaitable(result := function(*args, **kwargs)):
@@ -138,8 +139,7 @@ def as_transaction(catalog: Catalog, function: Callable[..., Any]) -> Callable[.
     @functools.wraps(function)
     def call_blocking(*args: object, **kwargs: object) -> object:
         with _counted(catalog, name):
-            attempt = functools.partial(run_blocking, *args, **kwargs)
-            return run_transaction_blocking(catalog, name, attempt, arguments=(*args, *kwargs.values()))
+            return run_transaction_blocking(catalog, name, run_blocking, args=args, kwargs=kwargs)
 
     return must_await(call, on_call=catalog.expect) if inspect.iscoroutinefunction(function) else call_blocking
 

@@ -9,6 +9,7 @@
     one attempt of a transaction                             `_transaction`, `_record`
     its queries, and unique values                           `_search`, `_unique`
     functions that are transactions, also in one another     `_functions`
+    their arguments, and what a rollback returns to          `_given_records`, `snapshots`
     the commit of a write that holds a key                   `_entry`
     records that nothing will save                           `_read_session`, `_unsaved`
     those of a task or another sent call                     `_sent_records`

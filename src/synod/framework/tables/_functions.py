@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, TypeVar
 
 from synod.base import UserError, measure
@@ -12,17 +12,19 @@ from synod.framework._loops import on_loop, refuse_event_loop, running_loop, wai
 from synod.framework.state import cause_of, unsaved
 from synod.framework.state.commit import Collision
 
-from ._arguments import Arguments
 from ._catalog import Catalog
 from ._engine import Engine
 from ._phase import Phase
 from ._read_session import ReadSession
 from ._transaction import ENDINGS, Mark, Nesting, Transaction
 from .contention import Contention
+from .snapshots import Arguments
 
 T = TypeVar("T")
 
 _log = logging.getLogger("synod.state")
+
+_NO_KEYWORDS: Final[Mapping[str, object]] = {}
 
 forced_restarts: Final[set[object]] = set()
 """The test fixtures that currently want every transaction of this process to restart once."""
@@ -45,7 +47,19 @@ class _Outermost:
         self._contention = self._contention or Contention(context.popularity)
         await self._contention.before_attempt()
         self._transaction = Transaction(self._engine, context, self._contention)
+        if records := self._arguments.records:
+            self._transaction.give(self._arguments.function, records, loaded=[*filter(self._is_loaded, records)])
         return self._transaction.root
+
+    def _is_loaded(self, record: object) -> bool:
+        watches = self._engine.catalog.watches
+        if isinstance(self._caller, ReadSession) and self._caller.has(record):
+            watches.note_loaded(record)  # for `put`
+            return True
+        return watches.is_loaded(record)
+
+    def call(self, function: Callable[..., T]) -> T:
+        return function(*self._arguments.args, **self._arguments.kwargs)
 
     async def end(self, error: BaseException | None) -> bool:
         """Return False if the function must run again. An exception may come from states that never existed together."""
@@ -54,6 +68,7 @@ class _Outermost:
         has_raised = error is not None
         try:
             await transaction.seal()
+            self._arguments.check_own_changes()
             if self._restarts_for_test():
                 reason = "test"
             else:
@@ -61,18 +76,31 @@ class _Outermost:
                 transaction.close(
                     is_committed=not has_raised, outer=self._caller if isinstance(self._caller, ReadSession) else None
                 )
+                self._arguments.finish()
                 return True
-        except Collision as collision:
-            if (obstacle := self._arguments.obstacle()) is not None:
-                raise obstacle from collision
+        except Collision:
+            pass
+        self._restore_records(transaction)
+        self._arguments.prepare_restart()
         transaction.close()
-        self._arguments.restore()
         measure("transaction.restarts", service=self._engine.catalog.service, reason=reason)
         return False
 
+    def _restore_records(self, transaction: Transaction) -> None:
+        if (given := transaction.given) is not None:
+            given.restore()
+            if given.is_contested:
+                raise self._arguments.refusal(
+                    "both it and other code have assigned the same field of a record among its arguments",
+                    "Pass the record's ID, or a copy of the record.",
+                )
+
     def _restarts_for_test(self) -> bool:
         must_restart, self._must_restart = self._must_restart, False
-        if must_restart and (obstacle := self._arguments.obstacle()) is not None:
+        try:
+            if must_restart:
+                self._arguments.check_rehearsal()
+        except UserError as obstacle:
             _log.warning("%s: %s", self._engine.catalog.service, cause_of(obstacle))
             return False
         return must_restart
@@ -101,7 +129,7 @@ class _Joined:
 
     _mark: Mark | None = None
 
-    def __init__(self, caller: Nesting, name: str) -> None:
+    def __init__(self, caller: Nesting, name: str, args: Sequence[object], kwargs: Mapping[str, object]) -> None:
         self.loop, self._caller, self._transaction, self._name = (
             caller.transaction.engine.loop,
             caller,
@@ -109,7 +137,10 @@ class _Joined:
             name,
         )
         self._level = Nesting(caller.transaction)
+        self._args, self._kwargs = args, kwargs
         self._has_lock = False
+        catalog = caller.transaction.engine.catalog
+        self._records = [value for value in (*args, *kwargs.values()) if type(value) in catalog.classes]
 
     async def begin(self) -> Nesting:
         self._has_lock = await self._caller.lock.acquire()
@@ -119,7 +150,12 @@ class _Joined:
         self._transaction.is_joined = True
         self._caller.inner = self._level  # first, because a thread may assign a field during the mark
         self._others, self._mark = self._other_changes(), self._transaction.mark()
+        if loaded := [*filter(self._transaction.engine.catalog.watches.is_loaded, self._records)]:
+            self._transaction.give(self._name, loaded, loaded=loaded)
         return self._level
+
+    def call(self, function: Callable[..., T]) -> T:
+        return function(*self._args, **self._kwargs)
 
     def _other_changes(self) -> object:
         return self._transaction.other_changes and self._transaction.other_changes()
@@ -143,6 +179,8 @@ class _Joined:
                 "Let the exception pass, or do not run it beside other code or with synod.state() or keyed functions."
             )
             transaction.roll_back(mark)
+            if transaction.given is not None:
+                transaction.given.excuse(self._records)
             failure, transaction.failure = transaction.failure, unsaved(UserError, cause, advice)
             with contextlib.suppress(UserError):  # an invalid state of a key leaves that failure in place
                 is_disturbed = self._level.is_disturbed or transaction.has_any_of(self._level.assigned_beside)
@@ -156,24 +194,25 @@ class _Joined:
 async def run_transaction(
     catalog: Catalog,
     name: str,
-    function: Callable[[], Awaitable[T]],
+    function: Callable[..., Awaitable[T]],
     engine: Engine | None = None,
     *,
-    arguments: Sequence[object] = (),
+    args: Sequence[object] = (),
+    kwargs: Mapping[str, object] = _NO_KEYWORDS,
 ) -> T:
-    """Run an `async def` function, as often as needed. `arguments` are those that it gets in each attempt."""
+    """Run an `async def` function, as often as needed."""
     caller = catalog.current.get()
     attempts: _Joined | _Outermost
     if isinstance(caller, Nesting) and caller.transaction.phase is Phase.OPEN:
-        attempts = _Joined(caller, name)
+        attempts = _Joined(caller, name, args, kwargs)
     else:
-        attempts = _Outermost(engine or await catalog.engine(), caller, Arguments(name, arguments, catalog.schemas))
+        attempts = _Outermost(engine or await catalog.engine(), caller, Arguments(name, args, kwargs, catalog.classes))
     try:
         while True:
             nesting = await on_loop(attempts.loop, attempts.begin())
             try:
                 with catalog.entered(nesting):
-                    result = await function()
+                    result = await attempts.call(function)
             except ENDINGS as error:
                 if await on_loop(attempts.loop, attempts.end(error)):
                     raise
@@ -185,7 +224,12 @@ async def run_transaction(
 
 
 def run_transaction_blocking(
-    catalog: Catalog, name: str, function: Callable[[], T], *, arguments: Sequence[object] = ()
+    catalog: Catalog,
+    name: str,
+    function: Callable[..., T],
+    *,
+    args: Sequence[object] = (),
+    kwargs: Mapping[str, object] = _NO_KEYWORDS,
 ) -> T:
     """Run a `def` function in the calling thread, as often as needed."""
     refuse_event_loop(f"{name} is a `def` function", "Make it `async def`, or call it with asyncio.to_thread.")
@@ -193,16 +237,16 @@ def run_transaction_blocking(
     with contextlib.ExitStack() as stack:
         attempts: _Joined | _Outermost
         if isinstance(caller, Nesting) and caller.transaction.phase is Phase.OPEN:
-            attempts = _Joined(caller, name)
+            attempts = _Joined(caller, name, args, kwargs)
         else:
             engine = stack.enter_context(catalog.engine_in_thread())
-            attempts = _Outermost(engine, caller, Arguments(name, arguments, catalog.schemas))
+            attempts = _Outermost(engine, caller, Arguments(name, args, kwargs, catalog.classes))
         stack.callback(_close, attempts)
         while True:
             nesting = wait_on(attempts.loop, attempts.begin())
             try:
                 with catalog.entered(nesting):
-                    result = function()
+                    result = attempts.call(function)
             except ENDINGS as error:
                 if wait_on(attempts.loop, attempts.end(error)):
                     raise

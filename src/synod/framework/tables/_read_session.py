@@ -86,6 +86,10 @@ class ReadSession:
         else:
             self.engine.unsaved.add(schema, value)
 
+    def has(self, value: object) -> bool:
+        """Return whether a request has loaded this object."""
+        return id(value) in self._records
+
     def finish(self) -> UserError | None:
         """End a request. Return an error if it has changed a record."""
         records, self._records, self._latest, self._is_request = self._records, {}, {}, False

@@ -20,8 +20,8 @@ from synod.framework.state.commit import Versioned, is_same_state
 from synod.framework.state.models import EMPTY, ModelView, WorkingCopy, decode
 
 from ._schema import Schema
-from ._snapshot import Snapshot
 from ._unique import Claim, claims_of
+from .snapshots import Snapshot
 
 _PLAIN: Final = frozenset({str, int, bool, type(None)})
 _SCALARS: Final = (str, int, float, Decimal, date, type(None))
@@ -198,11 +198,18 @@ class Record:
             self._view = view
         return self._view.to_save()
 
-    def change(self) -> bytes | None:
-        """Return the state to write, or None. A `put` restarts the lifetime even if nothing has changed."""
-        state, is_same, validated = self._to_save()
-        if validated is not None:
-            self._take_scalars(validated)
+    def change(self, *, is_trial: bool = False) -> bytes | None:
+        """Return the state to write, or None. A `put` restarts the lifetime even if nothing has changed.
+
+        Unless this `is_trial`, the object gets the values that validators have made.
+        """
+        state = self.state()
+        is_converted = self._view is not None or self._shared is not None
+        is_exact = not is_converted and self._ids is not None
+        is_same = state == self._base if is_exact else is_same_state(state, self._base)
+        if is_converted and state != EMPTY and (self._is_replaced or (self.schema.has_validators and not is_same)):
+            state = self._normalized(state, is_trial=is_trial)
+            is_same = is_same_state(state, self._base)
         if is_same and not (self._is_put and self.schema.ttl_s):
             return None
         ids = self._ids if self.value is None or state == EMPTY else self.schema.id_of(self.value)
@@ -211,29 +218,19 @@ class Record:
             raise unsaved(UserError, f"the ID of the record {self.key} was changed", advice)
         return state
 
-    def _to_save(self) -> tuple[bytes, bool, object]:
-        """Return the state to store, whether that is stored already, and the object that validators have made, if any."""
-        state = self.state()
-        is_converted = self._view is not None or self._shared is not None
-        is_exact = not is_converted and self._ids is not None
-        is_same = state == self._base if is_exact else is_same_state(state, self._base)
-        # There is no object if a request has changed its own key through `synod.state()`.
-        if not is_converted or state == EMPTY or self.value is None:
-            return state, is_same, None
-        if not self._is_replaced and (is_same or not self.schema.has_validators):
-            return state, is_same, None
-        validated = self.schema.load(self.key, state)
-        state = self._normalized(state, dump(validated))
-        return state, is_same_state(state, self._base), validated
-
-    def _normalized(self, state: bytes, shown: object) -> bytes:
+    def _normalized(self, state: bytes, *, is_trial: bool) -> bytes:
         """Add what validators make of the program's changes. Queries and unique values see only what is stored."""
-        if shown == decode(state):  # the usual case, which needs no view
+        if self.value is None:  # a request has changed its own key through `synod.state()`
             return state
-        if self._is_rewritten or self._is_replaced:
-            return self._view_of(state).as_shown() or state
-        saved = dump(self.value)
-        return state if shown == saved else self._view_of(state).as_validated(saved)
+        validated = self.schema.load(self.key, state)
+        if (shown := dump(validated)) != decode(state):  # the usual case needs no view
+            if self._is_rewritten or self._is_replaced:
+                state = self._view_of(state).as_shown() or state
+            elif shown != (saved := dump(self.value)):
+                state = self._view_of(state).as_validated(saved)
+        if not is_trial:
+            self._take_scalars(validated)
+        return state
 
     def _take_scalars(self, validated: object) -> None:
         """Show what validators have made of the object. Its collections stay, because code may hold references to them."""
@@ -258,8 +255,11 @@ class Record:
     def forms(self) -> Callable[[str], object]:
         """Return the JSON form of each field as a save would store it now. The record must exist, and need not be valid."""
         if self.value is None or self._shared is not None:
-            return self.schema.spec.forms(self.key, decode(self._to_save()[0]))
+            return self.schema.spec.forms(self.key, self._data_to_save())
         return self._form
+
+    def _data_to_save(self) -> dict[str, Any]:
+        return decode(self.state() if self.value is None else self.change(is_trial=True) or self._base)
 
     def _form(self, name: str) -> object:
         """Each query asks every record of its transaction, so a save is tried only if it may change the field."""
@@ -280,7 +280,7 @@ class Record:
         trial = copy.copy(self)
         trial._view = None if self._view is None else self._view.fork()  # noqa: SLF001 -- the same class
         try:
-            return self.schema.spec.forms(self.key, decode(trial._to_save()[0]))  # noqa: SLF001
+            return self.schema.spec.forms(self.key, trial._data_to_save())  # noqa: SLF001
         except UserError:
             return self._form_while_invalid
 
@@ -310,7 +310,7 @@ class Record:
     def addend(self, name: str) -> str | None:
         """Return what the record adds to the sum of a field now. It must exist."""
         if self.value is None or self._shared is not None:
-            return self.schema.spec.stored_addend(name, self.key, decode(self._to_save()[0]))
+            return self.schema.spec.stored_addend(name, self.key, self._data_to_save())
         return self.schema.spec.object_addend(name, self.key, self._form(name))
 
     def has(self, fields: tuple[str, ...], values: tuple[Hashable, ...]) -> bool:

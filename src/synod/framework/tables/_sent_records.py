@@ -14,12 +14,20 @@ from ._unsaved import CURRENT_CALL, SentCall, Watch
 
 
 @contextlib.contextmanager
-def watching_sent_call(catalog: Catalog, name: str, arguments: Iterable[object]) -> Iterator[None]:
-    """Warn if the body changes a record that nothing saves. An exception discards changes anyway, so it gets no warning."""
+def watching_sent_call(
+    catalog: Catalog, name: str, arguments: Iterable[object], *, is_transaction: bool
+) -> Iterator[None]:
+    """Warn if the body changes a record that nothing saves. An exception discards changes anyway, so it gets no warning.
+
+    With `is_transaction`, the commit is refused too, because it would save a half.
+    """
     schemas = {schema.model: schema for schema in reversed(catalog.schemas)}
     received = [Watch(schemas[type(record)], record) for record in _records_in(arguments, schemas)]
     for watch in received:
         catalog.watches.add(watch)
+    if is_transaction and received and (transaction := catalog.transaction()) is not None:
+        records = [watch.record for watch in received]
+        transaction.give(name, records, loaded=records)
     call, has_returned = SentCall(name), False
     before = CURRENT_CALL.set(call)
     try:

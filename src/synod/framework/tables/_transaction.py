@@ -23,15 +23,16 @@ from synod.framework.state.commit import CALL_BYTES_MAX, Collision, Commit, Tabl
 from synod.framework.state.models import EMPTY, WorkingCopy, decode
 from synod.framework.state.queries import Selection, exact_sum
 
+from ._given_records import GivenRecords
 from ._phase import Phase
 from ._read_session import RECORDS_PER_TURN, ReadSession
 from ._record import Record, RecordMark
 from ._schema import Schema
 from ._search import TableSearch, Wanted
-from ._snapshot import Snapshot
 from ._test_clock import fixture_lifetimes
 from ._unique import Claim, claims_of, stored_claims, taken, warn_of_duplicate
 from .contention import Contention
+from .snapshots import Snapshot
 
 if TYPE_CHECKING:
     from synod.framework._must_await import UnawaitedCall
@@ -109,6 +110,7 @@ class Transaction:
         failure: why the attempt must not commit, although its code may have caught an error.
         expected: the calls of `add`, `put`, `delete` and declared functions. Without one of them, a commit would save a half.
         after_error_response: what a request runs before it sends an error response of the application, after the rollback.
+        given: the records among the arguments of its functions, if there are any.
         own: the key that the request holds, with its state. A record of that key is that state.
         other_changes: returns something that differs after a change through `synod.state()` or a keyed function.
     """
@@ -118,6 +120,7 @@ class Transaction:
     failure: NotApplied | None = None
     own: tuple[Versioned, WorkingCopy] | None = None
     other_changes: Callable[[], object] | None = None
+    given: GivenRecords | None = None
     has_written = False
     has_submitted = False
     """Whether the latest `commit` has got far enough to save something."""
@@ -219,6 +222,8 @@ class Transaction:
 
     async def put(self, schema: Schema, key: str, value: object, *, is_new: bool) -> None:
         """Add or replace a record, or raise `Taken` and change nothing."""
+        if self.given is not None:
+            self.given.excuse([value])
         record = await (self._record_to_add(schema, key, value) if is_new else self._record(schema, key))
         claims = self._new_claims(schema, key, record.versioned.state, record.forms_of(value))
         if not (is_new and record.exists):
@@ -233,7 +238,7 @@ class Transaction:
             if is_held and not record.showed(claim):
                 raise taken(schema, claim[0])
         self._records[key], replaced = record, record.value
-        record.put(value)
+        record.put(value, is_loaded=not is_new and self.engine.catalog.watches.is_loaded(value))
         self.engine.unsaved.forget(value)
         if replaced is not None and replaced is not value:
             self.engine.unsaved.add(schema, replaced)
@@ -421,6 +426,11 @@ class Transaction:
 
     # -- functions that have joined -------------------------------------------------------------------
 
+    def give(self, function: str, records: Sequence[object], *, loaded: Sequence[object]) -> None:
+        """Note the records among the arguments of a function."""
+        self.given = self.given or GivenRecords(self)
+        self.given.add(function, records, loaded=loaded)
+
     async def yield_now_and_then(self) -> None:
         """Let other requests run during a long loop over joined functions, whose marks grow with the attempt."""
         self._joined_calls += 1
@@ -466,7 +476,7 @@ class Transaction:
         """Whether a commit has anything to check or to send."""
         if self.phase.has_ended:
             return False
-        return bool(self._searches or self.calls or self.failure or self._records or self._forgotten())
+        return bool(self._searches or self.calls or self.failure or self._records or self.given or self._forgotten())
 
     def _forgotten(self) -> tuple[str, str] | None:
         return next(filter(None, (call.mistake() for call in self.expected)), None)
@@ -525,6 +535,8 @@ class Transaction:
             raise self.failure
         if self.root.inner is not None and not self._is_discarded:
             raise unsaved(UserError, "a function with @app.transaction is still running", "Save after it has returned.")
+        if self.given is not None and not self._is_discarded:
+            await self.given.check()
         commit, changes, sent = commit or Commit({}, {}), self.changes(), self.calls[:]
         self._check_one_use(commit, changes)
         reads, writes = commit.reads, commit.writes
@@ -616,7 +628,9 @@ class Transaction:
                 if record.value is not None and not (self.own and record.key == self.own[1].key):
                     (self.engine.unsaved.add if outer is None else outer.keep)(record.schema, record.value)
         self._records, self._searches, self.calls, self.expected, self.failure = {}, [], [], [], None
-        self.own = self.other_changes = self._collision = None
+        if self.given is not None:
+            self.given.close()
+        self.own = self.given = self.other_changes = self._collision = None
         self.after_error_response, self._function_errors = [], []
         if self._ended is not None:
             self._ended.set()

@@ -147,6 +147,7 @@ class Watches:
     def __init__(self, service: str) -> None:
         self._service = service
         self._by_id: dict[int, Watch] = {}
+        self._unwatched: weakref.WeakValueDictionary[int, object] = weakref.WeakValueDictionary()
         self._quiet_until: dict[tuple[Schema, str], float] = {}
 
     def add(self, watch: Watch) -> None:
@@ -157,6 +158,15 @@ class Watches:
         """Return the watch of an object. One that has just died may have had the same ID."""
         watch = self._by_id.get(id(value))
         return watch if watch is not None and watch.record is value else None
+
+    def note_loaded(self, value: object) -> None:
+        """Remember that a table has handed out an object that has no watch. A class with slots cannot be remembered."""
+        if type(value).__weakrefoffset__:
+            self._unwatched[id(value)] = value
+
+    def is_loaded(self, value: object) -> bool:
+        """Return whether a table has handed out an object, or a sent call has received it."""
+        return self.find(value) is not None or id(value) in self._unwatched
 
     def remove(self, watch: Watch) -> None:
         """End a watch."""
@@ -198,6 +208,7 @@ class UnsavedRecords:
         if (watch := self._watches.find(value)) is None:
             return
         self._watches.remove(watch)
+        self._watches.note_loaded(value)  # the attempt may lose
         if watch.owner is self:
             self._end(watch)
         elif watch.owner is not None:

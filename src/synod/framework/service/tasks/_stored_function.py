@@ -167,7 +167,8 @@ class StoredFunction:
         # `*rest` and `**more` are one argument each
         bound = inspect.BoundArguments(self._signature, OrderedDict(self.codec.decode_arguments(arguments)))
         if is_sent and (catalog := self._host.catalog) is not None and catalog.schemas:
-            with watching_sent_call(catalog, self.name, bound.arguments.values()):
+            is_transaction = not self.is_task and isinstance(self._targets, RandomTargets)
+            with watching_sent_call(catalog, self.name, bound.arguments.values(), is_transaction=is_transaction):
                 return await self._body.run(bound)
         return await self._body.run(bound)
 

@@ -18,7 +18,7 @@ import functools
 import operator
 import types
 from collections import deque
-from collections.abc import Callable, ItemsView, Iterable, Sequence, ValuesView
+from collections.abc import Callable, Collection, ItemsView, Iterable, Sequence, ValuesView
 from decimal import Decimal
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
@@ -51,6 +51,25 @@ class Change(NamedTuple):
     value: Any
     before: Contents
     now: Contents
+
+    def fields(self) -> list[str]:
+        """Return the fields of a model that hold other objects."""
+        parts = zip(attribute_names(self.value.__class__), self.now, self.before, strict=False)
+        return [name for name, now, before in parts if not is_same(now, before)]
+
+    def without(self, names: Collection[str]) -> Change | None:
+        """Return the change of a model apart from some fields, or None if nothing else has changed."""
+        if not names:
+            return self
+        before = [*self.before]
+        for place, name in enumerate(attribute_names(self.value.__class__)):
+            if name in names:
+                before[place] = self.now[place]
+        return None if _are_same(self.now, before) else self._replace(before=before)
+
+    def undo(self) -> None:
+        """Give the object its contents back."""
+        write_contents(self.value, self.before)
 
 
 class Snapshot:
@@ -87,6 +106,14 @@ class Snapshot:
                     # The attributes of another class may lead anywhere, so that happens only once on a path.
                     pending.append(([*chain.from_iterable(contents)], may_enter_others and not access.is_other))
 
+    def contents(self) -> dict[int, Contents]:
+        """Return what each object contained, by its ID."""
+        return {
+            id(value): parts
+            for _, values, contents in self._groups
+            for value, parts in zip(values, contents, strict=True)
+        }
+
     def changes(self) -> list[Change]:
         """Return the objects that have other contents now."""
         return [
@@ -102,18 +129,24 @@ class Snapshot:
 
     def restore(self) -> None:
         """Give each object its contents back. An unchanged object is not touched, because a loop may be running over it."""
-        for value, before, _ in self.changes():
-            kind: Any = type(value)
-            access = _access_of(kind)
-            assert access is not None
-            access.write(value, before)
+        for change in self.changes():
+            change.undo()
+
+
+def write_contents(value: object, contents: Contents) -> None:
+    """Give an object the contents that a snapshot has listed for its class."""
+    kind: Any = type(value)
+    access = _access_of(kind)
+    assert access is not None
+    access.write(value, contents)
 
 
 def _are_same(now: Contents, before: Contents) -> bool:
-    return len(now) == len(before) and (all(map(operator.is_, now, before)) or all(map(_is_same, now, before)))
+    return len(now) == len(before) and (all(map(operator.is_, now, before)) or all(map(is_same, now, before)))
 
 
-def _is_same(now: object, before: object) -> bool:
+def is_same(now: object, before: object) -> bool:
+    """Return whether two values are one object, or scalars that cannot be told apart."""
     return now is before or (type(now) is type(before) and isinstance(now, _SCALARS) and repr(now) == repr(before))
 
 

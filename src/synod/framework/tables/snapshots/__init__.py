@@ -1,0 +1,15 @@
+"""What the program's objects contained at one moment, for rollbacks and restarts. This package knows nothing of stores.
+
+    `_snapshot`   remembers contents, finds changes, and changes objects back
+    `_copies`     makes private copies of objects as a snapshot has them
+    `_arguments`  decides which arguments a function gets when it runs again
+
+Start with `Snapshot`.
+"""
+
+from __future__ import annotations
+
+from ._arguments import Arguments
+from ._snapshot import Change, Snapshot
+
+__all__ = ["Arguments", "Change", "Snapshot"]

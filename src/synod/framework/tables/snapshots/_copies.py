@@ -1,0 +1,67 @@
+"""Copies some objects of a snapshot as they were, together with the objects that contain them. All others stay themselves."""
+
+# ruff: noqa: ANN401 -- a value can have any type
+
+from __future__ import annotations
+
+import copy
+import types
+from collections.abc import Collection, ItemsView, ValuesView
+from typing import Any, Final
+
+from ._snapshot import Contents, Snapshot, write_contents
+
+_IMMUTABLE: Final = (tuple, frozenset, ValuesView, ItemsView)
+
+
+class Copies:
+    """Copies of the objects whose IDs are `wanted`. A class that refuses to be copied may raise any error."""
+
+    def __init__(self, snapshot: Snapshot, wanted: Collection[int]) -> None:
+        self._contents = snapshot.contents()
+        self._wanted = _with_containers(wanted, self._contents)
+        self._copies: dict[int, Any] = {}
+        self._originals: dict[int, Any] = {}
+        mutable = [value for number in self._wanted if not isinstance(value := snapshot.objects[number], _IMMUTABLE)]
+        for value in mutable:  # all before any is filled, because they may contain each other
+            self._keep(value, copy.copy(value))
+        for value in mutable:
+            if type(value) is types.SimpleNamespace:  # its dict cannot be replaced
+                self._keep(vars(value), vars(self.of(value)))
+        for value in mutable:
+            write_contents(self.of(value), [*map(self.of, self._contents[id(value)])])
+
+    def _keep(self, value: object, duplicate: object) -> None:
+        self._originals.pop(id(self._copies.get(id(value))), None)
+        self._copies[id(value)], self._originals[id(duplicate)] = duplicate, value
+
+    def of(self, value: object) -> Any:
+        """Return the copy of an object, or the object itself if it needs none."""
+        if id(value) in self._wanted and id(value) not in self._copies:
+            self._keep(value, _rebuilt(value, [*map(self.of, self._contents[id(value)])]))
+        return self._copies.get(id(value), value)
+
+    def original(self, value: object) -> Any:
+        """Return what an object is a copy of, or the object itself."""
+        return self._originals.get(id(value), value)
+
+
+def _with_containers(wanted: Collection[int], contents: dict[int, Contents]) -> set[int]:
+    containers: dict[int, list[int]] = {}
+    for number, parts in contents.items():
+        for part in contents.keys() & map(id, parts):
+            containers.setdefault(part, []).append(number)
+    found, pending = set(), [*wanted]
+    while pending:
+        if (number := pending.pop()) not in found:
+            found.add(number)
+            pending += containers.get(number, ())
+    return found
+
+
+def _rebuilt(value: Any, parts: list[Any]) -> object:
+    if isinstance(value, ValuesView):
+        return dict(enumerate(parts)).values()
+    if isinstance(value, ItemsView):
+        return dict(zip(parts[::2], parts[1::2], strict=True)).items()
+    return type(value)(*parts) if hasattr(value, "_fields") else type(value)(parts)

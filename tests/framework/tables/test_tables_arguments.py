@@ -1,0 +1,245 @@
+"""A transaction function neither repeats nor drops a change to its arguments, and never undoes that of other code."""
+
+import asyncio
+import contextlib
+import copy
+import itertools
+import random
+from contextvars import Context
+from dataclasses import dataclass
+from types import SimpleNamespace
+from typing import NamedTuple
+
+import fastapi
+import httpx
+import pytest
+from pydantic import BaseModel
+
+import synod
+from _waiting import wait_until
+from framework.tables.random_programs import Line, Order, Refused
+from framework.tables.shop_world import Shop
+
+
+@dataclass
+class Options:
+    count: int = 1
+    serial: int = 1
+
+
+@dataclass(frozen=True)
+class Frozen:
+    inner: object
+
+
+class Named(NamedTuple):
+    inner: object
+
+
+WRAPPERS = [
+    (lambda inner: [inner], lambda outer: outer[0]),
+    (lambda inner: (inner,), lambda outer: outer[0]),
+    (lambda inner: {"inner": inner}, lambda outer: outer["inner"]),
+    (lambda inner: {"inner": inner}.values(), lambda outer: next(iter(outer))),
+    *(
+        (lambda inner, kind=kind: kind(inner=inner), lambda outer: outer.inner)
+        for kind in (Frozen, Named, SimpleNamespace)
+    ),
+]
+HOLDERS = [{"count": 1, "serial": 1}, SimpleNamespace(count=1, serial=1), Options(), Line(count=1, serial=1)]
+
+
+def members(holder):
+    return holder if isinstance(holder, dict) else vars(holder)
+
+
+def increment(holder, name):
+    if isinstance(holder, dict):
+        holder[name] += 1
+    else:
+        setattr(holder, name, getattr(holder, name) + 1)
+
+
+async def elsewhere(function, *arguments):
+    async def run():
+        function(*arguments)
+
+    await asyncio.create_task(run(), context=Context())
+
+
+async def run_randomly(rng, shop, holder, *, is_changed, is_shared, restarts):
+    """The function may change `count`, and other code `serial`, in an object that is nested in the argument."""
+    wrappers, argument, attempts = rng.choices(WRAPPERS, k=rng.randint(0, 3)), holder, []
+    for wrap, _ in wrappers:
+        argument = wrap(argument)
+
+    async def function(given):
+        for _, unwrap in reversed(wrappers):
+            given = unwrap(given)
+        if is_changed:
+            increment(given, "count")
+        if is_shared:
+            attempts.append(await elsewhere(increment, holder, "serial"))
+        (await shop.table.get(1)).count = members(given)["count"]
+
+    await shop.transact(shop.table.put, Order(id=1))
+    is_refused = is_changed and restarts and isinstance(holder, Options)
+    with pytest.raises(synod.UserError, match="cannot run again") if is_refused else contextlib.nullcontext():
+        await shop.restarted(function, argument, restarts=restarts)
+    assert (await shop.table.get(1)).count == (0 if is_refused else 1 + is_changed), argument
+    assert members(holder)["count"] == 1 + is_changed, argument
+    assert members(holder)["serial"] == 1 + len(attempts), argument
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 6))])
+async def test_a_restart_stores_the_same_or_fails_and_undoes_no_change_of_other_code(synod_cell, seed):
+    rng, shop = random.Random(seed), Shop(Order)
+    async with shop.app.connect():
+        for holder, is_changed, is_shared, restarts in itertools.product(HOLDERS, [0, 1], [0, 1], [0, 1 + seed % 2]):
+            holder = copy.deepcopy(holder)
+            await run_randomly(rng, shop, holder, is_changed=is_changed, is_shared=is_shared, restarts=restarts)
+
+
+async def test_the_caller_gets_the_values_of_the_last_attempt_unless_other_code_was_later(synod_cell, caplog):
+    shop, attempts, result = Shop(Order), itertools.count(1), {"own": 0, "shared": 0}
+
+    async def function(given):
+        given["own"] = given["shared"] = next(attempts)
+        if given is not result:
+            result["shared"] = "later"
+
+    async with shop.app.connect():
+        await shop.restarted(function, result)
+    assert result == {"own": 2, "shared": "later"}
+    assert "keeps that change" not in caplog.text
+
+
+async def test_a_change_that_only_a_lost_attempt_may_have_made_is_logged(synod_cell, caplog):
+    class Result(dict):
+        pass
+
+    shop, attempts = Shop(Order), itertools.count()
+
+    async def function(result):
+        if not next(attempts):
+            result["is_sold"] = True
+
+    async with shop.app.connect():
+        await shop.restarted(function, Result(is_sold=False))
+    assert "a Result among the arguments" in caplog.text
+
+
+async def test_a_field_that_other_code_has_assigned_too_prevents_a_restart(synod_cell):
+    shop, order = Shop(Order), Order(id=1)
+
+    async def function(order):
+        order.count += 1
+        await elsewhere(increment, order, "count")
+        await shop.table.add(order)
+
+    async with shop.app.connect():
+        with pytest.raises(synod.UserError, match="both it and other code"):
+            await shop.restarted(function, order)
+        assert (order.count, await shop.table.count()) == (2, 0)
+
+
+class Account(BaseModel):
+    name: str
+    email: str | None = None
+    entries: list[int] = []
+
+
+class Bank:
+    def __init__(self):
+        self.api = fastapi.FastAPI()
+        self.app = app = synod.Service("bank", self.api)
+        self.accounts = accounts = app.table("/accounts/{name}", Account, unique=["email"])
+
+        @app.transaction
+        async def transact(function, *arguments):
+            return await function(*arguments)
+
+        @app.transaction
+        async def charge(account: Account):
+            account.entries.append(-5)
+            (await accounts.get("bank")).entries.append(5)
+
+        self.transact, self.charge = transact, charge
+
+    @contextlib.asynccontextmanager
+    async def running(self):
+        async with self.app:
+            for name in ("ann", "bank"):
+                await self.transact(self.accounts.add, Account(name=name, email=name))
+            yield await self.accounts.get("ann")
+
+    async def entries(self):
+        return [account.entries for account in await self.accounts.find()]
+
+
+@pytest.mark.parametrize("caller", ["script", "nested argument", "GET", "POST", "send"])
+async def test_a_change_to_a_loaded_argument_saves_nothing(synod_cell, caplog, caller):
+    bank, errors = Bank(), []
+
+    async def refused(call):
+        with pytest.raises(synod.UserError) as raised:
+            await call
+        errors.append(str(raised.value))
+
+    @bank.api.get("/")
+    async def read():
+        await refused(bank.charge(await bank.accounts.get("ann")))
+
+    @bank.api.post("/")
+    async def write():
+        await bank.charge(ann)
+
+    async def send():
+        bank.charge.send(ann)
+
+    async with bank.running() as ann, httpx.AsyncClient(transport=httpx.ASGITransport(bank.app)) as client:
+        if caller == "script":
+            await refused(bank.charge(ann))
+        elif caller == "nested argument":
+            await refused(bank.transact(lambda given: bank.charge.__wrapped__(given["all"][0]), {"all": [ann]}))
+        elif caller == "send":
+            await bank.transact(send)
+        else:
+            assert (await client.request(caller, "http://bank/")).status_code == (200 if caller == "GET" else 500)
+        await wait_until(lambda: "changed Account.entries in an argument" in f"{errors} {caplog.text}")
+        assert (ann.entries, await bank.entries()) == ([], [[], []])
+
+
+@pytest.mark.parametrize("how", ["put", "put a copy", "repeat", "delete", "taken", "caught", "elsewhere"])
+async def test_a_function_that_deals_with_its_loaded_argument_commits(synod_cell, how):
+    bank = Bank()
+
+    async def fail(account):
+        account.email = "new"
+        raise Refused
+
+    async def function(account):
+        (await bank.accounts.get("bank")).entries.append(5)
+        if how == "caught":
+            with pytest.raises(Refused):
+                await bank.transact(fail, account)
+        elif how == "elsewhere":
+            await elsewhere(setattr, account, "email", "new")
+        elif how == "taken":
+            account.email = "bank"
+            with pytest.raises(synod.Taken):
+                await bank.accounts.put(account)
+        else:
+            account.entries.append(-5)
+            if how == "repeat":
+                (await bank.accounts.get("ann")).entries.append(-5)
+            elif how == "delete":
+                await bank.accounts.delete(account)
+            else:
+                await bank.accounts.put(account if how == "put" else account.model_copy(deep=True))
+
+    synod_cell.restart_transactions()
+    async with bank.running() as ann:
+        await bank.transact(function, ann)
+        others = {"delete": [], "taken": [[]], "caught": [[]], "elsewhere": [[]]}.get(how, [[-5]])
+        assert await bank.entries() == [*others, [5]]
