@@ -231,6 +231,7 @@ class Priority(enum.IntEnum):
         (holding(float, clamp(0.0, 1.0)), 1.001),
         (holding(Decimal, clamp(Decimal(1), Decimal(5))), Decimal("0.99")),
         (holding(Priority, Priority), 7),
+        *((holding(str | None, lambda text: None if text in ("", "n/a") else text), given) for given in ("", "n/a")),
         *((holding(date, clamp(date(2020, 1, 1), date.max)), given) for given in (date(2019, 12, 31), "1999-01-01")),
         (holding(timedelta, clamp(timedelta(0), timedelta(hours=1))), timedelta(hours=2)),
     ],
