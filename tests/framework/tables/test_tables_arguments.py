@@ -205,9 +205,9 @@ async def test_a_change_to_a_loaded_argument_saves_nothing(synod_cell, caplog, c
         elif caller == "send":
             await bank.transact(send)
         else:
-            assert (await client.request(caller, "http://bank/")).status_code == (200 if caller == "GET" else 500)
+            assert (await client.request(caller, "http://bank/")).status_code == 500
         await wait_until(lambda: "changed Account.entries in an argument" in f"{errors} {caplog.text}")
-        assert (ann.entries, await bank.entries()) == ([], [[], []])
+        assert await bank.entries() == [[], []]
 
 
 @pytest.mark.parametrize("how", ["put", "put a copy", "repeat", "delete", "taken", "caught", "elsewhere"])
@@ -243,3 +243,50 @@ async def test_a_function_that_deals_with_its_loaded_argument_commits(synod_cell
         await bank.transact(function, ann)
         others = {"delete": [], "taken": [[]], "caught": [[]], "elsewhere": [[]]}.get(how, [[-5]])
         assert await bank.entries() == [*others, [5]]
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_other_code_may_change_a_list_in_a_record_that_a_function_only_reads(synod_cell, is_restarted):
+    bank, appended = Bank(), []
+
+    async def read(account):
+        (await bank.accounts.get("bank")).entries.append(len(account.name))
+        appended.append(await elsewhere(ann.entries.append, 1))
+
+    if is_restarted:
+        synod_cell.restart_transactions()
+    async with bank.running() as ann:
+        await bank.transact(read, ann)
+        assert (len(ann.entries), await bank.entries()) == (len(appended), [[], [3]])
+
+
+async def test_a_change_inside_a_record_that_is_not_saved_is_made_once(synod_cell):
+    shop, cart = Shop(Order), Order(id=1, lines=[Line(serial=1), Line(serial=2)], by_name={"a": Line(serial=3)})
+
+    async def take(cart):
+        cart.count += 1
+        await shop.table.add(Order(id=2, lines=[cart.lines.pop(), cart.by_name.pop("a")]))
+
+    async with shop.app.connect():
+        await shop.restarted(take, cart)
+        assert (await shop.table.get(2)).lines == [Line(serial=2), Line(serial=3)]
+    assert cart == Order(id=1, count=1, lines=[Line(serial=1)])
+
+
+@pytest.mark.parametrize("is_early", [False, True])
+async def test_a_caught_error_excuses_only_the_changes_of_its_own_function(synod_cell, is_early):
+    bank = Bank()
+
+    async def fail(_account):
+        raise Refused
+
+    async def function(account):
+        account.email = "new" if is_early else account.email
+        with pytest.raises(Refused):
+            await bank.transact(fail, account)
+        account.email = "new"
+
+    async with bank.running() as ann:
+        with pytest.raises(synod.UserError, match="Pass the record's ID"):
+            await bank.transact(function, ann)
+        assert ann.email == "ann"

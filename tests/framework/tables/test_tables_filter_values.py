@@ -5,7 +5,7 @@
 import enum
 import hashlib
 import re
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Annotated, Literal
 from uuid import uuid4
@@ -231,6 +231,11 @@ class Priority(enum.IntEnum):
         (holding(float, clamp(0.0, 1.0)), 1.001),
         (holding(Decimal, clamp(Decimal(1), Decimal(5))), Decimal("0.99")),
         (holding(Priority, Priority), 7),
+        (holding(str, known("en", "de"), pattern="^(en|de|fr|fi|it)$"), "fr"),
+        (holding(str, lambda tag: known("en", "de")(tag[:2]) + tag[2:], min_length=5), "fr-CA"),
+        (holding(time, clamp(time(9), time(17))), time(7)),
+        (holding(int, lambda size: size or 20), 0),
+        (holding(float, lambda stars: round(clamp(1, 5)(stars), 1)), 5.55),
         *((holding(str | None, lambda text: None if text in ("", "n/a") else text), given) for given in ("", "n/a")),
         *((holding(date, clamp(date(2020, 1, 1), date.max)), given) for given in (date(2019, 12, 31), "1999-01-01")),
         (holding(timedelta, clamp(timedelta(0), timedelta(hours=1))), timedelta(hours=2)),
@@ -256,6 +261,9 @@ def test_a_lookup_does_not_follow_a_result_that_other_values_give_too(model, giv
         (holding(Decimal, lambda price: round(price, 2), ge=0), "0.001", Decimal(0)),
         (holding(float, lambda share: round(share, 2), ge=0, le=1), 0.1 + 0.2, 0.3),
         (holding(int, lambda cents: round(cents, -2)), 1201, 1200),
+        (holding(float, lambda share: round(share, 2), ge=0, le=1), 0.981, 0.98),
+        (holding(int, lambda minutes: minutes // 15 * 15, ge=0, lt=60), 50, 45),
+        (holding(time, lambda at: at.replace(minute=0)), "09:30", time(9)),
         (holding(int, lambda degrees: degrees % 360), 370, 10),
         (holding(date, lambda day: day.replace(day=1)), date(2030, 5, 2), date(2030, 5, 1)),
         (holding(datetime, lambda at: at.replace(tzinfo=UTC)), "2030-01-01T00:00", datetime(2030, 1, 1, tzinfo=UTC)),
@@ -269,8 +277,14 @@ def test_a_lookup_follows_a_conversion(model, given, meant, caplog):
 @pytest.mark.parametrize(
     ("model", "given", "meant", "warning"),
     [
-        (holding(int, clamp(1, 5), ge=0), 0, 0, "turns 0 into 1"),
-        (holding(str, lambda text: {"Germany": "DE", "DE": "DE"}[text]), "Germany", "DE", "turns 'Germany' into 'DE'"),
+        (holding(int, clamp(1, 5), le=6), 6, 6, "turns 6 into 5"),
+        (holding(Literal["cancelled", "canceled"], known("canceled")), "cancelled", "canceled", "finds both values"),
+        (
+            holding(str, known("UTC"), pattern="^(UTC|Asia/Tokyo)$"),
+            "Asia/Tokyo",
+            "Asia/Tokyo",
+            "'Asia/Tokyo' into 'UTC'",
+        ),
     ],
 )
 def test_a_lookup_warns_once_if_the_field_rejects_all_other_values(model, given, meant, warning, caplog):

@@ -166,10 +166,11 @@ Sorted = Annotated[list[Line], AfterValidator(lambda lines: sorted(lines, key=la
         ),
         (
             list[Line],
-            [line("wire")],
+            [line("wire", note="a")],
             lambda lines: lines.append(lines.pop().model_copy(update={"count": 1})),
-            [line("wire", 1)],
+            [line("wire", 1, "a")],
         ),
+        (list[Line], [line("wire", 1)], lambda lines: lines.__setitem__(0, Line(method="other")), [line("other")]),
     ],
 )
 async def test_a_collection_keeps_what_its_validators_convert_or_hide(
@@ -183,6 +184,15 @@ async def test_a_collection_keeps_what_its_validators_convert_or_hide(
 
     data = {"id": 1, "item": stored, "visits": 0, "data": "YWJj"}
     assert await with_stored(model, data, run) == data | {"item": saved, "visits": 1}
+
+
+@pytest.mark.parametrize("roles", [[], ["read"]])
+async def test_an_assigned_collection_replaces_the_hidden_items_too(synod_cell, roles):
+    async def run(_table, record):
+        record.roles, record.visits = roles, 1
+
+    model = create_model("Holder", id=int, roles=Known, visits=int)
+    assert (await with_stored(model, {"id": 1, "roles": ["new"], "visits": 0}, run))["roles"] == roles
 
 
 class Bill(BaseModel):

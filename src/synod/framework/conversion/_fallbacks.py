@@ -5,9 +5,13 @@ values that have the form of the caller's value, but are clearly different. If t
 
     the caller's value             the other values
     -----------------------------  ---------------------------------------------------------------------------------
-    a number, date or duration     one that is as far beyond it, seen from the result, as the field accepts
+    a number, a time, a duration   one that is as far beyond it, seen from the result, as the field accepts. Near the
+                                   end of a range, rounding looks the same, but it also moves values inside the range
     text                           other letters and digits in the same places. If the field rejects those, as with a
                                    fixed prefix, one part is changed at a time
+    a member of an enum            the other members
+
+If the field rejects all other values, only a result that resembles the caller's text counts as a conversion.
 """
 
 # ruff: noqa: ANN401 -- a value can have any type
@@ -16,6 +20,7 @@ from __future__ import annotations
 
 import contextlib
 import datetime as dt
+import difflib
 import enum
 import re
 import string
@@ -30,6 +35,14 @@ Convert = Callable[[Any], object]
 _NONSENSE: Final = ("", "\ue000")  # a character for private use, which is neither a letter nor a digit
 _WORD: Final = re.compile(r"\d+|[^\W\d_]+")
 _WORDS_MAX: Final = 12
+_CODE_LENGTH_MAX: Final = 3
+"""A field may accept only real codes, such as those of languages. Changing one letter of such a code usually finds others."""
+
+_RESEMBLANCE_MIN: Final = 0.75
+"""Between "en-GB" and "en-US", which have 0.6, and a phone number with and without its country code."""
+
+_ANY_DAY: Final = dt.date(2000, 1, 1)
+_INNER_VALUES: Final = 40
 _SHIFTS: Final = (1, -1, 3)
 """There are several, because one may happen to give a value that the validator knows."""
 
@@ -58,14 +71,10 @@ def judge(convert: Convert, given: object, result: object, *, choices: list[obje
         return Verdict.FALLBACK
     if dump(given) in choices:
         others = [choice for choice in choices if choice not in (dump(given), form)]
-        return Verdict.FALLBACK if form in _results(convert, others) else Verdict.PERHAPS_FALLBACK
+        return Verdict.FALLBACK if form in _results(convert, others) else _by_resemblance(text, form)
     if (quantities := _quantities(given, result)) is None:
         return _judge_text(convert, text, form)
-    if quantities[0] == quantities[1]:
-        return Verdict.CONVERSION
-    if (other := next(_results(convert, _further_out(given, *quantities)), ...)) is ...:
-        return Verdict.PERHAPS_FALLBACK
-    return Verdict.FALLBACK if other == form else Verdict.CONVERSION
+    return _judge_quantity(convert, given, result, *quantities)
 
 
 def _results(convert: Convert, values: Iterable[object]) -> Iterator[object]:
@@ -78,6 +87,8 @@ def _results(convert: Convert, values: Iterable[object]) -> Iterator[object]:
 def _quantities(given: Any, result: Any) -> tuple[Any, Any] | None:
     """Return both values in a type that can be subtracted, if there is one. The caller's may be text from a URL."""
     with contextlib.suppress(ValueError, ArithmeticError):
+        if isinstance(result, dt.time):
+            return _quantities(f"{_ANY_DAY} {given}", dt.datetime.combine(_ANY_DAY, result))
         if isinstance(result, dt.date):
             start, end = (dt.datetime.fromisoformat(str(one)) for one in (given, result))
             return start, end if start.tzinfo and end.tzinfo else end.replace(tzinfo=start.tzinfo)
@@ -88,17 +99,38 @@ def _quantities(given: Any, result: Any) -> tuple[Any, Any] | None:
     return None
 
 
-def _further_out(given: Any, start: Any, end: Any) -> Iterator[object]:
-    """Yield values of the caller's type that lie beyond the caller's value, the farthest first."""
-    for step in _STEPS:
-        with contextlib.suppress(OverflowError):
-            size = Decimal(str(step)) if isinstance(start, Decimal) else dt.timedelta(days=step)
-            if (other := _like(given, start + size if start > end else start - size)) != given:
-                yield other
+def _judge_quantity(convert: Convert, given: object, result: object, start: Any, end: Any) -> Verdict:
+    def outcomes(offsets: Iterable[Any]) -> Iterator[tuple[Any, Any]]:
+        """Yield the accepted values at some distances beyond the caller's, each with its result."""
+        for offset in offsets:
+            with contextlib.suppress(Exception):  # a validator may raise anything
+                other = _like(given, result, start + offset if start > end else start - offset)
+                if other != given and (outcome := _quantities(other, convert(other))) is not None:
+                    yield outcome
+
+    if start == end:
+        return Verdict.CONVERSION
+    if not start:  # as in `size or 20`
+        return Verdict.FALLBACK
+    steps: list[Any] = [Decimal(str(step)) for step in _STEPS]
+    if not isinstance(start, Decimal):
+        steps = [dt.timedelta(days=step) for step in _STEPS if step < dt.timedelta.max.days]
+    if (farthest := next(outcomes(steps), None)) is not None and farthest[1] != end:
+        return Verdict.CONVERSION
+    distance = abs(start - end)
+    inner = outcomes(-size for size in (*steps, *(distance * count for count in range(2, _INNER_VALUES))))
+    if len({moved for value, moved in inner if abs(value - moved) >= distance} - {end}) > 1:  # one is the other end
+        return Verdict.CONVERSION
+    return Verdict.PERHAPS_FALLBACK if farthest is None else Verdict.FALLBACK
 
 
-def _like(given: object, quantity: Any) -> object:
-    if isinstance(quantity, dt.datetime) and ":" not in str(given):
+def _like(given: object, result: object, quantity: Any) -> object:
+    """Return a quantity in the type of the caller's value."""
+    if isinstance(result, dt.time):
+        if quantity.date() != _ANY_DAY:
+            raise OverflowError
+        quantity = quantity.timetz()
+    elif isinstance(quantity, dt.datetime) and ":" not in str(given):
         quantity = quantity.date()
     if isinstance(given, str):
         return str(dump(quantity))
@@ -108,23 +140,40 @@ def _like(given: object, quantity: Any) -> object:
 
 
 def _judge_text(convert: Convert, text: str, form: object) -> Verdict:
-    if results := [*_results(convert, {_shifted(text, shift) for shift in _SHIFTS} - {text})]:
+    places, words = [*_WORD.finditer(text)], _WORD.findall(str(form).casefold())
+    given_words = [place[0].casefold() for place in places]
+    if len(words) == len(given_words) > 1:  # one word may have a fallback of its own, as in "en-CA" for "fr-CA"
+        replaced = [place.span() for place, word in zip(places, words, strict=True) if place[0].casefold() != word]
+        if form in _results(convert, _variants(text, replaced)):
+            return Verdict.FALLBACK
+    if results := [*_results(convert, _variants(text, [(0, len(text))]))]:
         return Verdict.FALLBACK if form in results else Verdict.CONVERSION
-    given_words, words = _WORD.findall(text.casefold()), _WORD.findall(str(form).casefold())
     if "".join(given_words) == "".join(words) != "":  # as for a number with a checksum, whose spaces are removed
         return Verdict.CONVERSION
-    variants = [
-        text[: word.start()] + _shifted(word[0], shift) + text[word.end() :]
-        for word in [*_WORD.finditer(text)][-_WORDS_MAX:]
-        for shift in _SHIFTS
-    ]
-    middle = len(text) // 2  # a prefix may be a part of a word, as in a phone number
-    variants += [text[:middle] + _shifted(text[middle:], shift) for shift in _SHIFTS]
-    results = [*_results(convert, variants)]
-    if len(set(map(repr, results)) - {repr(form)}) > 1:  # one may be a value that the validator knows
-        return Verdict.CONVERSION
-    is_shortened = set(words) <= set(given_words)  # as "en" for "en-US"
-    return Verdict.FALLBACK if form in results and not is_shortened else Verdict.PERHAPS_CONVERSION
+    if len(text) <= _CODE_LENGTH_MAX:
+        variants = _variants(text, [(at, at + 1) for at in range(len(text))], range(len(string.ascii_lowercase)))
+    else:  # a fixed prefix may be a part of a word, as in a phone number
+        variants = _variants(text, [*(place.span() for place in places), (len(text) // 2, len(text))])
+    results = [*_results(convert, variants - {str(form)})]
+    if form in results and not set(words) <= set(given_words):  # unlike "en" for "en-US"
+        return Verdict.FALLBACK
+    return Verdict.CONVERSION if len({*map(repr, results)} - {repr(form)}) > 1 else _by_resemblance(text, form)
+
+
+def _by_resemblance(text: str, form: object) -> Verdict:
+    given, result = text.casefold(), str(form).casefold()
+    is_shortened = set(_WORD.findall(result)) <= set(_WORD.findall(given))
+    is_similar = difflib.SequenceMatcher(None, given[:100], result[:100]).ratio() >= _RESEMBLANCE_MIN
+    return Verdict.PERHAPS_CONVERSION if is_shortened or is_similar else Verdict.PERHAPS_FALLBACK
+
+
+def _variants(text: str, parts: list[tuple[int, int]], shifts: Iterable[int] = _SHIFTS) -> set[str]:
+    """Return other texts, each of which differs in one of these parts."""
+    return {
+        text[:start] + _shifted(text[start:end], shift) + text[end:]
+        for start, end in parts[-_WORDS_MAX:]
+        for shift in shifts
+    } - {text}
 
 
 def _shifted(text: str, shift: int) -> str:

@@ -19,6 +19,7 @@ from ._fields import alternatives, stored_fields
 
 _SCALARS: Final = (str, int, float, bool, type(None), Decimal, UUID, dt.date, dt.datetime)
 TEXT_OPTIONS: Final = ("to_lower", "to_upper", "strip_whitespace")
+_HOOKS: Final = ("function", "post_init", "custom_init", "serialization", "missing", "on_error", *TEXT_OPTIONS)
 NOT_SCHEMAS: Final = ("default", "metadata", "serialization", "expected", "members")
 
 
@@ -93,6 +94,26 @@ def verbatim_types(model: Any, name: str) -> frozenset[type]:
     return frozenset(kinds)
 
 
+def is_independent(model: type, name: str) -> bool:
+    """Return whether what a field stores depends on no other field."""
+    if hasattr(model, "__post_init__") or not hasattr(model, "__pydantic_validator__"):
+        return not hasattr(model, "__post_init__")
+    with contextlib.suppress(Exception):
+        field = field_schema(model, name)
+        reads_others = (
+            part.get("type") == "with-info" or part.get("is_field_serializer") for part in _own_parts(field)
+        )
+        return not any(reads_others) and not any(part.get(hook) for part in field.wrappers for hook in _HOOKS)
+    return False
+
+
+def _own_parts(field: FieldSchema) -> list[dict[str, Any]]:
+    parts = [*schema_parts(field.schema)]
+    used = {part.get("schema_ref") for part in parts}
+    parts += schema_parts([one for one in field.definitions if one["ref"] in used])
+    return parts + [part["serialization"] for part in parts if "serialization" in part]
+
+
 def _is_closed_enum(kind: object) -> bool:
     if not isinstance(kind, enum.EnumType):
         return False
@@ -104,9 +125,5 @@ def _runs_code(model: Any, name: str) -> bool:
     with contextlib.suppress(Exception):
         field = field_schema(model, name)
         if not any(field.config.get(f"str_{option}") for option in TEXT_OPTIONS):
-            hooks = ("function", "post_init", "custom_init", "serialization", "missing", "on_error", *TEXT_OPTIONS)
-            parts = [*field.wrappers, *schema_parts(field.schema)]
-            used = {part.get("schema_ref") for part in schema_parts(field.schema)}
-            parts += schema_parts([one for one in field.definitions if one["ref"] in used])
-            return any(part.get(hook) for part in parts for hook in hooks)
+            return any(part.get(hook) for part in (*field.wrappers, *_own_parts(field)) for hook in _HOOKS)
     return True

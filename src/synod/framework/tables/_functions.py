@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Final, TypeVar
 
 from synod.base import UserError, measure
@@ -14,6 +14,7 @@ from synod.framework.state.commit import Collision
 
 from ._catalog import Catalog
 from ._engine import Engine
+from ._given_records import DoubtfulChange
 from ._phase import Phase
 from ._read_session import ReadSession
 from ._transaction import ENDINGS, Mark, Nesting, Transaction
@@ -34,6 +35,7 @@ class _Outermost:
     """The attempts of a function that no transaction has called. Its coroutines run on the engine's event loop."""
 
     _transaction: Transaction | None = None
+    _has_doubted = False
 
     def __init__(self, engine: Engine, caller: Nesting | ReadSession | None, arguments: Arguments) -> None:
         self.loop, self._engine, self._caller, self._arguments = engine.loop, engine, caller, arguments
@@ -52,11 +54,11 @@ class _Outermost:
         return self._transaction.root
 
     def _is_loaded(self, record: object) -> bool:
-        watches = self._engine.catalog.watches
-        if isinstance(self._caller, ReadSession) and self._caller.has(record):
-            watches.note_loaded(record)  # for `put`
-            return True
-        return watches.is_loaded(record)
+        watches, original = self._engine.catalog.watches, self._arguments.original(record)
+        if not (watches.is_loaded(original) or (isinstance(self._caller, ReadSession) and self._caller.has(original))):
+            return False
+        watches.note_loaded(record)  # for `put`
+        return True
 
     def call(self, function: Callable[..., T]) -> T:
         return function(*self._arguments.args, **self._arguments.kwargs)
@@ -80,20 +82,27 @@ class _Outermost:
                 return True
         except Collision:
             pass
-        self._restore_records(transaction)
-        self._arguments.prepare_restart()
+        except DoubtfulChange:
+            if self._has_doubted or self._arguments.is_read_once:
+                raise
+            self._has_doubted = True  # the next attempt gets a private copy
+        self._prepare_restart(transaction)
         transaction.close()
         measure("transaction.restarts", service=self._engine.catalog.service, reason=reason)
         return False
 
-    def _restore_records(self, transaction: Transaction) -> None:
+    def _prepare_restart(self, transaction: Transaction) -> None:
+        """What the attempt was going to save is its own. Other lists and dicts may have been changed by other code."""
+        taken: Collection[int] = ()
         if (given := transaction.given) is not None:
-            given.restore()
+            taken = transaction.contents().objects
+            given.restore(doubtful=self._arguments.collections().difference(taken))
             if given.is_contested:
                 raise self._arguments.refusal(
                     "both it and other code have assigned the same field of a record among its arguments",
                     "Pass the record's ID, or a copy of the record.",
                 )
+        self._arguments.prepare_restart(taken)
 
     def _restarts_for_test(self) -> bool:
         must_restart, self._must_restart = self._must_restart, False
@@ -128,6 +137,8 @@ class _Joined:
     """A function inside a transaction. If it raises, its changes are undone, or else the transaction fails."""
 
     _mark: Mark | None = None
+    _settled: Sequence[object] = ()
+    """The loaded records among its arguments that the caller has not changed."""
 
     def __init__(self, caller: Nesting, name: str, args: Sequence[object], kwargs: Mapping[str, object]) -> None:
         self.loop, self._caller, self._transaction, self._name = (
@@ -152,6 +163,8 @@ class _Joined:
         self._others, self._mark = self._other_changes(), self._transaction.mark()
         if loaded := [*filter(self._transaction.engine.catalog.watches.is_loaded, self._records)]:
             self._transaction.give(self._name, loaded, loaded=loaded)
+        if (given := self._transaction.given) is not None:
+            self._settled = [*filter(given.is_settled, self._records)]
         return self._level
 
     def call(self, function: Callable[..., T]) -> T:
@@ -180,7 +193,8 @@ class _Joined:
             )
             transaction.roll_back(mark)
             if transaction.given is not None:
-                transaction.given.excuse(self._records)
+                for record in self._settled:
+                    transaction.given.settle(record)
             failure, transaction.failure = transaction.failure, unsaved(UserError, cause, advice)
             with contextlib.suppress(UserError):  # an invalid state of a key leaves that failure in place
                 is_disturbed = self._level.is_disturbed or transaction.has_any_of(self._level.assigned_beside)

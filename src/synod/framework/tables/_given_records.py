@@ -3,23 +3,29 @@
 The caller expects `add(order)` to save its own `order`, so a restart changes these objects back in place. If one of them was
 loaded before the transaction, the commit would not save its changes, and so would save a half. Such a commit is refused.
 
-A field that another task or transaction assigns meanwhile is neither changed back nor blamed on the function.
+Other code may share the objects. Assignments are observed, so a field that another task or transaction assigns is neither changed
+back nor blamed on the function. A change inside a list or a dict cannot be observed, so `Arguments` finds its author with a copy.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from synod.base import UserError
-from synod.framework.conversion import Mismatch, attribute_names, dump
+from synod.framework.conversion import Mismatch, attribute_names, dump, is_model
 from synod.framework.state import unsaved
+from synod.framework.state.models import EMPTY
 
 from .snapshots import Change, Snapshot
 
 if TYPE_CHECKING:
     from ._transaction import Transaction
+
+
+class DoubtfulChange(UserError):
+    """A list or a dict in a loaded argument has changed, perhaps through other code."""
 
 
 class GivenRecords:
@@ -30,12 +36,15 @@ class GivenRecords:
         self._snapshots: list[Snapshot] = []
         self._ids: set[int] = set()
         self._loaded: dict[int, tuple[str, object]] = {}  # each with the name of its function
+        self._settled: dict[int, object] = {}  # the forms in which they have no change to save
         self._own: set[tuple[int, str]] = set()  # assignments
         self._foreign: set[tuple[int, str]] = set()
 
     def add(self, function: str, records: Iterable[object], *, loaded: Iterable[object]) -> None:
         """Remember some records as they are now. `loaded` are those of them that a table has handed out, or that were sent."""
-        self._loaded.update({id(record): (function, record) for record in loaded if id(record) not in self._ids})
+        for record in loaded:
+            if id(record) not in self._ids:
+                self._loaded[id(record)], self._settled[id(record)] = (function, record), self._form_of(record)
         snapshot = Snapshot([record for record in records if id(record) not in self._ids], with_others=True)
         self._snapshots.append(snapshot)
         self._catalog.follow_assignments()
@@ -46,11 +55,20 @@ class GivenRecords:
     def note_assignment(self, target: object, name: str, *, is_own: bool) -> None:
         """Note who has assigned a field. Any thread may do that."""
         (self._own if is_own else self._foreign).add((id(target), name))
+        if not is_own:  # the function may change the new value in place
+            self._snapshots.append(Snapshot([getattr(target, name, None)], with_others=False))
 
-    def excuse(self, records: Iterable[object]) -> None:
-        """Let the commit ignore records that were passed to `put`, or to a function whose exception was caught."""
-        for record in records:
-            self._loaded.pop(id(record), None)
+    def _form_of(self, record: object) -> object:
+        return next((one.fingerprint(record) for one in self._catalog.schemas if one.model is type(record)), None)
+
+    def is_settled(self, record: object) -> bool:
+        """Return whether a record is a loaded argument that has no change to save."""
+        return id(record) in self._loaded and self._settled[id(record)] == self._form_of(record)
+
+    def settle(self, record: object) -> None:
+        """Let the commit ignore the changes so far. The program has passed them to `put`, or has caught their function's error."""
+        if id(record) in self._loaded:
+            self._settled[id(record)] = self._form_of(record)
 
     @property
     def is_contested(self) -> bool:
@@ -66,39 +84,42 @@ class GivenRecords:
                 if (rest := change.without(names.get(id(change.value), ()))) is not None:
                     yield rest
 
-    def restore(self) -> None:
-        """Undo the attempt's changes."""
+    def restore(self, *, doubtful: Collection[int]) -> None:
+        """Undo the attempt's changes, except in the collections with these IDs."""
         for change in self._changes(self._foreign):
-            change.undo()
+            if id(change.value) not in doubtful:
+                change.undo()
 
     async def check(self) -> None:
         """Raise `UserError` if the commit would leave out a change to a loaded record."""
-        if not self._loaded:
+        if not (suspects := [pair for pair in self._loaded.values() if not self.is_settled(pair[1])]):
             return
         changes = {id(change.value): change for change in self._changes(self._foreign - self._own)}
-        if not changes:
-            return
-        for function, record in [*self._loaded.values()]:
+        for function, record in suspects:
             if (names := _changed_fields(record, changes)) and await self._is_lost(record, names):
-                self.restore()
+                collections = {number for number, change in changes.items() if not is_model(type(change.value))}
+                is_doubtful = changes.keys() & Snapshot([record], with_others=True).objects.keys() <= collections
+                self.restore(doubtful=collections)
                 raise unsaved(
-                    UserError,
+                    DoubtfulChange if is_doubtful else UserError,
                     f"{function} changed {type(record).__name__}.{names[0]} in an argument, which its transaction has "
                     "not loaded and so would not save",
                     "Pass the record's ID, and load the record inside the function. To build a result, change a copy.",
                 )
 
-    async def _is_lost(self, record: object, names: list[str]) -> bool:
-        """The function may also have deleted the stored record, or have made the same change to it."""
+    async def _is_lost(self, given: object, names: list[str]) -> bool:
+        """The function may also have deleted the stored record, or have changed the same fields in it."""
         is_stored = False
         for schema in self._catalog.schemas:
-            if type(record) is schema.model and (key := schema.key_of(schema.id_of(record))) is not None:
-                if (stored := await self._transaction.get(schema, key)) is None:
+            if type(given) is schema.model and (key := schema.key_of(schema.id_of(given))) is not None:
+                [record] = await self._transaction.records(schema, [key])
+                if (current := await self._transaction.get(schema, key)) is None:
                     continue
-                is_stored = True
-                with contextlib.suppress(Mismatch):
-                    if all(dump(getattr(stored, name)) == dump(getattr(record, name, None)) for name in names):
-                        return False
+                if current is given or record.versioned.state == EMPTY:
+                    return False
+                is_stored, before = True, schema.load(key, record.versioned.state)
+                if all(_agree(current, given, name) or not _agree(current, before, name) for name in names):
+                    return False
         return is_stored
 
     def close(self) -> None:
@@ -107,6 +128,12 @@ class GivenRecords:
             (attempts := self._catalog.given.get(number, set())).discard(self)
             if not attempts:
                 self._catalog.given.pop(number, None)
+
+
+def _agree(one: object, other: object, name: str) -> bool:
+    with contextlib.suppress(Mismatch):
+        return bool(dump(getattr(one, name, None)) == dump(getattr(other, name, None)))
+    return False
 
 
 def _changed_fields(record: Any, changes: dict[int, Change]) -> list[str]:  # noqa: ANN401 -- an object of a model

@@ -43,11 +43,17 @@ class RecordMark(NamedTuple):
 
 
 class _Preview(NamedTuple):
-    """The forms that a save would store, for as long as the object is unchanged. See `RecordMark` for `fingerprint`."""
+    """The forms that a save would store, for as long as the object is unchanged.
+
+    Attributes:
+        fingerprint: as in `RecordMark`.
+        scalars: the values whose forms stay valid even if other fields change.
+    """
 
     form_of: Callable[[str], object]
     contents: Snapshot
     fingerprint: object
+    scalars: dict[str, object]
 
 
 class Record:
@@ -266,23 +272,26 @@ class Record:
         if type(item := getattr(self.value, name)) in self.schema.verbatim_types[name]:
             return item if type(item) in _PLAIN else dump(item)
         preview = self._preview
-        if (
-            preview is None
-            or preview.contents.is_outdated()
-            or preview.fingerprint != self._fingerprint(preview.contents)
-        ):
-            contents = Snapshot([self.value], with_others=True)
-            preview = self._preview = _Preview(self._try_save(), contents, self._fingerprint(contents))
+        if preview is None or (preview.scalars.get(name, ...) is not item and self._has_changed_since(preview)):
+            preview = self._preview = self._try_save()
         return preview.form_of(name)
 
-    def _try_save(self) -> Callable[[str], object]:
+    def _has_changed_since(self, preview: _Preview) -> bool:
+        return preview.contents.is_outdated() or preview.fingerprint != self._fingerprint(preview.contents)
+
+    def _try_save(self) -> _Preview:
         """Save a copy, because a query must change neither the object nor what counts as untouched."""
-        trial = copy.copy(self)
+        trial, contents = copy.copy(self), Snapshot([self.value], with_others=True)
         trial._view = None if self._view is None else self._view.fork()  # noqa: SLF001 -- the same class
         try:
-            return self.schema.spec.forms(self.key, trial._data_to_save())  # noqa: SLF001
+            form_of = self.schema.spec.forms(self.key, trial._data_to_save())  # noqa: SLF001
         except UserError:
-            return self._form_while_invalid
+            return _Preview(self._form_while_invalid, contents, self._fingerprint(contents), {})
+        items = {name: getattr(self.value, name, ()) for name in self.schema.independent_fields}
+        scalars: dict[str, object] = {
+            name: item for name, item in items.items() if isinstance(item, (*_SCALARS, bytes))
+        }
+        return _Preview(form_of, contents, self._fingerprint(contents), scalars)
 
     def _form_while_invalid(self, name: str) -> object:
         """Return the stored form of an unchanged field, and the assigned value of a changed one."""

@@ -223,7 +223,7 @@ class Transaction:
     async def put(self, schema: Schema, key: str, value: object, *, is_new: bool) -> None:
         """Add or replace a record, or raise `Taken` and change nothing."""
         if self.given is not None:
-            self.given.excuse([value])
+            self.given.settle(value)
         record = await (self._record_to_add(schema, key, value) if is_new else self._record(schema, key))
         claims = self._new_claims(schema, key, record.versioned.state, record.forms_of(value))
         if not (is_new and record.exists):
@@ -439,15 +439,16 @@ class Transaction:
 
     def mark(self) -> Mark:
         """Return the present state of the attempt."""
-        self._is_marked, contents = True, self._contents()
+        self._is_marked, contents = True, self.contents()
         return Mark(contents, {key: record.mark(contents) for key, record in self._records.items()}, len(self.calls))
 
-    def _contents(self) -> Snapshot:
+    def contents(self) -> Snapshot:
+        """Return the records of the attempt, with their parts."""
         return Snapshot([record.value for record in self._records.values()], with_others=True)
 
     def has_any_of(self, objects: Sequence[object]) -> bool:
         """Return whether one of these objects is a record of the attempt, or a part of one."""
-        return bool(objects) and not self._contents().objects.keys().isdisjoint(map(id, objects))
+        return bool(objects) and not self.contents().objects.keys().isdisjoint(map(id, objects))
 
     def note_function_raised(self, error: BaseException) -> None:
         """Remember an exception for which the changes of a joined function were undone."""

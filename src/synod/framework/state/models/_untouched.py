@@ -8,7 +8,7 @@ shows now, what it showed, and what is stored.
     ---------------------------------------------  ----------------------------------------------------------
     shows what it showed                           it was
     shows another value, or is new                 the model writes it
-    is an item or a key that a validator hides     it was, unless something was removed from its collection
+    is an item or a key that a validator hides     it was, unless its collection was assigned or has lost an item
 
 Which stored item a shown one came from can only be inferred. So the result is loaded, and a field that would then show something
 else than the program has left in it is stored as the model writes it.
@@ -26,10 +26,15 @@ from ._unknown_fields import match_items, origins, stored_names
 
 
 class Origin(NamedTuple):
-    """What a part of a record showed, and what is stored for it. `...` stands for nothing."""
+    """What a part of a record showed, and what is stored for it. `...` stands for nothing.
+
+    Attributes:
+        is_assigned: whether the program has put another object in its place.
+    """
 
     shown: Any = ...
     stored: Any = ...
+    is_assigned: bool = False
 
 
 _NEW: Final = Origin()
@@ -51,13 +56,13 @@ def with_untouched(
     """
     if not isinstance(now, DumpedModel) or origin.shown == origin.stored:
         return written
-    earlier = [Origin(*pair) for pair in origins(*origin)]
+    earlier = [Origin(*pair) for pair in origins(origin.shown, origin.stored)]
     if is_reloaded:
         by_stored = {id(one.stored): one for one in earlier}
         by_object = {id(form.source): by_stored.get(id(raw), _NEW) for form, raw in origins(now, origin.stored)}
     else:
         by_object = {id(one.shown.source): one for one in earlier}
-    kept = _Merge(by_object, now).fields(written, now, origin)
+    kept = _Merge(by_object, now, is_reloaded=is_reloaded).fields(written, now, origin)
     return written if _is_same(kept, written) else _verified(kept, written, type(now.source))
 
 
@@ -82,8 +87,8 @@ def _verified(kept: dict[str, Any], written: dict[str, Any], model: type) -> dic
 class _Merge:
     """One pass over a record. `by_object` has the origins of its nested models, by their IDs."""
 
-    def __init__(self, by_object: dict[int, Origin], now: DumpedModel) -> None:
-        self._by_object = by_object
+    def __init__(self, by_object: dict[int, Origin], now: DumpedModel, *, is_reloaded: bool) -> None:
+        self._by_object, self._is_reloaded = by_object, is_reloaded
         self._in_use = {id(self._origin_of(form).shown) for form, _ in origins(now, now)}
 
     def _origin_of(self, form: object) -> Origin:
@@ -93,9 +98,17 @@ class _Merge:
         merged = dict(written)
         for key, item in now.items():
             for name in written.keys() & stored_names(now, key, origin.stored):
-                part = Origin(origin.shown.get(key, ...), origin.stored.get(name, ...))
+                part = Origin(
+                    origin.shown.get(key, ...), origin.stored.get(name, ...), self._is_assigned(now, origin.shown, key)
+                )
                 merged[name] = self._part(written[name], item, part)
         return merged
+
+    def _is_assigned(self, now: DumpedModel, shown: object, key: str) -> bool:
+        """A deep copy has other objects in all of its fields, so only their values can tell."""
+        if self._is_reloaded or not isinstance(shown, DumpedModel) or now.objects.get(key) is shown.objects.get(key):
+            return False
+        return now.source is shown.source or not _is_same(now[key], shown.get(key))
 
     def _part(self, written: Any, now: Any, origin: Origin) -> Any:
         if isinstance(now, DumpedModel) and isinstance(written, dict):
@@ -122,29 +135,29 @@ class _Merge:
         return self.fields(written, now, origin if is_replaced else Origin({}, {}))
 
     def _list(self, written: list[Any], now: list[Any], origin: Origin) -> list[Any]:
-        shown, stored = origin
-        sources, places = self._sources(now, shown), _stored_places(shown, stored)
+        shown, stored = origin.shown, origin.stored
+        places = _stored_places(shown, stored)
+        sources = self._sources(now, shown)
+        if len(now) == len(shown):
+            for index in set(range(len(shown))).difference(sources):
+                if sources[index] is None and (place := places[index]) is not None:
+                    sources[index] = index if _is_changed_item(now[index], shown[index], stored[place], shown) else None
         items = []
         for item, form, source in zip(written, now, sources, strict=True):
             place = None if source is None else places[source]
             part = _NEW if source is None or place is None else Origin(shown[source], stored[place])
             items.append(_Item(self._part(item, form, part), form, source, place))
-        return _arranged(items, shown, stored)
+        return _arranged(items, shown, stored, is_assigned=origin.is_assigned)
 
     def _sources(self, now: list[Any], shown: list[Any]) -> _Places:
-        """Return where each item was. A loaded model is known by its identity, and anything else by its value or its index."""
+        """Return where each item was. A loaded model is known by its identity, and anything else by its value."""
 
         def mark(form: object, earlier: object) -> str:
             return f"@{id(earlier)}" if isinstance(earlier, DumpedModel) and id(earlier) in self._in_use else repr(form)
 
-        sources = _equal_places(
+        return _equal_places(
             [mark(form, self._origin_of(form).shown) for form in now], [mark(form, form) for form in shown]
         )
-        unused = set(range(len(shown))).difference(sources)
-        for index, form in enumerate(now):
-            if sources[index] is None and index in unused and isinstance(form, list | dict) and len(now) == len(shown):
-                sources[index] = index
-        return sources
 
     def _dict(self, written: dict[str, Any], now: dict[str, Any], origin: Origin) -> dict[str, Any]:
         shown, stored = [*origin.shown.items()], [*origin.stored.items()]
@@ -158,7 +171,7 @@ class _Merge:
             else:
                 entry = stored[place][0], self._part(item, form, Origin(origin.shown[key], stored[place][1]))
             items.append(_Item(entry, (key, form), sources.get(key), place))
-        return dict(_arranged(items, shown, stored))
+        return dict(_arranged(items, shown, stored, is_assigned=origin.is_assigned))
 
 
 class _Item(NamedTuple):
@@ -177,11 +190,11 @@ class _Item(NamedTuple):
     place: int | None
 
 
-def _arranged(items: list[_Item], shown: list[Any], stored: list[Any]) -> list[Any]:
+def _arranged(items: list[_Item], shown: list[Any], stored: list[Any], *, is_assigned: bool) -> list[Any]:
     """Return a collection to store. If it has lost nothing, it keeps its hidden items. If nothing has moved, it keeps its order."""
     sources = [item.source for item in items if item.source is not None]
     untraced = [(item.form, shown[item.source]) for item in items if item.source is not None and item.place is None]
-    if len(sources) < len(shown) or not all(_is_same(*pair) for pair in untraced):
+    if is_assigned or len(sources) < len(shown) or not all(_is_same(*pair) for pair in untraced):
         return [item.merged for item in items]
     items = [item for item in items if item.source is None or item.place is not None]  # hidden items give the others
     by_place = {item.place: item for item in items if item.place is not None}
@@ -193,6 +206,17 @@ def _arranged(items: list[_Item], shown: list[Any], stored: list[Any]) -> list[A
         if place not in by_place:
             merged.insert(place, hidden)
     return merged
+
+
+def _is_changed_item(now: Any, before: Any, stored: Any, shown: list[Any]) -> bool:
+    """Return whether an item continues the one that was at its index. A copy of a model needs a field that identifies it."""
+    if not isinstance(now, DumpedModel):
+        return isinstance(now, list | dict)
+    if not isinstance(before, dict) or not isinstance(stored, dict):
+        return False
+    others = (other for other in shown if other is not before and isinstance(other, dict))
+    same = {key: item for key, item in now.items() if item and item == before.get(key) == stored.get(key)}
+    return bool(same) and not any(same.items() <= other.items() for other in others)
 
 
 def _stored_places(shown: list[Any], stored: list[Any]) -> _Places:

@@ -5,10 +5,12 @@ next attempt gets a private copy of it as it was at the call. Nobody else has th
 
     what the arguments contain                                  after a conflict
     ----------------------------------------------------------  -------------------------------------------------------
-    an object of a table's model, or of a model nested in it    is left to `GivenRecords`, with all that it contains
+    an object of a table's model, or of a model nested in it    `GivenRecords` undoes the function's assignments, and all
+                                                                changes to what the attempt was going to save
     an iterator, or a file that can be read                     the restart is refused, because its items are gone
     a copy of a dict that gets other values, or a copy of a     the caller's object gets that change in the end
     list that gets another order
+    a changed copy of a record, or of a part of a record        likewise
     a copy with any other change, such as an added item         the call is refused, because the caller's object would
                                                                 keep the items of an attempt that was not saved
 
@@ -20,14 +22,16 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
+from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from synod.base import UserError
+from synod.framework.conversion import is_model
 from synod.framework.state import unsaved
 
 from ._copies import Copies
-from ._snapshot import Change, Contents, Snapshot, is_same
+from ._snapshot import Change, Contents, Snapshot, is_same, write_contents
 
 _log = logging.getLogger("synod.state")
 
@@ -52,7 +56,7 @@ class Arguments:
         self, function: str, args: Sequence[object], kwargs: Mapping[str, object], classes: Collection[type]
     ) -> None:
         self.function, self.args, self.kwargs = function, args, kwargs
-        self._given = args, kwargs
+        self._given, self._classes = (args, kwargs), classes
         self._at_call = self._at_attempt = self._snapshot()
         self.records = [value for value in self._at_call.objects.values() if type(value) in classes]
         self._in_records = Snapshot(self.records, with_others=True).objects
@@ -61,8 +65,18 @@ class Arguments:
     def _snapshot(self) -> Snapshot:
         return Snapshot((*self.args, *self.kwargs.values()), with_others=False, objects_max=_OBJECTS_MAX)
 
-    def _shared_changes(self) -> list[Change]:
-        return [change for change in self._at_call.changes() if id(change.value) not in self._in_records]
+    def original(self, value: object) -> object:
+        """Return the caller's object for one that an attempt has got."""
+        return value if self._copies is None else self._copies.original(value)
+
+    def collections(self) -> set[int]:
+        """Return the IDs of the caller's lists, dicts and sets."""
+        return {number for number, value in self._at_call.objects.items() if not is_model(type(value))}
+
+    @property
+    def is_read_once(self) -> bool:
+        """Whether an iterator or a file prevents a restart."""
+        return any(map(_is_read_once, self._at_call.others))
 
     def _own_changes(self) -> list[Change]:
         if (copies := self._copies) is None:
@@ -76,11 +90,11 @@ class Arguments:
     def check_rehearsal(self) -> None:
         """Raise the `UserError` that a restart would lead to, if no other code has changed an argument."""
         self._check_readable()
-        self._check(self._shared_changes())
+        self._check(self._at_call.changes())
 
     def _check(self, changes: Iterable[Change]) -> None:
         for change in changes:
-            if not _has_same_members(change):
+            if not _has_same_members(change) and id(self.original(change.value)) not in self._in_records:
                 raise self.refusal(
                     f"it changes a {type(change.value).__name__} among its arguments",
                     "Change a copy inside the function, and return your results.",
@@ -94,11 +108,12 @@ class Arguments:
                     "Read it before the call, as with list(rows), or open the file inside the function.",
                 )
 
-    def prepare_restart(self) -> None:
-        """Set the arguments of the next attempt, or raise `UserError`."""
+    def prepare_restart(self, taken: Collection[int]) -> None:
+        """Set the arguments of the next attempt, or raise `UserError`. The lost attempt had `taken` some objects to save them."""
         self._check_readable()
-        for change in self._shared_changes():
-            self._withheld.setdefault(id(change.value), change)
+        for change in self._at_call.changes():
+            if not (id(change.value) in taken and id(change.value) in self._in_records):
+                self._withheld.setdefault(id(change.value), change)
         if not self._withheld:
             return
         try:
@@ -110,35 +125,45 @@ class Arguments:
                 "an argument has changed, and cannot be copied", "Pass plain lists and dicts."
             ) from error
         self._at_attempt = self._snapshot()
+        self.records = [value for value in self._at_attempt.objects.values() if type(value) in self._classes]
 
     def finish(self) -> None:
         """Pass the last attempt's changes on to the caller's objects. What other code has changed since the conflict stays."""
         if (copies := self._copies) is None:
             return
         unexplained = {(number, key) for number, change in self._withheld.items() for key in _changed_parts(change)}
-        for change in filter(_has_same_members, self._own_changes()):
+        for change in self._own_changes():
             target = copies.original(change.value)
             withheld = self._withheld.get(id(target))
             left = [*map(copies.original, change.before)] if withheld is None else withheld.now
             _pass_on(change, target, left, copies)
             unexplained -= {(id(target), key) for key in _changed_parts(change)}
         for number, _ in unexplained:
-            _warn_of_leftover(self.function, type(self._withheld[number].value).__name__)
+            if (kind := type(self._withheld[number].value)) not in self._classes:  # their assignments were observed
+                _warn_of_leftover(self.function, kind.__name__)
 
     def refusal(self, reason: str, advice: str) -> UserError:
         """Return the error for a function that cannot run again."""
         return unsaved(UserError, f"{self.function} cannot run again after a conflict, because {reason}", advice)
 
 
-def _pass_on(change: Change, target: Any, left: Contents, copies: Copies) -> None:  # noqa: ANN401 -- a dict or a list
+def _pass_on(change: Change, target: Any, left: Contents, copies: Copies) -> None:  # noqa: ANN401 -- any argument
     """Repeat the change of a copy in the caller's object, wherever that still has what the earlier attempts have `left`."""
+    items = [*map(copies.original, change.now)]
     if isinstance(target, dict):
-        entries, now = _entries(left), _entries(change.now)
+        entries, now = _entries(left), _entries(items)
         for key in _changed_parts(change):
-            if key in target and is_same(dict.get(target, key), entries.get(key)):
-                target[key] = copies.original(now[key])
-    elif sorted(map(id, items := [*map(copies.original, change.now)])) == sorted(map(id, target)):
-        target[:] = items
+            if not is_same(dict.get(target, key, ...), entries.get(key, ...)):
+                continue
+            if key in now:
+                target[key] = now[key]
+            else:
+                target.pop(key, None)
+    elif is_model(type(target)):
+        for name in change.fields():
+            object.__setattr__(target, name, copies.original(getattr(change.value, name)))
+    elif Counter(map(id, target)) == Counter(map(id, items if _has_same_members(change) else left)):
+        write_contents(target, items)
 
 
 def _entries(contents: Contents) -> dict[Any, Any]:
