@@ -202,7 +202,7 @@ class World:
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 20))])
 async def test_the_queries_of_a_table_agree_with_plain_python(start, state, seed):
     if state is not True:  # left to itself, the planner would use few indexes of so small a table
-        state += "&jit=off" + "&enable_seqscan=off" * (seed % 2)
+        state += "" if seed % 2 else "&enable_seqscan=on"
     spec = TableSpec("/orgs/{}/records/{}", ("org", "id"), Record, INDEX if seed % 2 else ())
     world = World(spec, await start(state, spec), seed)
     for _ in range(50):

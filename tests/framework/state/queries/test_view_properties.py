@@ -153,7 +153,7 @@ def state(request):
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 30))])
 async def test_a_view_agrees_with_plain_python(synod_cell, state, seed):
     if state is not True:  # left to itself, the planner would use few indexes of so small a table
-        state += "&enable_seqscan=off" if seed % 2 else "&enable_indexscan=off&enable_bitmapscan=off"
+        state += "" if seed % 2 else "&enable_seqscan=on&enable_indexscan=off&enable_bitmapscan=off"
         state += "&jit=off"
     world = World(state, seed)
     async with world.app:

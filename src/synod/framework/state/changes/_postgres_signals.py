@@ -6,11 +6,11 @@ import asyncio
 from typing import Final
 
 from synod.base import SynodError
-from synod.framework.state.postgres import CONNECTIONS_MAX, IS_LIVE, PostgresRows, id_of
+from synod.framework.state.postgres import CONNECTIONS_MAX, IS_LIVE, PostgresRows, id_of, rows_among
 
 from ._change_signals import POLL_S, Listener
 
-_WRITE_IDS: Final = f"SELECT id, write_id FROM synod_state WHERE name = $1 AND id = ANY ($2) AND {IS_LIVE}"  # noqa: S608 -- constants
+_WRITE_IDS: Final = f"SELECT id, write_id FROM {rows_among('synod_state', 'id', '$2::bytea[]')} WHERE {IS_LIVE}"  # noqa: S608 -- constants
 
 
 class PostgresSignals:

@@ -11,6 +11,7 @@ from synod.formats.state import StoredCall
 from synod.framework.state import unsaved
 from synod.framework.state.commit import NEVER_MS
 
+from ._postgres_plans import rows_among
 from ._postgres_pool import Database
 
 CREATE_CALLS: Final = (
@@ -18,6 +19,7 @@ CREATE_CALLS: Final = (
     "value bytea NOT NULL, PRIMARY KEY (name, call))"
 )
 
+_READ: Final = f"SELECT call, value FROM {rows_among('synod_state_calls', 'call', '$2::text[]')} ORDER BY call"
 _IS_OPEN: Final = "EXISTS (SELECT FROM synod_state_names WHERE name = $1 AND is_open)"
 
 
@@ -75,8 +77,7 @@ class PostgresCalls:
 
     async def read(self, names: Sequence[str]) -> list[StoredCall]:
         """Return those of the calls that are still stored."""
-        sql = "SELECT call, value FROM synod_state_calls WHERE name = $1 AND call = ANY ($2) ORDER BY call"
-        return [StoredCall(*row) for row in await self._database.read(sql, self._name, names)] if names else []
+        return [StoredCall(*row) for row in await self._database.read(_READ, self._name, [*{*names}])] if names else []
 
     async def replace(self, name: str, new: StoredCall | None) -> bool:
         """Replace or delete a call, and return whether it was still stored. A state that is being moved has no calls."""

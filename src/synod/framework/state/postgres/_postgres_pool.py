@@ -23,6 +23,7 @@ from synod.client import Unavailable
 
 from ._postgres_connections import Connections, NearlyFull, is_full, reason_of
 from ._postgres_hosts import Hosts, ReadOnly, accepts_writes
+from ._postgres_plans import PLANNER_SETTINGS
 from ._postgres_pooler import IS_WRITABLE, begin_script, is_direct, is_pooler_error
 from ._postgres_url import Address, DatabaseUrl
 
@@ -115,6 +116,7 @@ class Database:
         addresses = self._url.addresses
         self._hosts = Hosts(addresses, self._connect_to_any, self._connections.drop_all) if addresses else None
         self._settings = {
+            **PLANNER_SETTINGS,
             **self._url.settings,
             "statement_timeout": str(round(self._statement_s * 1000)),
             "default_transaction_isolation": "read committed",  # only there does a function get a new snapshot
@@ -238,6 +240,7 @@ class Database:
         try:
             if await connection.execute(self._begin, timeout=limit_s) != IS_WRITABLE:
                 raise Unavailable(self._read_only())
+            await connection.execute("SET LOCAL enable_seqscan = on", timeout=limit_s)  # the fastest way to all rows
             await connection.execute(f"DECLARE synod_rows NO SCROLL CURSOR FOR {sql}", *values, timeout=limit_s)
             while page := await connection.fetch(f"FETCH {page_rows} FROM synod_rows", timeout=limit_s):
                 yield page

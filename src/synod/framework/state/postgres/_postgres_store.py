@@ -18,6 +18,7 @@ from synod.framework.state.models import EMPTY
 
 from ._postgres_calls import PostgresCalls
 from ._postgres_durability import Durability
+from ._postgres_plans import rows_among
 from ._postgres_tables import IS_LIVE, PostgresRows, id_of
 from ._view_postgres_indexes import drop_unused
 
@@ -37,7 +38,7 @@ _READ: Final = f"""
 
 _READ_MANY: Final = f"""
     SELECT state.id, convert_to(state.value::text, 'UTF8') FROM (SELECT {IS_HERE}) AS here
-    LEFT JOIN (SELECT * FROM synod_state WHERE name = $1 AND id = ANY ($3::bytea[]) AND {IS_LIVE}) AS state ON true
+    LEFT JOIN {rows_among("synod_state", "id", "$3::bytea[]")} AS state ON {IS_LIVE}
 """
 
 
