@@ -6,8 +6,8 @@ import asyncio
 import contextlib
 import itertools
 import logging
-from collections.abc import AsyncIterator
-from typing import Any, Final
+from collections.abc import AsyncIterator, Awaitable, Sequence
+from typing import Any, Final, TypeVar
 
 from synod.base import NotApplied, SynodError, UserError
 from synod.client import Unavailable
@@ -16,6 +16,7 @@ from synod.framework.state import UNCHANGED, unsaved
 from synod.framework.state.bulk import KEYS
 from synod.framework.state.models import EMPTY
 
+from ._postgres_batches import ReadBatches
 from ._postgres_calls import PostgresCalls
 from ._postgres_durability import Durability
 from ._postgres_plans import rows_among
@@ -29,15 +30,23 @@ CLEANUP_S: Final = 30.0
 
 _CLEANUPS_PER_INDEX_CHECK: Final = 120
 
+_SHARED_KEYS_MAX: Final = 16
+"""A read of more keys has its own statement, so that it delays no other read."""
+
+T = TypeVar("T")
+
+_Found = tuple[bytes, bytes] | None
+"""The state and the write id of a key, unless it is absent."""
+
 IS_HERE: Final = "FROM synod_state_names WHERE name = $1 AND id = $2 AND is_open"
 
 _READ: Final = f"""
-    SELECT convert_to(state.value::text, 'UTF8') FROM (SELECT {IS_HERE}) AS here
+    SELECT state.id, convert_to(state.value::text, 'UTF8'), write_id FROM (SELECT {IS_HERE}) AS here
     LEFT JOIN (SELECT * FROM synod_state WHERE name = $1 AND id = $3 AND {IS_LIVE}) AS state ON true
 """
 
 _READ_MANY: Final = f"""
-    SELECT state.id, convert_to(state.value::text, 'UTF8') FROM (SELECT {IS_HERE}) AS here
+    SELECT state.id, convert_to(state.value::text, 'UTF8'), write_id FROM (SELECT {IS_HERE}) AS here
     LEFT JOIN {rows_among("synod_state", "id", "$3::bytea[]")} AS state ON {IS_LIVE}
 """
 
@@ -63,6 +72,7 @@ class PostgresStore:
         self.durability = Durability(rows.database)
         rows.database.before_write = self.durability.admit_write
         self._tasks: list[asyncio.Task[None]] = []
+        self._batches = ReadBatches(self._read_all)
 
     async def open(self) -> None:
         """Start the background work."""
@@ -91,13 +101,27 @@ class PostgresStore:
 
     async def read(self, key: str) -> bytes:
         """Return the current state of a key."""
-        [[state]] = await self.fetch(key, _READ, id_of(key))
-        return state or EMPTY
+        [found] = await self.read_rows(key, [key])
+        return found[0] if found else EMPTY
 
     async def read_many(self, keys: list[str]) -> list[tuple[str, bytes]]:
-        """Return those of some keys that have a state, each with that state."""
-        by_id = {id_of(key): key for key in keys}
-        return [(by_id[id_], state) for id_, state in await self.fetch("some records", _READ_MANY, [*by_id]) if state]
+        """Return those of some distinct keys that have a state, each with that state."""
+        rows = await self.read_rows("some records", keys)
+        return [(key, found[0]) for key, found in zip(keys, rows, strict=True) if found]
+
+    async def read_rows(self, what: str, keys: Sequence[str]) -> list[_Found]:
+        """Read keys from one snapshot. `what` is for errors."""
+        ids = [*map(id_of, keys)]
+        if len(ids) <= _SHARED_KEYS_MAX:
+            return await _explained(what, self._batches.read(ids))
+        [found] = await _explained(what, self._read_all([ids]))
+        return found
+
+    async def _read_all(self, reads: list[list[bytes]]) -> list[list[_Found]]:
+        ids = [*{row_id for read in reads for row_id in read}]
+        rows = await (self._fetch(_READ, ids[0]) if len(ids) == 1 else self._fetch(_READ_MANY, ids))
+        found = {row_id: (state, write_id) for row_id, state, write_id in rows}
+        return [[*map(found.get, read)] for read in reads]
 
     async def keys(self, prefix: str = "") -> AsyncIterator[list[str]]:
         """Yield the keys that start with a prefix, without reading their states."""
@@ -113,13 +137,10 @@ class PostgresStore:
 
     async def fetch(self, key: str, sql: str, *values: object) -> list[Any]:
         """Run a query that has `IS_HERE`, and that returns a row unless the state has moved. `key` is for errors."""
-        try:
-            found = await self.rows.database.read(sql, self.rows.name, self.state_id, *values)
-        except UserError:
-            raise
-        except NotApplied as error:
-            cause = f"the data of {key} could not be read"
-            raise unsaved(Unavailable, cause, f"Try again later. ({error})", outcome=UNCHANGED) from None
+        return await _explained(key, self._fetch(sql, *values))
+
+    async def _fetch(self, sql: str, *values: object) -> list[Any]:
+        found = await self.rows.database.read(sql, self.rows.name, self.state_id, *values)
         if not found:
             raise self.moved()
         return found
@@ -132,3 +153,14 @@ class PostgresStore:
             f"Run `synod state {self.layout.name}` to see where it is, and restart the instance.",
             outcome=UNCHANGED,
         )
+
+
+async def _explained(what: str, read: Awaitable[T]) -> T:
+    """Name the caller's own data in an error. The other keys of a shared statement may be secret."""
+    try:
+        return await read
+    except UserError:
+        raise
+    except NotApplied as error:
+        cause = f"the data of {what} could not be read"
+        raise unsaved(Unavailable, cause, f"Try again later. ({error})", outcome=UNCHANGED) from None

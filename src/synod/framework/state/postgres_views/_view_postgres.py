@@ -24,10 +24,19 @@ from synod.base import SynodError, UserError
 from synod.client import Unavailable
 from synod.framework.state.commit import Statement, Store
 from synod.framework.state.location import LocatedStore, StateReader
-from synod.framework.state.postgres import CREATE_TABLE, RENEWAL_S, PostgresStore, RejectedStatement, build, renew
-from synod.framework.state.queries import LIMIT_MAX, LoadProgress, Query, ViewSpec
+from synod.framework.state.postgres import (
+    CREATE_TABLE,
+    RENEWAL_S,
+    PostgresStore,
+    ReadBatches,
+    RejectedStatement,
+    build,
+    renew,
+)
+from synod.framework.state.queries import LoadProgress, Query, ViewSpec
 
 from ._view_postgres_sql import CREATE_FUNCTIONS, as_v1, dialect_of, indexes_of, suspects_of
+from ._view_postgres_statements import IS_HERE, QueryStatements
 
 _log = logging.getLogger("synod.state")
 
@@ -84,13 +93,15 @@ class PostgresViews:
             index: sql for spec in specs for index, sql in indexes_of(spec, self._name, is_v1=True).items()
         }
         self._needs_v2 = any(column.spelling for spec in specs for column in spec.stored.values())
-        self._is_installed = self._reads_v1 = False
-        self.dialects = {spec: dialect_of(spec, self._name, "(SELECT one FROM here) = 1") for spec in specs}
+        self._is_installed = self._reads_v1 = self._has_indexes = False
+        self.dialects = {spec: dialect_of(spec, self._name, IS_HERE) for spec in specs}
         self.is_loaded = asyncio.Event()
         self.on_query: Callable[[ViewSpec], None] = lambda _spec: None
         self._is_lazy = all(spec.is_lazy for spec in specs)
         self._has_query = asyncio.Event()
         self._next_sample: dict[tuple[ViewSpec, str], float] = {}
+        self._statements = QueryStatements(located.store)
+        self._location_checks = ReadBatches(self._check_location)
 
     @property
     def progress(self) -> LoadProgress:
@@ -138,7 +149,7 @@ class PostgresViews:
             await asyncio.sleep(_TURN_S)
         if refusal:
             raise refusal
-        self._reads_v1 = False
+        self._reads_v1, self._has_indexes = False, True
 
     async def _install(self) -> UserError | None:
         """Create the functions and the table, unless they exist. Return the error if only the old functions do.
@@ -167,13 +178,14 @@ class PostgresViews:
             raise refusal
         old, new = self._v1_indexes.keys() - self._indexes.keys(), self._indexes.keys() - self._v1_indexes.keys()
         self._reads_v1 = lacks_v2 or not (old.isdisjoint(valid) or new.issubset(valid))
+        self._has_indexes = self._indexes.keys() <= set(valid)
         self._is_installed = True
         return refusal
 
     async def fetch(self, sql: str, query: Query) -> list[Any]:
         """Run a statement on a snapshot in which the state has not moved."""
         self._has_query.set()
-        if self._is_reader and not await self._located.check():
+        if self._is_reader and not await self._location_checks.read(None):
             return [] if query.limit else [(0,)]  # the service has never started
         if not self._is_installed or (self._is_reader and self._reads_v1):
             await self._install()
@@ -181,6 +193,9 @@ class PostgresViews:
         for name in filter(query.spec.limits.may_misjudge, query.fields):
             await self._sample(query.spec, name)
         return rows
+
+    async def _check_location(self, callers: list[None]) -> list[bool]:
+        return [await self._located.check()] * len(callers)
 
     async def _sample(self, spec: ViewSpec, name: str) -> None:
         """Look for values that queries misjudge. They are missing from the results, and another process may have saved them."""
@@ -199,7 +214,11 @@ class PostgresViews:
         now = asyncio.get_running_loop().time
         began = now()
         try:
-            rows = await self._database.read(_checked(sql, query), *query.values, self._name, self._store.state_id)
+            # Without an index, several lookups together could exceed the time limit that each would keep.
+            if query.is_lookup and self._has_indexes:
+                rows = await self._statements.look_up(sql, query)
+            else:
+                rows = await self._statements.read(sql, query)
         except RejectedStatement as error:
             query.is_slow = error.sqlstate == _TIMEOUT
             if error.sqlstate == _DIVISION_BY_ZERO:
@@ -213,13 +232,3 @@ class PostgresViews:
             result = [(key, state) for key, state in rows] if query.limit else rows[0][0]
             query.proof.statement = Statement(sql, query.values, result)
         return rows
-
-
-def _checked(sql: str, query: Query) -> str:
-    """Define `here`, which divides by zero if the state has moved. Its two parameters follow those of the query.
-
-    The outer limit removes no row. It keeps the estimated cost low, at which PostgreSQL does not start its JIT compiler.
-    """
-    number = len(query.values)
-    here = f"SELECT 1 / count(*) AS one FROM synod_state_names WHERE name = ${number + 1} AND id = ${number + 2} AND is_open"  # noqa: S608 -- only numbers
-    return f"WITH here AS ({here}) SELECT * FROM ({sql}) AS result LIMIT {max(LIMIT_MAX, query.limit) + 1}"  # noqa: S608 -- see `Query`

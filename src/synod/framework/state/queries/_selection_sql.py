@@ -20,7 +20,7 @@ from ._columns import NONE
 from ._selection import Condition, Selection, glob_of, regex_of
 from ._sums import exact_sum
 from ._table_spec import TableSpec
-from ._view_query import FIELDS_MAX, Query, Views
+from ._view_query import FIELDS_MAX, LIMIT_MAX, Query, Views
 
 _log = logging.getLogger("synod.state")
 
@@ -48,6 +48,7 @@ async def select(
     """Return some keys of a selection with their states, apart from the keys `without`. A transaction passes its `proof`."""
     query = _query(engine, selection.spec, proof)
     query.limit = limit
+    query.is_lookup = proof is not None and limit <= LIMIT_MAX and not (without or offset) and _fixes_index(selection)
     for name in selection.deciding_order():
         query.fields.add(name)
         selection.spec.limits.note_order(name)
@@ -105,6 +106,14 @@ async def duplicates(engine: Views, spec: TableSpec, fields: tuple[str, ...], li
             groups.append([key for key, _ in await select(engine, equal, GROUP_KEYS_MAX)])
         if len(groups) == limit or len(rows) < _VALUES_PER_PAGE:
             return [keys for keys in groups if len(keys) > 1]
+
+
+def _fixes_index(selection: Selection) -> bool:
+    """Return whether a selection only asks for one value in each field of an index, in the order of that index."""
+    fixed = [condition.column for condition in selection.conditions if condition.operator == "eq"]
+    if selection.sorted_by or len(fixed) < len(selection.conditions):
+        return False
+    return sorted(fixed) in map(sorted, selection.spec.indexes)
 
 
 def _key(text: str) -> str:

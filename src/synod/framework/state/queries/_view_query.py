@@ -156,6 +156,7 @@ class Query:
         missing_index: after `page` or `count`, the index that would keep the statement from reading other keys.
         fields: those whose values decide its result.
         is_search: whether the statement reads whole texts, so that a single row can take long.
+        is_lookup: whether it reads only adjacent entries of one index, so that other queries may wait for it.
         needs_whole: whether it must not see a part of a commit. A caller that validates the result may clear this.
         proof: of a query in a transaction. The engine uses and completes it.
         is_slow: set by the engine if the statement itself took long.
@@ -172,7 +173,7 @@ class Query:
         self.values: list[object] = []
         self.fields: set[str] = set()
         self.limit = 0
-        self.is_search = self.is_slow = False
+        self.is_search = self.is_lookup = self.is_slow = False
         self.needs_whole = True
         self.proof: Proof | None = None
         self.missing_index: tuple[str, ...] = ()
