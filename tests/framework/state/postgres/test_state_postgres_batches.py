@@ -22,6 +22,11 @@ pytestmark = [pytest.mark.slow, pytest.mark.requires("postgres")]
 also_pooled = pytest.mark.parametrize("options", ["postgres", needing("pgbouncer", "postgres")], indirect=True)
 
 
+async def read(store, key):
+    """Read as a transaction does."""
+    return (await store.committer.read(key)).state
+
+
 class Statements:
     """The statements for records that the server has answered. Their responses wait until `may_return` is set."""
 
@@ -35,10 +40,10 @@ class Statements:
 
 @pytest.fixture
 def statements(monkeypatch):
-    statements, read = Statements(), Database.read
+    statements, send = Statements(), Database.read
 
     async def record(database, statement, *values):
-        rows = await read(database, statement, *values)
+        rows = await send(database, statement, *values)
         if "FROM synod_state WHERE" in statement:
             statements.answered.append((statement, values))
             await statements.may_return.wait()
@@ -54,10 +59,11 @@ async def test_concurrent_reads_share_statements_of_a_bounded_size(opened, optio
     await put(store, "/0", ONE)
     await put(store, "/1", TWO)
     statements.answered.clear()
-    keys = [f"/{n}" for n in range(MEMBERS_MAX + 2)]
+    keys = [f"/{n}" for n in range(MEMBERS_MAX + 3)]
     many, *states = await asyncio.gather(store.read_many(keys), *map(store.read, keys))
-    assert (many, states) == ([("/0", ONE), ("/1", TWO)], [ONE, TWO] + [b"{}"] * MEMBERS_MAX)
-    assert sorted(len(values[-1]) for _, values in statements.answered) == [2, MEMBERS_MAX, len(keys)]
+    assert (many, states) == ([("/0", ONE), ("/1", TWO)], [ONE, TWO] + [b"{}"] * (MEMBERS_MAX + 1))
+    sizes = [len(ids) if isinstance(ids, list) else 1 for _, (*_, ids) in statements.answered]
+    assert sorted(sizes) == [1, 2, MEMBERS_MAX, len(keys)]
 
 
 async def test_a_read_sees_a_commit_that_a_statement_in_flight_has_missed(opened, url, statements):
@@ -65,10 +71,10 @@ async def test_a_read_sees_a_commit_that_a_statement_in_flight_has_missed(opened
     await put(store, "/a", ONE)
     statements.answered.clear()
     statements.may_return.clear()
-    early = asyncio.gather(store.read("/a"), store.read("/a"))
+    early = asyncio.gather(read(store, "/a"), read(store, "/a"))
     await wait_until(lambda: statements.answered)
     sql(url, "UPDATE synod_state SET value = %s", TWO.decode())
-    late = asyncio.create_task(store.read("/a"))
+    late = asyncio.create_task(read(store, "/a"))
     statements.may_return.set()
     assert (await early, await late) == ([ONE, ONE], TWO)
 
@@ -79,7 +85,7 @@ async def test_a_canceled_read_does_not_end_the_others(opened, statements, is_se
     await put(store, "/b", ONE)
     statements.answered.clear()
     statements.may_return.clear()
-    first, second = (asyncio.create_task(store.read(key)) for key in ("/a", "/b"))
+    first, second = (asyncio.create_task(read(store, key)) for key in ("/a", "/b"))
     await (wait_until(lambda: statements.answered) if is_sent else asyncio.sleep(0))
     first.cancel()
     await asyncio.wait([first])
@@ -118,12 +124,12 @@ async def test_only_the_member_that_causes_a_rejection_fails(url, bad):
 async def test_each_member_has_its_own_error_with_only_its_own_key(opened, proxy):
     store = await opened(at=proxy.url)
     await store.store.rows.set_open(is_open=False)
-    ann, bob = await asyncio.gather(store.read("/ann"), store.read("/bob"), return_exceptions=True)
+    ann, bob = await asyncio.gather(read(store, "/ann"), read(store, "/bob"), return_exceptions=True)
     assert ann is not bob
     assert all(isinstance(error, synod.UserError) and "was moved" in str(error) for error in (ann, bob))
 
     proxy.fault = "down"
-    errors = await asyncio.gather(store.read("/ann"), store.read("/bob"), return_exceptions=True)
+    errors = await asyncio.gather(read(store, "/ann"), read(store, "/bob"), return_exceptions=True)
     assert [("/ann" in str(error), "/bob" in str(error)) for error in errors] == [(True, False), (False, True)]
 
 

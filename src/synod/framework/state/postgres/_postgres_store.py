@@ -73,6 +73,7 @@ class PostgresStore:
         rows.database.before_write = self.durability.admit_write
         self._tasks: list[asyncio.Task[None]] = []
         self._batches = ReadBatches(self._read_all)
+        self._readers = 0
 
     async def open(self) -> None:
         """Start the background work."""
@@ -100,9 +101,16 @@ class PostgresStore:
                 await drop_unused(self.rows.database, self.rows.name)
 
     async def read(self, key: str) -> bytes:
-        """Return the current state of a key."""
-        [found] = await self.read_rows(key, [key])
-        return found[0] if found else EMPTY
+        """Return the current state of a key. Waiting for a batch would slow down a single reader, so only further ones do."""
+        self._readers += 1
+        try:
+            if self._readers == 1:
+                [[_, state, _]] = await self.fetch(key, _READ, id_of(key))
+                return state or EMPTY
+            [found] = await self.read_rows(key, [key])
+            return found[0] if found else EMPTY
+        finally:
+            self._readers -= 1
 
     async def read_many(self, keys: list[str]) -> list[tuple[str, bytes]]:
         """Return those of some distinct keys that have a state, each with that state."""
