@@ -31,6 +31,18 @@ RUNS_UNTIL_CACHED = 7
 histories = pytest.mark.parametrize("history", ["never-analyzed", "analyzed-empty", "analyzed-tiny", "service-unseen"])
 
 
+@pytest.fixture(autouse=True)
+def no_background_reads(monkeypatch):
+    """Postpone the work that reads many rows on purpose, because the server's counts would include it."""
+    for interval in (
+        "service.instance._model_check.RECHECK_S",
+        "state.postgres._call_report.REPORT_S",
+        "state.postgres._postgres_store.CLEANUP_S",
+        "state.postgres_views._view_postgres._SAMPLE_S",
+    ):
+        monkeypatch.setattr(f"synod.framework.{interval}", 3600)
+
+
 def fill(url, name, count=ROWS):
     """Give a service rows in each table. Its calls are due in the year 2100."""
     numbers = f"FROM generate_series(1, {count}) AS n ON CONFLICT DO NOTHING"
@@ -130,7 +142,6 @@ async def test_keys_responses_and_calls_are_found_without_reading_others(opened,
 async def test_transactions_and_their_checks_read_no_other_records(synod_cell, url, history, monkeypatch):
     stores, open_store = [], PostgresStore.open
     monkeypatch.setattr(PostgresStore, "open", lambda store: stores.append(store) or open_store(store))
-    monkeypatch.setattr("synod.framework.state.postgres._call_report.REPORT_S", 3600)  # it counts all calls
     library = Library(state=f"{url}&connection_limit=1")
 
     def sign_up(name):
