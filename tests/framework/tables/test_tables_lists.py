@@ -83,11 +83,11 @@ async def test_get_many_refuses_what_is_no_list_of_ids(library, monkeypatch):
 async def test_get_many_is_one_request(library, monkeypatch):
     names, requests = [f"m{number}" for number in range(40)], []
     await library.put(*[Member(name=name) for name in names])
-    for owner, method in (Batches, "_send_reads"), (PostgresStore, "fetch"):
+    for owner, method in (Batches, "_send_reads"), (PostgresStore, "_read_all"):
         original = getattr(owner, method)
         monkeypatch.setattr(owner, method, lambda *args, call=original: requests.append(repr(args)) or call(*args))
     assert list(await library.members.get_many(names)) == names
-    assert sum("members" in one or "some records" in one for one in requests) == 1
+    assert sum("members" in one or "PostgresStore" in one for one in requests) == 1
 
 
 @in_both
