@@ -14,6 +14,7 @@ import synod
 from framework.distributed_system.system_clients import client, simulated
 from synod.base import hook
 from synod.formats.state import Layout
+from synod.framework.distributed_system.direct_writes._direct_commits import DirectCommits
 from synod.service import Request, lock_path
 from synod.sim import Plan, check
 from synod.wire import ACL
@@ -81,6 +82,35 @@ async def test_several_systems_write_one_key_without_its_lock(hosts):
             return tokens
 
         assert len(set().union(*await asyncio.gather(*map(writer, (first, second, third))))) == 90
+
+
+@pytest.mark.parametrize("moment", ["before-the-read", "after-the-read"])
+def test_a_write_succeeds_after_a_pause_that_has_ended_the_session(monkeypatch, moment):
+    read, processes = DirectCommits._read, []
+
+    async def pause(at):
+        if at == moment and processes:
+            processes.pop().pause(13)
+            await asyncio.sleep(0)
+
+    async def read_and_pause(commits, paths):
+        await pause("before-the-read")
+        found = await read(commits, paths)
+        await pause("after-the-read")
+        return found
+
+    async def main(hosts):
+        async with client(hosts) as ours:
+            assert processes, "the write has raised an error, so the simulator has restarted the process"
+            assert await ours.write("first", 1)
+            monkeypatch.setattr(DirectCommits, "_read", read_and_pause)
+            assert await ours.write("k", 2)
+            assert (await ours.read("k"), processes) == (2, [])
+
+    def start(world):
+        processes.append(world.process(main, world.hosts))
+
+    check(start, seeds=range(1), plan=Plan.calm(replicas=1), seconds=15)
 
 
 @simulated

@@ -88,6 +88,23 @@ def test_requests_run_in_the_cell_and_functions_at_the_site():
     run_at_site(test)
 
 
+def test_a_function_commits_after_a_pause_that_has_ended_its_session():
+    async def test(edge):
+        async def timed_visit(pause_s):
+            (await edge.shop.users.get("ann")).visits += 1
+            [*edge.world.processes.values()][-1].pause(pause_s)
+            await asyncio.sleep(0)
+            return edge.simulation.now
+
+        await edge.shop.visit("ann")
+        for pause_s, commit_s_max in ((0, 0.5), (13, 5)):
+            returned_at = await edge.shop.transact(lambda: timed_visit(pause_s))  # noqa: B023 -- it is awaited at once
+            assert edge.simulation.now - returned_at < commit_s_max
+        assert await edge.shop.visit("ann") == 4
+
+    run_at_site(test)
+
+
 def test_a_loop_over_a_stale_record_is_stopped_at_the_site():
     async def test(edge):
         async def wait_for_second_visit():

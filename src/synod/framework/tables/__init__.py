@@ -6,7 +6,7 @@
     a table's declaration, and the keys of its records       `_schema`, `_ids`
     the tables of a service, and where the calling code is   `_catalog`
     what the transactions of one process share               `_engine`
-    one attempt of a transaction                             `_transaction`, `_record`
+    one attempt of a transaction                             `_transaction`, `_record`, `_prepared_changes`
     its queries, and unique values                           `_search`, `_unique`
     functions that are transactions, also in one another     `_functions`
     their arguments, and what a rollback returns to          `_given_records`, `snapshots`

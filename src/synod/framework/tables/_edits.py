@@ -42,7 +42,7 @@ async def commit_edit(engine: Engine, commit: Commit, *, is_check: bool) -> dict
     """Make one attempt, as `Transaction.commit` does. With `is_check`, only return the unique values that the keys would take."""
     transaction = Transaction(engine, await engine.context())
     try:
-        await (transaction.check_unique(commit.reads, commit.writes) if is_check else transaction.commit(commit))
+        await (transaction.claims.check(commit.reads, commit.writes) if is_check else transaction.commit(commit))
     except Taken as error:
         raise UserError(f"the {' and '.join(error.fields)} must be unique. {error.__notes__[0]}") from None
     finally:

@@ -18,6 +18,7 @@ from typing import Any, Final, NoReturn
 from synod.base import UserError
 from synod.client import rng_here
 from synod.framework._loops import on_loop
+from synod.framework._pace import RECORD_BYTES, Pace
 from synod.framework.conversion import Mismatch, dump, is_model, load
 from synod.framework.state import StateMismatch
 from synod.framework.state.bulk import Progress
@@ -39,6 +40,9 @@ Report = Callable[[int, int], object]
 
 _KEYS_COLLECTED: Final = 10_000
 """So many keys are listed before their records are converted."""
+
+_BATCH_BYTES: Final = 150_000
+"""A batch ends with the record that reaches this size, because its commit converts all of them without a pause."""
 
 _REPEATABLE: Final = (
     "So a migration that is run again would apply it twice. This batch was not saved. Make the function return early for "
@@ -72,6 +76,7 @@ class Migration:
         self._catalog, self._schema, self._change, self._report = catalog, schema, change, report
         self._size = self._size_max = batch
         self._checked = self._changed = 0
+        self._pace = Pace()
         self._count = Progress(self._log).step("records checked")
 
     def _log(self, text: str) -> None:
@@ -146,13 +151,14 @@ class Migration:
         transaction = self._catalog.transaction()
         assert transaction is not None
         records = await on_loop(transaction.engine.loop, transaction.records(self._schema, keys))
-        if self._change is None:
-            for record in records:
-                record.rewrite_as_shown()
-            return len(transaction.changes())
-        for record in records:
-            await self._convert(record, self._change)
+        count, size = await self._fill_batch(records)
+        if count < len(keys):
+            self._size, keys, records = count, keys[:count], records[:count]
+        await self._pace.spend(size)
         changes, calls = transaction.changes(), len(transaction.calls)
+        if self._change is None:
+            await self._pace.spend(size)  # for the commit
+            return len(changes)
         if changes or calls:
             for record in records:
                 try:
@@ -167,14 +173,33 @@ class Migration:
                     raise UserError(
                         f"the function sends a task again for its own result in {record.key}. {_REPEATABLE}"
                     )
+        await self._pace.spend(size)
         for key, state in transaction.changes().items():
             if key not in changes or not is_same_state(state, changes[key]):
                 raise UserError(f"the function changes {key} again when it gets its own result. {_REPEATABLE}")
+        await self._pace.spend(size)  # for the commit
         return sum(key in changes for key in keys)
 
-    async def _convert(self, record: Record, change: Change) -> None:
+    async def _fill_batch(self, records: list[Record]) -> tuple[int, int]:
+        """Convert the first records, and return their number and their size."""
+        size = 0
+        for count, record in enumerate(records, 1):
+            stored_size, new_size = len(record.versioned.state), 0
+            if self._change is None:
+                await self._pace.spend(RECORD_BYTES + stored_size)
+                record.rewrite_as_shown()
+            else:
+                new_size = await self._convert(record, self._change)
+            size += RECORD_BYTES + max(stored_size, new_size)
+            if size >= _BATCH_BYTES:
+                return count, size
+        return len(records), size
+
+    async def _convert(self, record: Record, change: Change) -> int:
+        """Apply the function to a record, and return the size of the result."""
+        await self._pace.spend(RECORD_BYTES + len(record.versioned.state))
         if not record.exists:
-            return
+            return 0
         schema, key = self._schema, record.key
         before = schema.with_ids(key, record.state())
         data = _Stored(decode(before))
@@ -187,7 +212,7 @@ class Migration:
         if result is None or result is data or not (isinstance(result, dict) or is_model(type(result))):
             if not data:
                 record.delete()
-                return
+                return 0
             result = data
         try:
             form = dump(dict(result) if isinstance(result, dict) else result)
@@ -204,8 +229,10 @@ class Migration:
                 "function repair the record, or delete it with data.clear()."
             ) from None
         if not is_same_state(after, before):
+            await self._pace.spend(len(after))
             if not record.exists or not is_same_state(schema.with_ids(key, record.state()), before):
                 raise UserError(
                     f"the function has changed {key} through both its dict and its table. Use only the dict."
                 )
             record.rewrite(completed[0] if completed else edited_record(schema, key, decode(after)))
+        return len(after)

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from synod.base import UserError
+from synod.framework._pace import RECORD_BYTES, Pace
 from synod.framework.state import unsaved
 from synod.framework.state.commit import is_same_state
 from synod.framework.state.models import EMPTY, decode
@@ -15,9 +15,6 @@ from ._schema import Schema
 
 if TYPE_CHECKING:
     from ._engine import Engine
-
-RECORDS_PER_TURN: Final = 500
-"""How many records a query loads before it lets other requests run."""
 
 
 class ReadSession:
@@ -30,12 +27,14 @@ class ReadSession:
     def __init__(self, engine: Engine, *, is_request: bool = False) -> None:
         self.engine = engine
         self._is_request = is_request
+        self._pace = Pace()
         self._latest: dict[str, tuple[bytes, object]] = {}
         self._records: dict[int, tuple[Schema, object, object]] = {}
 
     async def get(self, schema: Schema, key: str) -> Any:  # noqa: ANN401 -- an object of the model
         """Return a record, or None."""
         state = await self.engine.store.read(key)
+        await self._pace.spend(RECORD_BYTES + len(state))
         return None if state == EMPTY else self._value(schema, key, state)
 
     async def get_many(self, schema: Schema, keys: list[str]) -> dict[str, Any]:
@@ -65,9 +64,8 @@ class ReadSession:
     async def _values(self, schema: Schema, rows: list[tuple[str, bytes]]) -> list[Any]:
         values = []
         for key, state in rows:
+            await self._pace.spend(RECORD_BYTES + len(state))
             values.append(self._value(schema, key, state))
-            if not len(values) % RECORDS_PER_TURN:
-                await asyncio.sleep(0)
         return values
 
     def _value(self, schema: Schema, key: str, state: bytes) -> object:

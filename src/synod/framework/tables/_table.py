@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar, cast
 from synod.base import NotApplied, UserError
 from synod.framework._loops import on_loop
 from synod.framework._must_await import must_await
+from synod.framework._pace import map_keys
 from synod.framework.conversion import field_value, is_model
 from synod.framework.state import BadQuery, unsaved
 from synod.framework.state.queries import Selection
@@ -166,13 +167,14 @@ class Table(Generic[T]):
             BadQuery: There are too many IDs.
             UserError: `ids` is a single ID, such as a string.
         """
-        wanted = [(one, _keys_of(self._schema, (one,))) for one in listed_ids(ids)]
+        wanted = await map_keys(lambda one: (one, tuple(_keys_of(self._schema, (one,)))), listed_ids(ids))
         distinct = [*dict.fromkeys(key for _, keys in wanted for key in keys)]
         records = await self._run(lambda session: session.get_many(self._schema, distinct))
         found: dict[K, T] = {}
         for one, keys in wanted:
-            if existing := [key for key in keys if key in records]:
-                found.setdefault(one, records[existing[0]])
+            for key in keys:
+                if key in records:
+                    found.setdefault(one, records[key])
         return found
 
     @_change

@@ -11,26 +11,27 @@ may never end, because it keeps reading the same records, is checked on its way 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from synod.base import NotApplied, OutcomeUnknown, UserError
 from synod.client import Unavailable, rng_here
 from synod.formats.state import StoredCall
+from synod.framework._pace import KEY_BYTES, RECORD_BYTES, TURN_BYTES, Pace
 from synod.framework.state import Conflict, unsaved
 from synod.framework.state.commit import CALL_BYTES_MAX, Collision, Commit, TableContended, Versioned, is_same_state
-from synod.framework.state.models import EMPTY, WorkingCopy, decode
+from synod.framework.state.models import EMPTY, WorkingCopy
 from synod.framework.state.queries import Selection, exact_sum
 
 from ._given_records import GivenRecords
 from ._phase import Phase
-from ._read_session import RECORDS_PER_TURN, ReadSession
+from ._prepared_changes import PreparedChanges
+from ._read_session import ReadSession
 from ._record import Record, RecordMark
 from ._schema import Schema
 from ._search import TableSearch, Wanted
 from ._test_clock import fixture_lifetimes
-from ._unique import Claim, claims_of, stored_claims, taken, warn_of_duplicate
+from ._unique import Claims, claims_of, new_claims, taken
 from .contention import Contention
 from .snapshots import Snapshot
 
@@ -42,8 +43,21 @@ if TYPE_CHECKING:
 _HOLDERS_MAX: Final = 1000
 """How many records that already share a unique value are considered."""
 
+_LEFT_OUT_MAX: Final = 16
+"""If each search for a unique value left out all records of a larger attempt, their time would be quadratic."""
+
 _KEYS_PER_READ: Final = 1000
 """So many keys are read in one round trip. Many more could exceed the time limit of a read."""
+
+_PUTS_AT_ONCE: Final = 64
+"""So many calls of `add` and `put` wait for the store together. A thousand would time out in the queue for connections."""
+
+_UNPREPARED_BYTES_MAX: Final = 5 * TURN_BYTES
+"""An attempt that has done more work prepares its changes."""
+
+_QUERY_BYTES: Final = 1000
+_SCAN_BYTES: Final = 3
+"""What `Pace` counts for a query, and for a look at one record that converts nothing."""
 
 _START_TURNS: Final = 5
 """A call that was passed to a new task starts within so many turns of the event loop, even inside `wait_for` or `shield`."""
@@ -51,6 +65,7 @@ _START_TURNS: Final = 5
 _UNCHECKED_REPEATS: Final = 1000
 """An attempt is checked after so many reads of records that it already has, and whenever their number has doubled."""
 
+_REPEATS_PER_TURN: Final = 500
 _REPEATS_PER_QUERY: Final = 10
 _JOINED_CALLS_PER_TURN: Final = 20
 
@@ -129,8 +144,10 @@ class Transaction:
     _collision: Collision | None = None
     """Why the attempt was stopped with `Restart`. It can only lose then, whatever its code does with that exception."""
     _is_discarded = _has_saved = _is_marked = False
-    _joined_calls, _repeats, _check_at = 0, 0, _UNCHECKED_REPEATS
+    _repeats, _check_at = 0, _UNCHECKED_REPEATS
     _ended: asyncio.Event | None = None
+    _prepared: PreparedChanges | None = None
+    _put_slots: asyncio.Semaphore | None = None
 
     def __init__(self, engine: Engine, context: CommitContext, contention: Contention | None = None) -> None:
         self.engine, self.context, self._committer = engine, context, context.committer
@@ -142,7 +159,7 @@ class Transaction:
         self.after_error_response: list[Callable[[], Awaitable[None]]] = []
         self._records: dict[str, Record] = {}
         self._searches: list[TableSearch] = []
-        self._claimed: set[tuple[Schema, Claim]] = set()
+        self.pace, self.claims = Pace(), Claims(self)
         self._function_errors: list[BaseException] = []
 
     # -- records --------------------------------------------------------------------------------------
@@ -172,7 +189,7 @@ class Transaction:
     async def _note_repeat(self, count: int) -> None:
         """Let other requests run, and raise `Restart` if the attempt cannot commit. Stale records may form an endless loop."""
         self._repeats += count
-        if self._collision is not None or self._repeats % RECORDS_PER_TURN < count:
+        if self._collision is not None or self._repeats % _REPEATS_PER_TURN < count:
             await asyncio.sleep(0)
         if self._collision is None and self._repeats >= self._check_at:
             self._check_at, searches = 2 * self._repeats, self._searches
@@ -190,6 +207,7 @@ class Transaction:
         """Return the records of some keys as `_record` does, but read them together. Their objects are not loaded."""
         records, unread = {}, []
         for key in keys:
+            await self.pace.spend(KEY_BYTES)
             if key in self._records or (self.own is not None and key == self.own[1].key):
                 records[key] = await self._record(schema, key)
             else:
@@ -203,13 +221,14 @@ class Transaction:
                 records[key] = self._records.setdefault(key, fetched)
         return [records[key] for key in keys]
 
+    async def _value(self, record: Record) -> Any:  # noqa: ANN401 -- an object of the model
+        if record.value is None:
+            state = record.versioned.state
+            await self.pace.spend(KEY_BYTES if state == EMPTY else RECORD_BYTES + len(state))
+        return record.get(is_marked=self._is_marked)
+
     async def _values(self, records: Sequence[Record]) -> list[Any]:
-        values = []
-        for record in records:
-            values.append(record.get(is_marked=self._is_marked))
-            if not len(values) % RECORDS_PER_TURN:
-                await asyncio.sleep(0)
-        return values
+        return [await self._value(record) for record in records]
 
     async def get_many(self, schema: Schema, keys: list[str]) -> dict[str, Any]:
         """Return the records that exist, by their keys."""
@@ -218,25 +237,31 @@ class Transaction:
 
     async def get(self, schema: Schema, key: str) -> Any:  # noqa: ANN401 -- an object of the model
         """Return a record, or None."""
-        return (await self._record(schema, key)).get(is_marked=self._is_marked)
+        record = await self._record(schema, key)
+        if record.value is None and (size := len(record.versioned.state)) > RECORD_BYTES:  # a short one costs little
+            await self.pace.spend(size)
+        return record.get(is_marked=self._is_marked)
 
     async def put(self, schema: Schema, key: str, value: object, *, is_new: bool) -> None:
         """Add or replace a record, or raise `Taken` and change nothing."""
         if self.given is not None:
             self.given.settle(value)
-        record = await (self._record_to_add(schema, key, value) if is_new else self._record(schema, key))
-        claims = self._new_claims(schema, key, record.versioned.state, record.forms_of(value))
-        if not (is_new and record.exists):
-            for claim, filters in claims.items():
-                await self._search_holders(schema, claim, filters)
+        self._put_slots = self._put_slots or asyncio.Semaphore(_PUTS_AT_ONCE)
+        async with self._put_slots:
+            await self.pace.spend(RECORD_BYTES)
+            self.check_open()
+            record = await (self._record_to_add(schema, key, value) if is_new else self._record(schema, key))
+            claims = new_claims(schema, key, record.versioned.state, record.forms_of(value)) if schema.unique else {}
+            if not (is_new and record.exists):
+                for claim, filters in claims.items():
+                    await self.claims.search(schema, claim, filters)
+        await self.pace.spend(len(record.versioned.state) + len(claims) * len(self._records) * _SCAN_BYTES)
         record = self._records.get(key, record)
         self.check_open()
         if is_new and record.exists:
             raise taken(schema, tuple(field.name for field in schema.ids))
         for claim in claims:
-            is_held = any(one is not record and one.exists and one.has(*claim) for one in self._known(schema))
-            if is_held and not record.showed(claim):
-                raise taken(schema, claim[0])
+            self.claims.check_free(record, claim)
         self._records[key], replaced = record, record.value
         record.put(value, is_loaded=not is_new and self.engine.catalog.watches.is_loaded(value))
         self.engine.unsaved.forget(value)
@@ -254,7 +279,7 @@ class Transaction:
         if not schema.unique:
             return await self._record(schema, key)
         claims = claims_of(schema, Record(schema, key, Versioned(EMPTY)).forms_of(value))
-        searches = [self._search_holders(schema, *claim) for claim in claims.items()]
+        searches = [self.claims.search(schema, *claim) for claim in claims.items()]
         await asyncio.gather(self._record(schema, key), *searches)  # in one round trip
         self.check_open()
         return self._records[key]
@@ -292,21 +317,34 @@ class Transaction:
 
     # -- queries --------------------------------------------------------------------------------------
 
-    def _known(self, schema: Schema) -> list[Record]:
+    def known(self, schema: Schema) -> list[Record]:
+        """Return the records of a table that the attempt has, and let the commit depend on them."""
         known = [record for record in self._records.values() if record.schema is schema]
         if self._has_saved:
             for record in known:
                 record.is_checked = True
         return known
 
-    async def _search(self, schema: Schema, selection: Selection, wanted: Wanted) -> TableSearch:
-        """Ask the view about the keys that this attempt does not have."""
+    async def _search(
+        self, schema: Schema, selection: Selection, wanted: Wanted, holders: Collection[str] | None = None
+    ) -> TableSearch:
+        """Ask the view about the keys that this attempt does not have.
+
+        A large attempt that searches for a unique value leaves out only `holders`, and any other key of its own that it finds.
+        That makes the check of the commit stricter, so an attempt that has saved, and cannot restart, does not.
+        """
+        await self.pace.spend(
+            _QUERY_BYTES + (len(self._records) * _SCAN_BYTES if holders is None or self._has_saved else 0)
+        )
         if self.own is not None and schema.spec.pattern.fullmatch(self.own[1].key):
             await self._record(schema, self.own[1].key)
         if self.contention.ticket is not None:  # the view lacks the commits of the turns before
             await self._committer.drain()
-        # A key with a lifetime can come and go again before the commit, which then finds it absent as expected.
-        without = {record.key for record in self._known(schema) if schema.ttl_s or record.may_be_listed}
+        if holders is not None and len(self._records) > _LEFT_OUT_MAX and not self._has_saved:
+            without = {key for key in holders if key in self._records}
+        else:
+            # A key with a lifetime can come and go again before the commit, which then finds it absent as expected.
+            without = {record.key for record in self.known(schema) if schema.ttl_s or record.may_be_listed}
         while True:
             search = TableSearch(self.context.views, schema, selection, wanted=wanted, without=without)
             await self._committer.backend.queries.run(search)
@@ -324,8 +362,9 @@ class Transaction:
         await self._note_repeat(_REPEATS_PER_QUERY)
         found = await self._merged(schema, selection, limit, offset)
         records = [self._records.setdefault(record.key, record) for record in found[:kept]]
+        cursor = selection.cursor(records[-1].key, found[kept - 1].forms()) if len(found) > kept else None
         values = await self._values(records)
-        return values, selection.cursor(records[-1].key, found[kept - 1].forms()) if len(found) > kept else None
+        return [value for value in values if value is not None], cursor  # another task may delete one meanwhile
 
     async def _merged(self, schema: Schema, selection: Selection, limit: int, offset: int) -> list[Record]:
         """Return the view's records and those of the attempt in order, from `offset` on. The first `limit` have no gaps.
@@ -363,66 +402,12 @@ class Transaction:
         return [record for record in own if record.key in search.without or not record.may_be_listed]
 
     def _matching(self, schema: Schema, selection: Selection) -> list[Record]:
-        return [one for one in self._known(schema) if one.exists and selection.matches(one.key, one.forms())]
+        return [one for one in self.known(schema) if one.exists and selection.matches(one.key, one.forms())]
 
-    # -- unique values --------------------------------------------------------------------------------
-
-    def _new_claims(
-        self, schema: Schema, key: str, old: bytes, form_of: Callable[[str], object]
-    ) -> dict[Claim, dict[str, object]]:
-        if not schema.unique:
-            return {}
-        before = stored_claims(schema, key, old)
-        return {claim: filters for claim, filters in claims_of(schema, form_of).items() if claim not in before}
-
-    async def _search_holders(self, schema: Schema, claim: Claim, filters: dict[str, object]) -> None:
-        """Make every record that has a unique value a record of this attempt."""
-        if (schema, claim) not in self._claimed:
-            for key, state in (await self._search(schema, Selection(schema.spec, filters), Wanted(_HOLDERS_MAX))).rows:
-                self._records.setdefault(key, Record(schema, key, Versioned(state)))
-            self._claimed.add((schema, claim))
-
-    async def check_unique(self, reads: Mapping[str, Versioned], writes: Mapping[str, Versioned]) -> None:
-        """Raise `Taken` if the new states would repeat a unique value. Two records may swap theirs."""
-        claims: dict[Schema, dict[Claim, tuple[str, dict[str, object]]]] = {}
-        kept: dict[Schema, dict[str, dict[Claim, dict[str, object]]]] = {}
-        for key, versioned in writes.items():
-            if (state := versioned.state) != EMPTY and (schema := self.engine.catalog.schema_of(key)) and schema.unique:
-                new = self._new_claims(schema, key, reads[key].state, schema.spec.forms(key, decode(state)))
-                for claim, filters in new.items():
-                    if claims.setdefault(schema, {}).setdefault(claim, (key, filters))[0] != key:
-                        self._refuse_duplicate(schema, claim, holder=claims[schema][claim][0], taker=key)
-                if schema.ttl_s:
-                    held = stored_claims(schema, key, state)
-                    kept.setdefault(schema, {})[key] = {claim: held[claim] for claim in held if claim not in new}
-        for schema, by_key in kept.items():
-            await self._check_kept(schema, by_key)
-        for schema, wanted in claims.items():
-            if unsearched := [claim for claim in wanted if (schema, claim) not in self._claimed]:
-                await asyncio.gather(*(self._search_holders(schema, claim, wanted[claim][1]) for claim in unsearched))
-            for record in self._known(schema):
-                state = writes.get(record.key, record.versioned).state
-                for claim in stored_claims(schema, record.key, state):
-                    if claim in wanted and wanted[claim][0] != record.key:
-                        self._refuse_duplicate(schema, claim, holder=record.key, taker=wanted[claim][0])
-
-    def _refuse_duplicate(self, schema: Schema, claim: Claim, *, holder: str, taker: str) -> None:
-        """Raise `Taken`, unless a newer validator has made the two records equal. Like older duplicates, they remain usable."""
-        if (record := self._records.get(taker)) is None or not record.showed(claim):
-            raise taken(schema, claim[0], holder, taker)
-        warn_of_duplicate(self.engine.catalog.service, schema, claim[0], holder, taker)
-
-    async def _check_kept(self, schema: Schema, kept: dict[str, dict[Claim, dict[str, object]]]) -> None:
-        """Changed records may expire, and lose their values, just before the commit. Older duplicates are still there."""
-        await asyncio.gather(
-            *(self._search_holders(schema, *one) for claims in kept.values() for one in claims.items())
-        )
-        known = {one.key: stored_claims(schema, one.key, one.versioned.state) for one in self._known(schema)}
-        holders = Counter(claim for claims in (known | kept).values() for claim in claims)
-        if shared := [key for key, claims in kept.items() if any(holders[claim] > 1 for claim in claims)]:
-            for key, now in zip(shared, await self._committer.backend.read(shared, is_current=True), strict=True):
-                if now.state == EMPTY:
-                    raise Collision(key)
+    async def fetch_holders(self, schema: Schema, selection: Selection, expected: Collection[str]) -> None:
+        """Make the matches of a unique value records of this attempt. `expected` are matches that it probably has."""
+        for key, state in (await self._search(schema, selection, Wanted(_HOLDERS_MAX), expected)).rows:
+            self._records.setdefault(key, Record(schema, key, Versioned(state)))
 
     # -- functions that have joined -------------------------------------------------------------------
 
@@ -433,9 +418,7 @@ class Transaction:
 
     async def yield_now_and_then(self) -> None:
         """Let other requests run during a long loop over joined functions, whose marks grow with the attempt."""
-        self._joined_calls += 1
-        if not self._joined_calls % _JOINED_CALLS_PER_TURN:
-            await asyncio.sleep(0)
+        await self.pace.spend(TURN_BYTES // _JOINED_CALLS_PER_TURN + KEY_BYTES * len(self._records))
 
     def mark(self) -> Mark:
         """Return the present state of the attempt."""
@@ -493,12 +476,18 @@ class Transaction:
     def changes(self) -> dict[str, bytes]:
         """Return the states that a commit would write."""
         records = () if self._is_discarded else self._records.items()
-        return {key: state for key, record in records if (state := record.change()) is not None}
+        change_of = Record.change if self._prepared is None else self._prepared.change_of
+        return {key: state for key, record in records if (state := change_of(record)) is not None}
 
     async def seal(self) -> None:
         """Wait for the functions that have joined, and admit nothing else."""
         async with self.root.lock:
             self._admit_nothing()
+        if self.pace.total > _UNPREPARED_BYTES_MAX and not self._is_discarded:
+            own_key = None if self.own is None else self.own[1].key  # `synod.state()` changes it without its object
+            loaded = [record for key, record in self._records.items() if record.value is not None and key != own_key]
+            self._prepared = PreparedChanges()
+            await self._prepared.prepare(loaded, self.pace)
 
     def _admit_nothing(self) -> None:
         if self.phase is Phase.OPEN:
@@ -550,10 +539,14 @@ class Transaction:
             if (record := self._records[key]).schema.lifetime_of is not None and record.value is not None:
                 writes[key].ttl_s = record.schema.lifetime_of(record.value)
         await self._check_awaited()
-        await self.check_unique(reads, writes)
+        if is_large := self.pace.total > _UNPREPARED_BYTES_MAX:
+            await self.pace.spend(TURN_BYTES)
+        await self.claims.check(reads, writes)
         for key, versioned in self._checked_reads().items():
             reads.setdefault(key, versioned)
         commit.searches, commit.calls = [*self._searches], [*commit.calls, *sent]
+        if is_large:
+            await self.pace.spend(TURN_BYTES)
         if sent:
             await self.context.sender.prepare()
         if commit.calls and not commit.delivered:
@@ -564,7 +557,9 @@ class Transaction:
             fixture_lifetimes.note_written(self.engine.catalog, writes)
         del self.calls[: len(sent)]
         self.has_written |= bool(changes)
-        self._has_saved, self._searches, self._claimed = True, [], set()
+        self._has_saved, self._searches = True, []
+        self.claims.clear()
+        self._prepared = None
         for key, record in self._records.items():
             record.is_checked = False
             if key in writes:
@@ -631,7 +626,8 @@ class Transaction:
         self._records, self._searches, self.calls, self.expected, self.failure = {}, [], [], [], None
         if self.given is not None:
             self.given.close()
-        self.own = self.given = self.other_changes = self._collision = None
+        self.claims.clear()
+        self._prepared = self.own = self.given = self.other_changes = self._collision = None
         self.after_error_response, self._function_errors = [], []
         if self._ended is not None:
             self._ended.set()

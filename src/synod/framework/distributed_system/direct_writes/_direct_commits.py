@@ -164,6 +164,9 @@ class DirectCommits:
             self._receipt = (receipt, own.value[1].version)
             for value, directory, old in zip(unread, found[::2], found[1::2], strict=True):
                 plans[value.path] = self._plan(value, directory, old)
+        await self._store.confirm_session()
+        if self._located.session_path != receipt:
+            raise Unavailable("the session has expired")
         return [plans[value.path] for value in values]
 
     async def _read(self, paths: list[str]) -> list[Any]:

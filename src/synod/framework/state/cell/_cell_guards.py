@@ -18,11 +18,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from synod.base import NodeExists, NoNode, SynodError
+from synod.framework._pace import RECORD_BYTES, Pace
 from synod.framework.state import Conflict
 from synod.framework.state.commit import (
     GUARDS,
@@ -43,7 +45,7 @@ from synod.framework.state.commit import (
 )
 from synod.wire import Create, Stat
 
-from ._batches import REQUEST_S, Found
+from ._batches import READS_AT_ONCE, REQUEST_S, Found
 from ._cell_store import CellStore
 from ._membership import WITH_TABLES, Member, Membership
 
@@ -150,7 +152,11 @@ class CellGuards:
 
     async def are_current(self, reads: Mapping[str, Versioned], searches: Sequence[Search]) -> bool:
         """Read the keys again, and then the guards. A copy may show a part of a commit, so no repeat can replace that."""
-        return await are_unchanged(self._backend, reads) and not await self.disturbed(searches)
+        unchecked = iter(reads.items())
+        while part := dict(itertools.islice(unchecked, READS_AT_ONCE)):  # a second copy of all would slow the collector
+            if not await are_unchanged(self._backend, part):
+                return False
+        return not await self.disturbed(searches)
 
     async def confirm(self, searches: Sequence[Search]) -> None:
         """Repeat the queries whose guards have moved."""
@@ -176,7 +182,10 @@ class CellGuards:
         tables, narrow = {*map(guard_of, plan.writes)}, set[int]()
         if (narrowing := self._membership.narrowing) is None or len(plan.writes) > NARROW_MAX:
             return Advance(tables)
+        pace = Pace()
         for key, new in plan.writes.items():
+            if (old_size := len(plan.base[key].state)) > RECORD_BYTES:  # the limit of a commit ignores old states
+                await pace.spend(old_size)
             narrow.update(narrowing.of_write(key, plan.base[key].state, new.state))
         if narrow == tables or len(narrow) > NARROW_MAX:
             return Advance(tables)

@@ -56,6 +56,10 @@ _VALUE_BYTES: Final = 100
 _RECORD_BYTES: Final = 200
 """What a state, and a call or a response, take beyond their own bytes. The largest transaction of keyed writes must fit."""
 
+_COMPARISON_BYTES: Final = 500
+_COMPARED_BYTES_MAX: Final = 5_000_000
+"""Each query is compared with both states of each earlier write of its group, without a pause. This admits over 100 sign-ups."""
+
 _REFUSALS_MAX: Final = 4
 
 _HOLD_S: Final = 0.005
@@ -233,14 +237,27 @@ class Committer:
                     timer = self._loop.call_later(_HOLD_S, self._is_due.set)
                     await self._is_due.wait()
                     timer.cancel()
-                group, size = [], 0
-                while self._waiting and (size := size + self._waiting[0].size) <= COMMIT_BYTES_MAX:
-                    group.append(self._waiting.popleft())
+                group = self._next_group()
                 if not self._waiting:
                     self._is_due.clear()
                 await self._send(group)
         finally:
             self._sender = None
+
+    def _next_group(self) -> list[Commit]:
+        group: list[Commit] = []
+        size = written = compared = 0
+        while self._waiting:
+            commit = self._waiting[0]
+            size += commit.size
+            compared += len(commit.searches) * written
+            if size > COMMIT_BYTES_MAX or compared > _COMPARED_BYTES_MAX:
+                break
+            group.append(self._waiting.popleft())
+            if self._waiting:
+                for key, versioned in commit.writes.items():
+                    written += _COMPARISON_BYTES + len(commit.reads[key].state) + len(versioned.state)
+        return group
 
     async def _send(self, group: list[Commit]) -> None:
         outcomes: _Outcomes = {}

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
 from synod.base import NotApplied
+from synod.framework._pace import RECORD_BYTES, Pace
 from synod.framework.state import Conflict
 
 Versions = dict[int, object]
@@ -202,7 +203,13 @@ async def renew_proofs(searches: Sequence[Search], read: ReadGuards) -> None:
     versions = await read(wanted)  # before the queries, so that a write in between fails the commit
     due = [search for search in searches if not search.proof.holds_at(versions)]
     changed: dict[Search, NotApplied | None] = {}
-    results = await asyncio.gather(*[search.holds() for search in due], return_exceptions=True)
+    pace = Pace()
+
+    async def repeat(search: Search) -> bool:
+        await pace.spend(RECORD_BYTES)
+        return await search.holds()
+
+    results = await asyncio.gather(*map(repeat, due), return_exceptions=True)
     for search, result in zip(due, results, strict=True):
         if result is False or isinstance(result, NotApplied):
             changed[search] = result or None
