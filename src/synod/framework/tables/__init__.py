@@ -11,6 +11,7 @@
     functions that are transactions, also in one another     `_functions`
     their arguments, and what a rollback returns to          `_given_records`, `snapshots`
     the commit of a write that holds a key                   `_entry`
+    changes that are applied only at the commit              `_deferred`
     records that nothing will save                           `_read_session`, `_unsaved`
     those of a task or another sent call                     `_sent_records`
     records that are older than their `unique=` or `ttl_s=`  `_duplicates`, `_lifetime_changes`
@@ -27,6 +28,7 @@ from __future__ import annotations
 
 from ._blocking import BlockingTable
 from ._catalog import Catalog
+from ._deferred import DeferredChange, DeferredChanges
 from ._duplicates import report_duplicates
 from ._edits import commit_edit, edited_record
 from ._engine import CommitContext, Engine
@@ -47,6 +49,8 @@ __all__ = [
     "BlockingTable",
     "Catalog",
     "CommitContext",
+    "DeferredChange",
+    "DeferredChanges",
     "Engine",
     "Fields",
     "Nesting",

@@ -23,6 +23,7 @@ from synod.framework.state.commit import CALL_BYTES_MAX, Collision, Commit, Tabl
 from synod.framework.state.models import EMPTY, WorkingCopy
 from synod.framework.state.queries import Selection, exact_sum
 
+from ._deferred import DeferredChanges
 from ._given_records import GivenRecords
 from ._phase import Phase
 from ._prepared_changes import PreparedChanges
@@ -115,6 +116,7 @@ class Mark(NamedTuple):
     contents: Snapshot
     records: dict[str, RecordMark]
     calls: int
+    deferred: int
 
 
 class Transaction:
@@ -125,6 +127,7 @@ class Transaction:
         failure: why the attempt must not commit, although its code may have caught an error.
         expected: the calls of `add`, `put`, `delete` and declared functions. Without one of them, a commit would save a half.
         after_error_response: what a request runs before it sends an error response of the application, after the rollback.
+        deferred: what the commit applies to records that the attempt does not hold.
         given: the records among the arguments of its functions, if there are any.
         own: the key that the request holds, with its state. A record of that key is that state.
         other_changes: returns something that differs after a change through `synod.state()` or a keyed function.
@@ -135,6 +138,7 @@ class Transaction:
     failure: NotApplied | None = None
     own: tuple[Versioned, WorkingCopy] | None = None
     other_changes: Callable[[], object] | None = None
+    deferred: DeferredChanges | None = None
     given: GivenRecords | None = None
     has_written = False
     has_submitted = False
@@ -423,7 +427,8 @@ class Transaction:
     def mark(self) -> Mark:
         """Return the present state of the attempt."""
         self._is_marked, contents = True, self.contents()
-        return Mark(contents, {key: record.mark(contents) for key, record in self._records.items()}, len(self.calls))
+        records = {key: record.mark(contents) for key, record in self._records.items()}
+        return Mark(contents, records, len(self.calls), 0 if self.deferred is None else len(self.deferred.changes))
 
     def contents(self) -> Snapshot:
         """Return the records of the attempt, with their parts."""
@@ -452,6 +457,8 @@ class Transaction:
             if record.value is not replacement:
                 self.engine.unsaved.forget(record.value)
         del self.calls[mark.calls :]
+        if self.deferred is not None:
+            self.deferred.roll_back(mark.deferred)
 
     # -- the commit -----------------------------------------------------------------------------------
 
@@ -460,6 +467,8 @@ class Transaction:
         """Whether a commit has anything to check or to send."""
         if self.phase.has_ended:
             return False
+        if self.deferred is not None and self.deferred.keys(is_checked=self.is_joined):
+            return True
         return bool(self._searches or self.calls or self.failure or self._records or self.given or self._forgotten())
 
     def _forgotten(self) -> tuple[str, str] | None:
@@ -469,7 +478,7 @@ class Transaction:
     def has_changes(self) -> bool:
         """Whether the attempt has changed or sent something that is not saved."""
         try:
-            return bool(self.calls or self.changes())
+            return bool(self.calls or self.changes() or (self.deferred and self.deferred.changes))
         except UserError:
             return True
 
@@ -498,6 +507,8 @@ class Transaction:
         self._admit_nothing()
         self._is_discarded, self.calls, self.failure = True, [], None
         self.expected = []
+        if self.deferred is not None:
+            self.deferred.roll_back()
 
     @staticmethod
     def may_rest_on_reads(error: BaseException | None) -> bool:
@@ -551,8 +562,12 @@ class Transaction:
             await self.context.sender.prepare()
         if commit.calls and not commit.delivered:
             await self._committer.backend.admit(commit.calls)
+        if self.deferred is not None:
+            await self._add_deferred(commit)
         self.has_submitted = True
         await self._submit(commit)
+        if self.deferred is not None:
+            self.deferred.note_saved()
         if fixture_lifetimes.fixtures:
             fixture_lifetimes.note_written(self.engine.catalog, writes)
         del self.calls[: len(sent)]
@@ -588,6 +603,22 @@ class Transaction:
             if record is not None and not is_same_state(versioned.state, record.versioned.state):
                 raise Collision(key)
 
+    async def _add_deferred(self, commit: Commit) -> None:
+        assert self.deferred is not None
+        collision = await self.deferred.add_to(commit, self._committer, is_checked=self.is_joined)
+        self._collision = self._collision or collision
+
+    async def _reapply_deferred(self, commit: Commit, collision: Collision, commit_s: float) -> bool:
+        """Prepare another try of a commit that has lost a key of its deferred changes. Return False for any other loss."""
+        if self.deferred is None or self._collision is not None:
+            return False
+        if collision.key not in self.deferred.keys(is_checked=self.is_joined):
+            return False
+        self.contention.after_loss(collision, commit.reads, commit.searches, commit_s)
+        await self.contention.before_attempt()
+        await self._add_deferred(commit)
+        return True
+
     async def _submit(self, commit: Commit) -> None:
         committer, contention, searches = self._committer, self.contention, commit.searches
         if not commit.has_effects and self._collision is None and await committer.are_current(commit.reads, searches):
@@ -607,6 +638,8 @@ class Transaction:
                 contended.guards |= {search.guard for search in searches if contention.holds_table(search.guard)}
                 await contention.after_table_contention(contended, searches, self.engine.loop.time() - began)
             except Collision as collision:
+                if await self._reapply_deferred(commit, collision, self.engine.loop.time() - began):
+                    continue
                 contention.after_loss(collision, commit.reads, searches, attempt_s)
                 raise
             else:
@@ -624,10 +657,12 @@ class Transaction:
                 if record.value is not None and not (self.own and record.key == self.own[1].key):
                     (self.engine.unsaved.add if outer is None else outer.keep)(record.schema, record.value)
         self._records, self._searches, self.calls, self.expected, self.failure = {}, [], [], [], None
+        if self.deferred is not None:
+            self.deferred.roll_back()
         if self.given is not None:
             self.given.close()
         self.claims.clear()
-        self._prepared = self.own = self.given = self.other_changes = self._collision = None
+        self._prepared = self.own = self.deferred = self.given = self.other_changes = self._collision = None
         self.after_error_response, self._function_errors = [], []
         if self._ended is not None:
             self._ended.set()
