@@ -193,6 +193,34 @@ def site_of(name, urls):
     return Site(make)
 
 
+@pytest.mark.parametrize("name", [name for name in SITES if SITES[name][1] is served])
+def test_a_rejection_says_whether_anything_was_applied(name, urls, synod_cell):
+    site = site_of(name, urls)
+    site.transact(lambda: site.users.add(User("ann")))
+
+    def pay():
+        site.users.get("ann").credit += 1
+
+    def pay_and_save():
+        pay()
+        asyncio.run(synod.current_run().save())
+
+    with served(site) as send:
+
+        def outcome(method, *steps):
+            site.action = lambda *_: [step() for step in steps]
+            problem = send(method, b"", {}).json()
+            return problem["status"], problem["applied"]
+
+        for status, reject in {
+            409: lambda: site.transact(lambda: site.users.add(User("ann"))),
+            400: lambda: site.users.find(credit="many"),
+        }.items():
+            assert outcome("POST", pay, reject) == outcome("GET", reject) == (status, "no")
+            assert outcome("POST", pay_and_save, reject) == (status, "perhaps")
+            assert outcome("GET", lambda: site.transact(pay), reject) == (status, "perhaps")
+
+
 @pytest.mark.parametrize("name", SITES)
 def test_the_rules_hold(name, urls, synod_cell, caplog):
     site = site_of(name, urls)

@@ -12,18 +12,18 @@ a read. In a write, only a transaction knows whether anything was applied. At an
 
 from __future__ import annotations
 
-import json
 import logging
 from collections.abc import Iterator
-from http import HTTPStatus
 from typing import Any, Final
 
+from synod.base import OutcomeUnknown
 from synod.client import Unavailable
-from synod.framework.service.asgi import writes_by_method
-from synod.framework.service.hosting import RETRY_AFTER_S, SiteCalls
+from synod.framework.service.asgi import Effects, Problem, writes_by_method
+from synod.framework.service.hosting import SiteCalls
 from synod.framework.service.routes import WRITE_METHODS, BadKeyArgument, Route, mark_of
+from synod.framework.service.saving import current_response, problem_of
 from synod.framework.service.transactions import Restart
-from synod.framework.shards import current_gate
+from synod.framework.shards import current_gate, run_if_any
 from synod.framework.state import BadQuery, TooLarge
 from synod.framework.tables import Taken
 
@@ -37,27 +37,41 @@ DROPPED_STATUS: Final = 503
 
 
 def error_response(error: Exception, method: str) -> tuple[bytes, int, dict[str, str]] | None:
-    """Return the body, the status and the headers for an error, or None to leave it to the framework."""
-    if (problem := SiteCalls.current().problem_for(error)) is not None:
-        return problem.body, problem.status, {"Retry-After": str(RETRY_AFTER_S)}
-    headers: dict[str, str]
-    if isinstance(error, BadQuery):
-        status, headers = HTTPStatus.BAD_REQUEST, {}
-    elif isinstance(error, Taken):
-        status, headers = HTTPStatus.CONFLICT, {}
-    elif writes_by_method({"method": method}):
+    """Return the body, the status and the headers for an error, or None to leave it to the framework.
+
+    It has no `synod-applied` header, because it passes through the application's middleware like any response of a view.
+    """
+    if (problem := SiteCalls.current().problem_for(error) or _problem_for(error, method)) is None:
         return None
-    elif isinstance(error, Unavailable):
-        status, headers = HTTPStatus.SERVICE_UNAVAILABLE, {"Retry-After": "1"}
-    elif isinstance(error, TooLarge):
+    headers = {} if problem.retry_after_s is None else {"Retry-After": str(problem.retry_after_s)}
+    return problem.body, problem.status, headers
+
+
+def _problem_for(error: Exception, method: str) -> Problem | None:
+    is_applied = _may_be_applied(method)
+    if isinstance(error, REJECTIONS):
+        return problem_of("", error, is_applied=is_applied)
+    if writes_by_method({"method": method}):
+        return None
+    if isinstance(error, Unavailable):
+        return problem_of("", error, is_applied=is_applied)
+    if isinstance(error, TooLarge):
         logging.getLogger("synod.state").error("%s", error)
-        status, headers = HTTPStatus.INTERNAL_SERVER_ERROR, {}
-    elif isinstance(error, BadKeyArgument):
-        status, headers = HTTPStatus.NOT_FOUND, {}
-    else:
-        return None
-    body = json.dumps({"title": status.phrase, "status": status.value, "detail": str(error)})
-    return body.encode(), status.value, headers
+        return Problem(500, str(error), applied=is_applied)
+    if isinstance(error, BadKeyArgument):
+        return Problem(404, str(error), applied=is_applied)
+    return None
+
+
+def _may_be_applied(method: str) -> bool:
+    """Return whether the current request may have had an effect. Outside a service, nothing counts the effects of a write."""
+    if (response := current_response()) is not None:
+        return response.has_applied or isinstance(response.saves.failure, OutcomeUnknown)
+    if (run := run_if_any()) is not None and (run.has_effects or run.has_sent_write):
+        return True
+    if Effects.are_counted():
+        return Effects.current().may_be_applied
+    return run is None and writes_by_method({"method": method})
 
 
 def views_of(handler: object, method: str) -> Iterator[Route]:

@@ -32,6 +32,11 @@ class Effects:
         """Return those of the current request, or a detached object."""
         return _CURRENT.get() or cls()
 
+    @staticmethod
+    def are_counted() -> bool:
+        """Return whether the calling code serves a request whose writes are counted."""
+        return _CURRENT.get() is not None
+
     @classmethod
     def of(cls, scope: Scope) -> Effects:
         """Return those of a request."""
