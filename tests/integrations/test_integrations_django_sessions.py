@@ -1,11 +1,14 @@
 """`synod.django.sessions` behaves like Django's own session engines, also in restarts, error responses and races."""
 
 import asyncio
+import sys
+import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import pytest
 from django.conf import settings
@@ -14,9 +17,12 @@ from django.contrib.sessions.management.commands.clearsessions import Command as
 from django.core.asgi import get_asgi_application
 from django.core.exceptions import ImproperlyConfigured
 from django.core.wsgi import get_wsgi_application
+from django.db.utils import ConnectionHandler
 from django.http import HttpResponse, JsonResponse
 from django.test import Client, override_settings
 from django.urls import path
+from starlette.applications import Starlette
+from starlette.routing import Mount
 from starlette.testclient import TestClient
 
 import synod
@@ -24,7 +30,8 @@ from _waiting import wait_for
 from framework.django_urls import urlconf
 from synod.django.sessions import SessionStore
 from synod.framework.service import _service
-from synod.framework.service._internal import SessionTable
+from synod.framework.service._internal import SessionTable, tables_of
+from synod.framework.tables import DeferredChanges
 
 SETTINGS = {
     "ALLOWED_HOSTS": ["*"],
@@ -230,8 +237,11 @@ def test_a_request_does_not_revive_a_session_after_a_logout(site, method, status
                 session.cycle_key()
 
     response = site.ask(method, slow, status)
-    assert (response.status_code, site.runs) == ((400, 1) if method == "GET" else (status, 2))
-    assert site.stored() == []
+    if cycles and method == "POST":  # as for the second of two logins
+        assert (response.status_code, site.runs, len(site.stored())) == (status, 1, 1)
+        assert site.ask("GET").json() == {"seen": True}
+    else:
+        assert (response.status_code, site.runs, site.stored()) == (400, 1, [])
 
 
 def commit(key, work):
@@ -310,14 +320,127 @@ def test_a_save_keeps_what_another_request_has_committed(site, monkeypatch, capl
 
 
 @pytest.mark.parametrize("method", ["GET", "POST"])
-def test_the_first_change_of_a_member_wins(site, monkeypatch, caplog, method):
+def test_the_last_change_of_a_member_wins(site, monkeypatch, method):
     def add_to_cart(session):
         session.update({"cart": [*session["cart"], "milk"], "flag": True})
 
     session = SessionStore(overtake(site, monkeypatch, method, add_to_cart, check_out))
-    assert "cart" not in session
+    assert session["cart"] == ["tea", "milk"]
     assert session["flag"] is True
-    assert "session['cart'] was dropped" in caplog.text
+
+
+def before_commit(monkeypatch, other):
+    """Run a function once, after the next commit has read its sessions."""
+    add_to, pending = DeferredChanges.add_to, [other]
+
+    async def add_and_wait(*args, **kwargs):
+        collision = await add_to(*args, **kwargs)
+        if pending:
+            await asyncio.to_thread(pending.pop())
+        return collision
+
+    monkeypatch.setattr(DeferredChanges, "add_to", add_and_wait)
+
+
+@in_both
+def test_a_view_without_a_table_runs_once(site, monkeypatch, synod_cell):
+    def view(session):
+        session["page"] = "order"
+        commit(key, lambda other: other.update({"page": "poll", "early": 1}))
+        before_commit(monkeypatch, lambda: commit(key, lambda other: other.update({"late": 1})))
+        session.cycle_key()
+
+    key = site.log_in()
+    synod_cell.restart_transactions()
+    assert (site.ask("POST", view).status_code, site.runs) == (200, 1)
+    assert site.ask("GET").json() == {"user": "ann", "page": "order", "early": 1, "late": 1}
+
+
+def test_concurrent_views_without_a_table_keep_all_their_members(site, urls):
+    names, barrier = list("abcdefgh"), threading.Barrier(8, timeout=60)
+
+    def view(request, name):
+        request.session[name] = True
+        barrier.wait()
+        return HttpResponse()
+
+    urls.urlpatterns.append(path("<name>", view))
+    key = site.log_in()
+    with ThreadPoolExecutor(len(names)) as pool:
+        assert set(pool.map(lambda name: site.http.post(f"/{name}").status_code, names)) == {200}
+    assert sorted(SessionStore(key).load()) == [*names, "user"]
+
+
+def test_a_logout_between_a_save_and_its_commit_holds(site, monkeypatch, caplog):
+    key = site.log_in()
+    before_commit(monkeypatch, lambda: apart(SessionStore(key).flush))
+    site.ask("POST", lambda session: session.update({"seen": True}))
+    assert (site.runs, site.stored()) == (1, [])
+    assert "was dropped" in caplog.text
+
+
+def test_a_renewal_restarts_no_view_with_a_table(site, monkeypatch):
+    def view(session):
+        assert session["user"] == "ann"
+        site.count()
+        if site.runs == 1:
+            commit(key, lambda other: other.set_expiry(timedelta(hours=1)))
+            before_commit(monkeypatch, lambda: commit(key, lambda other: other.set_expiry(7200)))
+
+    key = site.log_in()
+    for saves in (False, True):
+        with override_settings(SESSION_SAVE_EVERY_REQUEST=saves):
+            assert (site.ask("POST", view).status_code, site.runs) == (200, 1)
+    assert site.tally.get().count == 2
+
+
+def test_a_view_with_a_table_restarts_if_its_session_has_changed(site, monkeypatch):
+    def sell(session):
+        if session.pop("cart", None):
+            site.count()
+            rivals.pop()(session.session_key)
+
+    rivals = [
+        lambda key: apart(SessionStore(key).flush),
+        lambda key: before_commit(monkeypatch, lambda: commit(key, check_out)),
+        lambda key: commit(key, check_out),
+    ]
+    while rivals:
+        site.ask("POST", lambda session: session.update({"cart": ["tea"]}))
+        assert (site.ask("POST", sell).status_code, site.runs, site.tally.get()) == (200, 2, None)
+
+
+def test_a_failed_commit_saves_no_session(site):
+    def view(session):
+        session["paid"] = True
+        site.tally.add(Tally()).count = object()
+
+    key = site.log_in()
+    assert site.ask("POST", view).status_code == 500
+    assert SessionStore(key).load() == {"user": "ann"}
+
+
+@in_both
+def test_a_restart_after_a_write_through_the_orm_is_logged(site, synod_cell, caplog):
+    def warns(sql, *, uses_table=True):
+        def view(_):
+            database = ConnectionHandler({"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
+            with database["default"].cursor() as cursor:
+                cursor.execute("CREATE TABLE orders (name TEXT)")
+                cursor.execute(sql)
+            database["default"].connection.close()
+            if uses_table:
+                site.count()
+
+        caplog.clear()
+        assert site.ask("POST", view).status_code == 200
+        return "POST / is restarted after it has written" in caplog.text
+
+    synod_cell.restart_transactions()
+    assert warns('UPDATE "orders" SET "name" = 1')
+    assert warns("/* tag */ WITH one AS (SELECT 1) insert into orders SELECT * FROM one")
+    assert not warns("SELECT (REPLACE (name, '; DELETE it', '')) FROM orders")
+    assert not warns("DELETE FROM orders", uses_table=False)
 
 
 def test_saving_every_request_keeps_the_expiry_that_another_request_has_set(site, monkeypatch, synod_cell):
@@ -375,6 +498,75 @@ def test_the_test_client_shares_its_session(synod_cell, urls):
     session.save()
     assert client.post("/").json() == {"user": "ann", "seen": True}
     assert client.session["seen"]
+
+
+def in_asgi_function():
+    django = get_asgi_application()
+
+    async def wrapper(scope, receive, send):
+        await django(scope, receive, send)
+
+    return wrapper
+
+
+def in_wsgi_function():
+    django = get_wsgi_application()
+    return lambda environ, start_response: django(environ, start_response)
+
+
+def visit_twice(site):
+    with TestClient(site.app) as site.http:
+        site.log_in()
+        assert site.ask("GET").json() == {"user": "ann"}
+
+
+@pytest.mark.parametrize(
+    "wrap", [in_asgi_function, in_wsgi_function, lambda: Starlette(routes=[Mount("", in_asgi_function())])]
+)
+def test_a_wrapped_project_has_sessions(synod_cell, urls, wrap):
+    site = Site(urls, wrap(), synod_cell.connect_blocking())
+    _newer = synod.Service("newer", in_asgi_function())
+    visit_twice(site)
+    assert len(site.stored()) == 1
+
+
+def test_the_test_client_finds_a_wrapped_project(synod_cell, urls):
+    site, client = Site(urls, in_wsgi_function(), None), Client()
+    site._work, site._status = lambda session: session.update({"count": site.tally.add(Tally(3)).count}), 200
+    assert client.post("/").json() == {"count": 3}
+
+
+def test_a_project_that_is_mounted_late_has_sessions(synod_cell, urls):
+    def view(request):
+        request.session["visits"] = request.session.get("visits", 0) + 1
+        return HttpResponse(str(request.session["visits"]))
+
+    urls.urlpatterns = [path("", view)]
+    app = synod.Service("site", outer := Starlette())
+    outer.mount("", get_asgi_application())
+    with TestClient(app) as http:
+        assert [http.post("/").text for _ in range(2)] == ["1", "2"]
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_subclass_of_the_engine_has_sessions(synod_cell, urls, monkeypatch, is_late):
+    store = type("SessionStore", (SessionStore,), {})
+    engine = SimpleNamespace() if is_late else SimpleNamespace(SessionStore=store)
+    monkeypatch.setitem(sys.modules, "own_engine", engine)
+    with override_settings(SESSION_ENGINE="own_engine"):
+        site = Site(urls, get_asgi_application, None)
+        engine.SessionStore = store  # late, if the engine's module imports the service
+        visit_twice(site)
+
+
+def test_other_services_get_no_table(urls, monkeypatch):
+    assert not tables_of(synod.Service("functions"))
+    assert not tables_of(synod.Service("api", Starlette()))
+    with override_settings(SESSION_ENGINE="django.contrib.sessions.backends.signed_cookies"):
+        assert not tables_of(synod.Service("cookies", get_asgi_application))
+    monkeypatch.setitem(sys.modules, "project", SimpleNamespace(app=synod.Service("site", get_asgi_application)))
+    with override_settings(ASGI_APPLICATION="project.app"):
+        assert not tables_of(synod.Service("unknown", lambda environ, start_response: []))
 
 
 def test_the_error_without_a_service_says_what_to_do(urls):

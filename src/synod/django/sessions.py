@@ -4,15 +4,14 @@
 
 The service declares that table when it sees this setting. `framework.service._django_sessions` has the records.
 
-A GET request, or one with an error response, saves its session in a transaction that has not loaded it. So a save is a three-way
-merge of the data that this request began with, the data that it has now, and the stored data. What is stored wins a conflict.
+Other requests may save a session between its load and its save. So a save is a three-way merge of the data that this request
+began with, the data that it has now, and the stored data. For each member, the last write wins.
 """
 
 from __future__ import annotations
 
-import logging
 from importlib import import_module
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
@@ -21,11 +20,20 @@ from django.contrib.sessions.exceptions import SessionInterrupted
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
-from synod.framework.service._internal import DjangoSession, SessionTable, SessionVersion, session_table
+from synod.framework.service._internal import DjangoSession, SessionTable, session_table
+from synod.framework.tables import DeferredChange
 
 __all__ = ["SessionStore"]
 
-_log = logging.getLogger("synod.state")
+_EXPIRY: Final = "_session_expiry"
+"""The member in which Django keeps the argument of `set_expiry`."""
+
+
+class _Version(NamedTuple):
+    """A session's data as a request has loaded it, or has saved it with `change`."""
+
+    data: str
+    change: DeferredChange | None = None
 
 
 class SessionStore(SessionBase):
@@ -48,7 +56,7 @@ class SessionStore(SessionBase):
 
     def __init__(self, session_key: str | None = None) -> None:
         super().__init__(session_key)
-        self._versions: list[SessionVersion] = []
+        self._versions: list[_Version] = []
 
     def load(self) -> dict[str, Any]:
         """Read the session. An unknown or expired key is dropped, so that a client cannot choose its own key.
@@ -56,12 +64,12 @@ class SessionStore(SessionBase):
         Returns:
             The session's data, or an empty dict.
         """
-        data = None if self.session_key is None else _table().load(self.session_key)
+        data = None if self.session_key is None else _table().load(self.session_key, self._contents_of)
         if data is None:
             self._session_key = None
             return {}
         if not hasattr(self, "_session_cache"):  # otherwise Django keeps the data that it has
-            self._versions = [_table().version(data)]
+            self._versions = [_Version(data)]
         session: dict[str, Any] = self.decode(data)
         return session
 
@@ -74,7 +82,7 @@ class SessionStore(SessionBase):
         Returns:
             Whether the session is stored, and has not expired.
         """
-        return session_key is not None and _table().load(session_key) is not None
+        return session_key is not None and _table().load(session_key, bool) is not None
 
     def create(self) -> None:
         """Store the session under a new key."""
@@ -86,7 +94,7 @@ class SessionStore(SessionBase):
     def save(self, must_create: bool = False) -> None:
         """Store the session's data and its expiry. A session without a valid key gets a new one.
 
-        A member that another request has changed since this session was loaded keeps that change.
+        Only the members that have changed since the load are written, so other requests keep their changes to the rest.
 
         Args:
             must_create: Whether to create a session under the current key, instead of updating one.
@@ -116,8 +124,11 @@ class SessionStore(SessionBase):
     def cycle_key(self) -> None:
         """Move the session's data to a new key, and delete the old key, in one transaction.
 
+        If another request has deleted the old key, as a second login does, a write request continues with a new session
+        that has only its own changes.
+
         Raises:
-            SessionInterrupted: The session was deleted after it was loaded. Django responds with 400.
+            SessionInterrupted: Outside a transaction, the session was deleted after it was loaded. Django responds with 400.
         """
         self._get_session()
         if self.session_key is None:
@@ -136,57 +147,49 @@ class SessionStore(SessionBase):
         """Do nothing, because the table deletes expired sessions by itself."""
 
     def _add(self, session_key: str) -> bool:
-        table, data = _table(), self.encode(self._get_session())
-        if not table.create(DjangoSession.of(session_key, data, self.get_expiry_date())):
+        data = self.encode(self._get_session())
+        if _table().create(session_key, DjangoSession.of(session_key, data, self.get_expiry_date())) is None:
             return False
-        self._versions = [table.version(data)]
+        self._versions = [_Version(data)]
         return True
 
     def _update(self, session_key: str, *, new_key: str) -> bool:
-        table, ours = _table(), self.encode(self._get_session())
+        table, ours, expires_at = _table(), self.encode(self._get_session()), self.get_expiry_date()
         if not self._versions:  # `clear` does not load the session
-            if (loaded := table.load(session_key)) is None:
+            if (loaded := table.load(session_key, self._contents_of)) is None:
                 return False
-            self._versions = [table.version(loaded)]
-        first, *saves = self._versions
-        versions = [first, *(save for save in saves if not save.is_rolled_back())]
-        base = versions[-1].data
+            self._versions = [_Version(loaded)]
+        versions = [version for version in self._versions if not (version.change and version.change.is_rolled_back)]
+        base, own = versions[-1].data, self.decode(ours)
+        changed, removed = self._differences(base=self.decode(base), ours=own)
+        may_start_anew = new_key != session_key and table.is_in_transaction
 
-        def revise(stored: str) -> DjangoSession:
-            # A version of this very transaction is not the latest if a nested function has saved, and then raised.
-            if stored == base or table.version(stored) in versions:
-                session = self.decode(ours)
-            else:
-                session = self._merge(base=self.decode(base), ours=self.decode(ours), stored=self.decode(stored))
-            expires_at = self.get_expiry_date(expiry=session.get("_session_expiry"))
-            return DjangoSession.of(new_key, self.encode(session), expires_at)
+        def revise(stored: DjangoSession | None) -> DjangoSession | None:
+            if stored is None and not may_start_anew:
+                return None
+            if stored is not None and stored.data == base:
+                return DjangoSession.of(new_key, ours, expires_at)
+            theirs = self.decode(stored.data) if stored else {}
+            merged = {name: value for name, value in theirs.items() if name not in removed} | changed
+            if stored is not None and merged.get(_EXPIRY) != own.get(_EXPIRY):  # another request has set the expiry
+                return DjangoSession.of(new_key, self.encode(merged), stored.expires_at)
+            return DjangoSession.of(new_key, self.encode(merged), expires_at)
 
-        if not table.update(session_key, revise):
+        if (change := table.update(session_key, revise, new_key=new_key)) is None:
             return False
-        saved = table.version(ours)
-        self._versions = [saved] if saved.transaction is None else [*versions, saved]
+        self._versions = [_Version(ours)] if change.is_saved else [*versions, _Version(ours, change)]
         return True
 
-    def _merge(self, *, base: dict[str, Any], ours: dict[str, Any], stored: dict[str, Any]) -> dict[str, Any]:
-        """Return `stored` with the changes from `base` to `ours`, except in members that `stored` has changed too."""
-        merged = dict(stored)
-        for name in base | ours:
-            base_member, our_member, stored_member = (
-                self._serialize(session, name) for session in (base, ours, stored)
-            )
-            if our_member in (base_member, stored_member):
-                continue
-            if stored_member != base_member:
-                _log.warning(
-                    "A change to session[%r] was dropped, because another request changed that member first. "
-                    "To keep both changes, make them in write requests that respond with a status below 400.",
-                    name,
-                )
-            elif name in ours:
-                merged[name] = ours[name]
-            else:
-                del merged[name]
-        return merged
+    def _differences(self, *, base: dict[str, Any], ours: dict[str, Any]) -> tuple[dict[str, Any], set[str]]:
+        """Return the members that `ours` has added or changed, and the names of those that it has removed."""
+        changed = {name: ours[name] for name in ours if self._serialize(ours, name) != self._serialize(base, name)}
+        return changed, base.keys() - ours.keys()
+
+    def _contents_of(self, data: str) -> object:
+        """Return what a renewal leaves unchanged. It changes the time in the signature, and perhaps the expiry."""
+        session = self.decode(data)
+        session.pop(_EXPIRY, None)
+        return self.serializer().dumps(session)
 
     def _serialize(self, session: dict[str, Any], name: str) -> bytes | None:
         """Return a member in a form to compare, or None if it is absent. `==` would confuse 1 and True, and fail for NaN."""

@@ -1,9 +1,11 @@
 """The table behind the session engine `synod.django.sessions`, which a service declares if Django's settings name that engine.
 
-A change joins the transaction of its request, so a restart undoes it, and a logout restarts the writes that have read the session.
-But Django also sends a session's cookie with an error response, whose transaction is rolled back. Such a request therefore repeats
+A change joins the transaction of its request, so a restart undoes it. It is a `DeferredChange`, which the commit applies to the
+session as it is then. So a session never restarts a view that uses no table. A view that does use one is restarted if the data that
+it has loaded has changed, because its records may depend on that data.
+
+Django also sends a session's cookie with an error response, whose transaction is rolled back. Such a request therefore repeats
 its changes to sessions in a transaction of their own. Each change checks its conditions again, so none revives a deleted session.
-An update is a function of the stored data, so that it can keep what other requests have committed since the session was loaded.
 """
 
 from __future__ import annotations
@@ -11,27 +13,36 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import math
-import sys
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
-from typing import Final
+from typing import Any, Final, TypeVar
 
-from synod.framework._loops import refuse_event_loop
+from synod.base import NotApplied
+from synod.framework._loops import refuse_event_loop, wait_on
 from synod.framework.state.location import TTL_S_MAX, TTL_S_MIN
-from synod.framework.tables import Catalog, Phase, ReadSession, Schema, Table, Transaction
+from synod.framework.state.models import EMPTY
+from synod.framework.tables import (
+    Catalog,
+    DeferredChange,
+    DeferredChanges,
+    ReadSession,
+    Schema,
+    Table,
+    Transaction,
+    fixture_lifetimes,
+)
 
 from ._table_functions import as_transaction
-from .asgi import layers
+from .transactions import CURRENT_ATTEMPT
 
-ENGINE: Final = "synod.django.sessions"
+T = TypeVar("T")
+
 TEMPLATE: Final = "/django-sessions/{digest}"
 
 DEFAULT_TTL_S: Final = 14 * 86_400
 """The lifetime of a record that an operator writes. The engine gives each record the lifetime of its session."""
-
-Change = Callable[[], bool]
 
 
 @dataclass
@@ -56,91 +67,156 @@ class DjangoSession:
         return min(max(math.ceil(self.remaining_s()), TTL_S_MIN), TTL_S_MAX)
 
 
-Revise = Callable[[str], DjangoSession]
-"""Takes a session's stored data, and returns its new record. It runs in a transaction, and may run again."""
+Sessions = dict[str, DjangoSession | None]
+"""By the keys of their records."""
 
-
-@dataclass(frozen=True)
-class SessionVersion:
-    """A session's data as a request has loaded or saved it, and the transaction in which it did so, if any."""
-
-    data: str
-    transaction: Transaction | None
-
-    def is_rolled_back(self) -> bool:
-        """Return whether that transaction has ended without a commit."""
-        return self.transaction is not None and self.transaction.phase is Phase.ROLLED_BACK
-
-
-def uses_session_engine(app: object) -> bool:
-    """Return whether an application is a Django project whose settings name the engine."""
-    handler = getattr(sys.modules.get("django.core.handlers.base"), "BaseHandler", ())
-    if not any(isinstance(layer, handler) for layer in layers(app)):
-        return False
-    return bool(sys.modules["django.conf"].settings.SESSION_ENGINE == ENGINE)
+Revise = Callable[[DjangoSession | None], DjangoSession | None]
+"""Takes the stored record, and returns the new one, or None to refuse. It runs on the event loop, several times."""
 
 
 class SessionTable:
-    """The sessions of one service. Its methods block, and each change is atomic."""
+    """The sessions of one service. Its public methods block, and each change is atomic."""
 
     def __init__(self, catalog: Catalog, schema: Schema) -> None:
         schema.lifetime_of = DjangoSession.lifetime_s
-        self._catalog = catalog
+        self._catalog, self._schema = catalog, schema
         self._records = Table[DjangoSession](catalog, schema).blocking
         self._transact = as_transaction(catalog, save_session)
 
-    def load(self, session_key: str) -> str | None:
-        """Return a session's data, or None. A record can outlive its session, because lifetimes pause in an outage."""
+    @property
+    def is_current(self) -> bool:
+        """Whether the calling code runs in a request or a transaction of this service."""
+        return self._catalog.current.get() is not None
+
+    @property
+    def is_in_transaction(self) -> bool:
+        """Whether the calling code runs in a write request or a transaction function."""
+        return self._catalog.transaction() is not None
+
+    def load(self, session_key: str, contents_of: Callable[[str], object]) -> str | None:
+        """Return a session's data, or None. Data with equal `contents_of` counts as unchanged."""
         _check_thread()
-        record = self._records.get(_digest_of(session_key))
-        return record.data if record is not None and record.remaining_s() > 0 else None
+        if (transaction := self._catalog.transaction()) is None:
+            return _data_of(self._records.get(_digest_of(session_key)))
+        return _wait(transaction, self._load(transaction, self._key_of(session_key), contents_of))
 
-    def version(self, data: str) -> SessionVersion:
-        """Return data that the calling code has loaded or saved, with its transaction."""
-        return SessionVersion(data, self._catalog.transaction())
+    def create(self, session_key: str, record: DjangoSession) -> DeferredChange | None:
+        """Store a new session. Return None if its key is in use."""
+        return self.update(session_key, lambda stored: record if stored is None else None, new_key=session_key)
 
-    def create(self, record: DjangoSession) -> bool:
-        """Store a new session. Return False if its key is in use."""
-        return self._apply(partial(self._add, record))
-
-    def update(self, session_key: str, revise: Revise) -> bool:
-        """Replace a session with the record that `revise` returns, which may have a new key. Return False if it was deleted."""
-        return self._apply(partial(self._replace, _digest_of(session_key), revise))
+    def update(self, session_key: str, revise: Revise, *, new_key: str) -> DeferredChange | None:
+        """Replace a session with the record that `revise` returns for `new_key`. Return None if it has refused."""
+        return self._change(partial(_replace, revise), session_key, new_key)
 
     def delete(self, session_key: str) -> None:
         """Delete a session, if it exists."""
-        self._apply(partial(self._records.delete, _digest_of(session_key)))
+        self._change(_delete, session_key)
 
-    def _add(self, record: DjangoSession) -> bool:
-        if self._records.get(record.digest) is not None:
-            return False
-        self._records.put(record)
-        return True
+    def _key_of(self, session_key: str) -> str:
+        key = self._schema.key_of([_digest_of(session_key)])
+        assert key is not None
+        return key
 
-    def _replace(self, digest: str, revise: Revise) -> bool:
-        if (stored := self._records.get(digest)) is None:
-            return False
-        record = revise(stored.data)
-        if record.digest != digest:
-            return self._records.delete(digest) and self._add(record)
-        self._records.put(record)
-        return True
+    def _change(self, apply: Callable[..., bool], *session_keys: str) -> DeferredChange | None:
+        def defer() -> DeferredChange | None:
+            transaction, keys = self._catalog.transaction(), tuple(map(self._key_of, session_keys))
+            if transaction is None:
+                raise NotApplied("the session was not saved, because its request has just ended")
+            change = DeferredChange(keys, partial(apply, *keys))
+            if not _wait(transaction, self._defer(transaction, change)):
+                return None
+            transaction.after_error_response.append(partial(repeat, transaction, change))
+            return change
 
-    def _apply(self, change: Change) -> bool:
+        async def repeat(rolled_back: Transaction, change: DeferredChange) -> None:
+            if not change.is_saved:
+                await self._repeat(rolled_back, defer)
+
         _check_thread()
-        is_applied: bool = self._transact(change)
-        if is_applied and (transaction := self._catalog.transaction()) is not None:
-            transaction.after_error_response.append(partial(self._repeat, transaction, change))
-        return is_applied
+        return defer() if self.is_in_transaction else self._transact(defer)
 
-    async def _repeat(self, rolled_back: Transaction, change: Change) -> None:
+    async def _repeat(self, rolled_back: Transaction, defer: Callable[[], object]) -> None:
         with self._catalog.entered(ReadSession(rolled_back.engine)):
-            await asyncio.to_thread(self._transact, change)
+            await asyncio.to_thread(self._transact, defer)
+
+    # -- in a transaction, on its event loop ----------------------------------------------------------
+
+    async def _load(self, transaction: Transaction, key: str, contents_of: Callable[[str], object]) -> str | None:
+        stored, sessions = await self._read(transaction, [key])
+        seen = _data_of(stored[key])
+
+        def is_unchanged(record: DjangoSession | None) -> bool:
+            if record is None or seen is None:
+                return _data_of(record) == seen
+            return record.data == seen or contents_of(record.data) == contents_of(seen)
+
+        self._deferred(transaction).expectations.append((key, is_unchanged))
+        return _data_of(sessions[key])
+
+    async def _defer(self, transaction: Transaction, change: DeferredChange) -> bool:
+        """Add a change if it applies now, so that a view learns of a logout when it saves."""
+        _, sessions = await self._read(transaction, change.keys)
+        if not change.apply(sessions):
+            return False
+        self._deferred(transaction).changes.append(change)
+        return True
+
+    async def _read(self, transaction: Transaction, keys: Iterable[str]) -> tuple[Sessions, Sessions]:
+        """Return sessions as they are stored, and with the transaction's changes. No commit may check this, so it is current."""
+        deferred, engine, committer = self._deferred(transaction), transaction.engine, transaction.context.committer
+        wanted, changes = {*keys, *deferred.keys(is_checked=False)}, deferred.changes[:]
+        if fixture_lifetimes.ended:
+            await fixture_lifetimes.delete_ended(engine)
+        if not wanted.isdisjoint(committer.pending):  # a turn begins before the commit of the previous turn has ended
+            await committer.drain()
+        states = await asyncio.gather(*map(engine.store.read, wanted))
+        stored = {
+            key: None if state == EMPTY else self._schema.load(key, state)
+            for key, state in zip(wanted, states, strict=True)
+        }
+        sessions = dict(stored)
+        for change in changes:
+            change.apply(sessions)
+        return stored, sessions
+
+    def _deferred(self, transaction: Transaction) -> DeferredChanges:
+        transaction.check_open()
+        if transaction.deferred is None:
+            transaction.deferred = DeferredChanges(self._schema)
+            attempt = CURRENT_ATTEMPT.get()
+            if attempt is None or attempt.transaction is not transaction:  # a transaction function may always run again
+                transaction.is_joined = True
+        return transaction.deferred
 
 
-def save_session(change: Change) -> bool:
+def save_session(defer: Callable[[], T]) -> T:
     """Make a change. Messages about its transaction show the name of this function."""
-    return change()
+    return defer()
+
+
+def _replace(revise: Revise, key: str, new_key: str, sessions: Sessions) -> bool:
+    if (new_key != key and sessions[new_key] is not None) or (record := revise(sessions[key])) is None:
+        return False
+    sessions[key], sessions[new_key] = None, record
+    return True
+
+
+def _delete(key: str, sessions: Sessions) -> bool:
+    sessions[key] = None
+    return True
+
+
+def _data_of(record: DjangoSession | None) -> str | None:
+    """A record can outlive its session, because lifetimes pause in an outage."""
+    return record.data if record is not None and record.remaining_s() > 0 else None
+
+
+def _wait(transaction: Transaction, work: Coroutine[Any, Any, T]) -> T:
+    try:
+        return wait_on(transaction.engine.loop, work)
+    except NotApplied as error:
+        transaction.refusal = error
+        raise
 
 
 def _digest_of(session_key: str) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ._django_sessions import DjangoSession, SessionTable, SessionVersion
+from ._django_sessions import DjangoSession, SessionTable
 from ._service import (
     all_services,
     follow_drain,
@@ -28,7 +28,6 @@ __all__ = [
     "DjangoSession",
     "Model",
     "SessionTable",
-    "SessionVersion",
     "StateReads",
     "ThreadPools",
     "all_services",

@@ -30,7 +30,8 @@ from synod.framework.tables import Fields, Schema, Table
 from ._app_attributes import AppAttributes, may_forward
 from ._calls import Calls
 from ._dispatcher import Dispatcher
-from ._django_sessions import DEFAULT_TTL_S, TEMPLATE, DjangoSession, SessionTable, uses_session_engine
+from ._django_project import named_service, needs_session_table, shows_django
+from ._django_sessions import DEFAULT_TTL_S, TEMPLATE, DjangoSession, SessionTable
 from ._instance_maker import InstanceMaker
 from ._load_keys import LazyKeys, load_keys
 from ._service_keys import RouteKey, ServiceKeys
@@ -270,7 +271,8 @@ class Service:
             max_body_bytes=max_body_bytes,
             concurrency=concurrency,
         )
-        self._sessions = self._add_sessions() if uses_session_engine(self._app) else None
+        self._sessions: SessionTable | None = None
+        self._declare_sessions(is_loaded=False)
         _services[id(self)] = self
         escape_logged_errors()
 
@@ -504,10 +506,16 @@ class Service:
         self._maker.revise_keys()
         return made
 
-    def _add_sessions(self) -> SessionTable:
-        self.table(TEMPLATE, DjangoSession, ttl_s=DEFAULT_TTL_S)
-        catalog = self._with_tables().catalog
-        return SessionTable(catalog, catalog.schemas[-1])
+    def _declare_sessions(self, *, is_loaded: bool = True) -> SessionTable | None:
+        """Declare the table of Django's sessions if it is needed, and return it. Django may be set up or mounted late."""
+        if self._sessions is not None or self._maker.has_started:
+            return self._sessions
+        can_have_tables = self._tables is not None or not (self._state.is_pipelined or self._keys.table.rules)
+        if needs_session_table(self, self._app, is_loaded=is_loaded) and (can_have_tables or shows_django(self._app)):
+            self.table(TEMPLATE, DjangoSession, ttl_s=DEFAULT_TTL_S)
+            catalog = self._with_tables().catalog
+            self._sessions = SessionTable(catalog, next(one for one in catalog.schemas if one.template == TEMPLATE))
+        return self._sessions
 
     def _with_tables(self) -> ServiceTables:
         if self._tables is None:
@@ -517,7 +525,9 @@ class Service:
                 raise UserError(f"the service {self.name} has already started without tables. Declare them first.")
             self._state.use_tables(lambda: self._with_tables().catalog.value_guards())
             self._websocket_start = WebSocketStart(self._lifecycle, has_state=True)
-            self._tables = ServiceTables(self, self._app, self._keys, self._calls, self._lifecycle, self._access)
+            self._tables = ServiceTables(
+                self, self._app, self._keys, self._calls, self._lifecycle, self._access, self._declare_sessions
+            )
             self._calls.catalog = self._tables.catalog
             self._dispatcher.use_tables()
         return self._tables
@@ -531,6 +541,7 @@ class Service:
         Raises:
             UserError: The service has no keys, or its keys contradict each other.
         """
+        self._declare_sessions()
         rows, warnings = self._keys.report(has_state=self._state.has_state)
         return [self._state.as_served(row) for row in rows], warnings
 
@@ -945,6 +956,7 @@ class Service:
         return self._lifecycle.instance
 
     def _make_instance(self) -> LocalInstance:
+        self._declare_sessions()
         instance = self._maker.regular(self._calls, self._dispatcher.internal, is_standby=self._lifespan.is_skipped)
         instance.mount_path = mount_path_of(self, inside=self._dispatcher.outer_app)
         instance.bypass = self._bypass()
@@ -1009,9 +1021,12 @@ def tables_of(service: Service) -> Sequence[Schema]:
 
 
 def session_table() -> SessionTable | None:
-    """Return the table of Django's sessions, from the newest service that has one."""
-    tables = (service._sessions for service in reversed(all_services()))  # noqa: SLF001 -- its own module
-    return next(filter(None, tables), None)
+    """Return the table of Django's sessions: that of the current request, or else of the service that most likely has Django."""
+    tables = {one: table for one in reversed(all_services()) if (table := one._declare_sessions())}  # noqa: SLF001 -- its own module
+    if len(tables) < 2:
+        return next(iter(tables.values()), None)
+    named = named_service()
+    return tables[max(tables, key=lambda one: (tables[one].is_current, one is named, shows_django(one._app)))]  # noqa: SLF001 -- its own module
 
 
 def models_of(service: Service) -> list[Model]:

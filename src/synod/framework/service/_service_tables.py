@@ -26,7 +26,10 @@ from .tasks import TASK_KEY, CallLimits, RandomTargets, StoredFunction
 
 
 class ServiceTables:
-    """The tables, transaction functions and tasks of one service. `serve` is that service, and `app` its application."""
+    """The tables, transaction functions and tasks of one service.
+
+    `serve` is that service, and `app` its application. `sessions` returns its table of Django's sessions, or None.
+    """
 
     def __init__(
         self,
@@ -36,10 +39,11 @@ class ServiceTables:
         calls: Calls,
         lifecycle: InstanceLifecycle,
         access: ServiceAccess,
+        sessions: Callable[[], object],
     ) -> None:
         self.catalog = Catalog(calls.name, self._engine, self._engine_in_thread)
         self._app, self._keys, self._calls, self._lifecycle, self._access = app, keys, calls, lifecycle, access
-        self._serve = serve
+        self._serve, self._sessions = serve, sessions
         table_services[id(self)] = self
         adapt("keys", "tables")
         if test_fixtures:
@@ -132,6 +136,8 @@ class ServiceTables:
     def wraps(self, app: object) -> bool:
         """Return whether this is the service's application. All handlers of Django serve the same project."""
         django = getattr(sys.modules.get("django.core.handlers.base"), "BaseHandler", ())
+        if isinstance(app, django) and self._sessions() is not None:  # even if a wrapper hides the handler
+            return True
         return any(one is app or (isinstance(one, django) and isinstance(app, django)) for one in layers(self._app))
 
     def serve_test(self, scope: Scope, receive: Receive, send: Send) -> Future[None]:

@@ -5,7 +5,7 @@
     keys        refuse a view that middleware has reached without its key, and clean up after an exit or a restart
     state       note that a view has raised, so that nothing is saved (`_watch`); some patches for keys do that too
     deferring   hold background tasks back until the write is saved, and skip those of an attempt that restarts
-    atomic      clean up after a restart, where that needs a patch of its own
+    atomic      clean up after a restart, where that needs a patch of its own, and note the writes of Django's ORM
     errors      respond with 400 to an uncaught `BadQuery`, 409 to `Taken`, and 503 to `Unavailable` in a read
     causes      note the type of an exception that the framework turns into a response; Flask's row for keys does that
     views       give such a 400 or 409 the headers of middleware, such as CORS, which costs every request a call

@@ -91,6 +91,7 @@ class SavingResponse:
         "app",
         "attempt",
         "deferral",
+        "has_orm_write",
         "hides_changes",
         "is_aborted",
         "is_begun",
@@ -124,6 +125,8 @@ class SavingResponse:
         self.view_failure: ViewFailure | None = None
         self.hides_changes = False
         """Whether changes were discarded behind a status below 400."""
+        self.has_orm_write = False
+        """Whether the request has written to a database of Django, which no restart undoes."""
         self.is_call = calls is not None and run is not None and run.is_call
         self.is_transaction_result = False
         self.is_begun = False

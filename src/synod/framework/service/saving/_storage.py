@@ -136,6 +136,8 @@ class Storage:
             self._warnings.warn_of_unsent_calls(write, len(saves.calls))
         if response.is_saved and saves.failure is None and saves.state is not None and saves.state.is_changed:
             self._warnings.warn_of_late_change(write)
+        if response.has_orm_write and response.attempt is not None and response.attempt.progress.restart_reason:
+            self._warnings.warn_of_repeated_orm_write(write)
         if response.hides_changes and response.is_begun and (failure := response.view_failure):
             self._warnings.warn_of_hidden_failure(write, failure)
 
