@@ -34,4 +34,4 @@ class PreparedChanges:
     def change_of(self, record: Record) -> bytes | None:
         """Return what `Record.change` would return now."""
         prepared = self._prepared.get(record)
-        return record.change() if prepared is None or prepared[0].changes() else prepared[1]
+        return record.change() if prepared is None or prepared[0].is_outdated() else prepared[1]

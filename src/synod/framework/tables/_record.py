@@ -78,7 +78,6 @@ class Record:
         "_is_rewritten",
         "_preview",
         "_shared",
-        "_unique",
         "_view",
         "is_checked",
         "key",
@@ -92,7 +91,6 @@ class Record:
         self.is_checked = False
         self.value: Any = None
         self._base = versioned.state  # with the ID, once the object is loaded
-        self._unique: dict[tuple[str, ...], tuple[object, tuple[Hashable, ...]]] = {}  # with the fields that gave them
         self._preview: _Preview | None = None
         self._is_put = self._is_rewritten = False
         self._is_replaced = False  # by an object that cannot have come from the stored record
@@ -145,7 +143,7 @@ class Record:
 
         If the attempt has loaded the record, or the object `is_loaded` elsewhere, only the differences are changes.
         """
-        self._forget_forms()
+        self._preview = None
         self._is_replaced |= self.value is None and self._exists and self._shared is None and not is_loaded
         if self._shared is not None:
             self._shared.replace(value)
@@ -163,7 +161,7 @@ class Record:
 
     def rewrite(self, state: bytes) -> None:
         """Replace the stored fields by those of a state that fits, in the model's form."""
-        self._forget_forms()
+        self._preview = None
         if exact := self.schema.load_exact(self.key, state):
             self.value, self._view, self._ids = exact[0], None, None  # nothing of `_base` is kept
         else:
@@ -303,9 +301,6 @@ class Record:
         column = schema.spec.columns[name]
         return column.parse(form) if column.spelling == "bytes" else form
 
-    def _forget_forms(self) -> None:
-        self._preview, self._unique = None, {}
-
     def forms_of(self, value: object) -> Callable[[str], object]:
         """Return the JSON form of each unique field of an object that is about to be put."""
         schema = self.schema
@@ -322,20 +317,10 @@ class Record:
             return self.schema.spec.stored_addend(name, self.key, self._data_to_save())
         return self.schema.spec.object_addend(name, self.key, self._form(name))
 
-    def has(self, fields: tuple[str, ...], values: tuple[Hashable, ...]) -> bool:
-        """Return whether the record has these unique values now.
-
-        Each `add` asks every record, so a negative answer is kept until a field is assigned. If a validator derives the value
-        from a list that has changed in place, the commit finds the duplicate.
-        """
-        assigned = object() if self.value is None or self._shared is not None else self.schema.fields_of(self.value)
-        if (known := self._unique.get(fields)) is None or known[1] == values or _differs(known[0], assigned):
-            form_of = self.forms()
-            known = self._unique[fields] = (
-                assigned,
-                tuple(self.schema.spec.value(name, form_of(name), is_new=False) for name in fields),
-            )
-        return known[1] == values
+    def unique_values(self, fields: tuple[str, ...]) -> tuple[Hashable, ...]:
+        """Return what equality compares in place of these fields, as they are now. The record must exist."""
+        form_of = self.forms()
+        return tuple([self.schema.spec.value(name, form_of(name), is_new=False) for name in fields])
 
     def _fingerprint(self, contents: Snapshot) -> object:
         return self.schema.fingerprint(self.value) if contents.others else None
@@ -349,7 +334,7 @@ class Record:
         """Undo the changes since a mark whose snapshot was restored, or all changes. Return whether that was possible."""
         if self._shared is not None:
             return True
-        self._forget_forms()
+        self._preview = None
         self._is_replaced = mark is not None and mark.is_replaced
         exists = self._base != EMPTY if mark is None else mark.exists
         if mark is None or mark.value is None:
@@ -365,10 +350,3 @@ class Record:
 
 def _plain_form(schema: Schema, name: str, item: object) -> object:
     return encoded_text(schema.model, name, item) or dump(item)
-
-
-def _differs(one: object, other: object) -> bool:
-    try:
-        return one != other
-    except (ValueError, TypeError, ArithmeticError):  # as for an array of NumPy
-        return True

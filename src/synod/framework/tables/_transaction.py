@@ -151,6 +151,7 @@ class Transaction:
     _repeats, _check_at = 0, _UNCHECKED_REPEATS
     _ended: asyncio.Event | None = None
     _prepared: PreparedChanges | None = None
+    _claims: Claims | None = None
     _put_slots: asyncio.Semaphore | None = None
 
     def __init__(self, engine: Engine, context: CommitContext, contention: Contention | None = None) -> None:
@@ -163,7 +164,7 @@ class Transaction:
         self.after_error_response: list[Callable[[], Awaitable[None]]] = []
         self._records: dict[str, Record] = {}
         self._searches: list[TableSearch] = []
-        self.pace, self.claims = Pace(), Claims(self)
+        self.pace = Pace()
         self._function_errors: list[BaseException] = []
 
     # -- records --------------------------------------------------------------------------------------
@@ -408,6 +409,13 @@ class Transaction:
     def _matching(self, schema: Schema, selection: Selection) -> list[Record]:
         return [one for one in self.known(schema) if one.exists and selection.matches(one.key, one.forms())]
 
+    @property
+    def claims(self) -> Claims:
+        """What the attempt has found out about unique values since its latest save."""
+        if self._claims is None:
+            self._claims = Claims(self)
+        return self._claims
+
     async def fetch_holders(self, schema: Schema, selection: Selection, expected: Collection[str]) -> None:
         """Make the matches of a unique value records of this attempt. `expected` are matches that it probably has."""
         for key, state in (await self._search(schema, selection, Wanted(_HOLDERS_MAX), expected)).rows:
@@ -552,7 +560,8 @@ class Transaction:
         await self._check_awaited()
         if is_large := self.pace.total > _UNPREPARED_BYTES_MAX:
             await self.pace.spend(TURN_BYTES)
-        await self.claims.check(reads, writes)
+        if self.engine.catalog.has_unique_values:
+            await self.claims.check(reads, writes)
         for key, versioned in self._checked_reads().items():
             reads.setdefault(key, versioned)
         commit.searches, commit.calls = [*self._searches], [*commit.calls, *sent]
@@ -573,8 +582,7 @@ class Transaction:
         del self.calls[: len(sent)]
         self.has_written |= bool(changes)
         self._has_saved, self._searches = True, []
-        self.claims.clear()
-        self._prepared = None
+        self._claims = self._prepared = None
         for key, record in self._records.items():
             record.is_checked = False
             if key in writes:
@@ -661,8 +669,9 @@ class Transaction:
             self.deferred.roll_back()
         if self.given is not None:
             self.given.close()
-        self.claims.clear()
-        self._prepared = self.own = self.deferred = self.given = self.other_changes = self._collision = None
+        self._claims = self._prepared = self.own = self.deferred = self.given = self.other_changes = self._collision = (
+            None
+        )
         self.after_error_response, self._function_errors = [], []
         if self._ended is not None:
             self._ended.set()

@@ -93,11 +93,12 @@ def new_claims(schema: Schema, key: str, old: bytes, form_of: Callable[[str], ob
 class _HolderIndex:
     """The records of a large attempt by the values that they have had in some unique fields.
 
-    It notices an assignment to these fields. If a validator derives them from another assigned field, only the commit does.
+    It notices an assignment to any field. If a validator derives a value from a list that changes in place, only the commit does.
     """
 
-    def __init__(self, fields: tuple[str, ...]) -> None:
-        self._fields, self._attributes_of = fields, attrgetter(*fields)
+    def __init__(self, schema: Schema, fields: tuple[str, ...]) -> None:
+        sources = fields if {*fields} <= {*schema.independent_fields} else schema.spec.columns
+        self._fields, self._attributes_of = fields, attrgetter(*sources)
         self._indexed: dict[Record, tuple[object, object]] = {}  # its object, and the attributes that it had
         self._holders: dict[tuple[Hashable, ...], list[Record]] = {}
 
@@ -106,10 +107,8 @@ class _HolderIndex:
         for record in records:
             value, indexed = record.value, self._indexed.get(record)
             attributes = None if value is None else self._attributes_of(value)
-            if (indexed is None or indexed[0] is not value or indexed[1] != attributes) and record.exists:
-                form_of = record.forms()
-                held = tuple(record.schema.spec.value(name, form_of(name)) for name in self._fields)
-                self._holders.setdefault(held, []).append(record)
+            if (indexed is None or indexed[0] is not value or _differs(indexed[1], attributes)) and record.exists:
+                self._holders.setdefault(record.unique_values(self._fields), []).append(record)
                 self._indexed[record] = value, attributes
         return self._holders.get(values, [])
 
@@ -122,10 +121,6 @@ class Claims:
         self._searched: set[tuple[Schema, Claim]] = set()
         self._indexes: dict[tuple[Schema, tuple[str, ...]], _HolderIndex] = {}
 
-    def clear(self) -> None:
-        """Forget everything, after a save or at the end of the attempt."""
-        self._searched, self._indexes = set(), {}
-
     async def search(self, schema: Schema, claim: Claim, filters: Filters, holders: Collection[str] = ()) -> None:
         """Make every record that has a unique value a record of the attempt. `holders` are known to have it."""
         if (schema, claim) not in self._searched:
@@ -137,11 +132,13 @@ class Claims:
         schema, (fields, values) = taker.schema, claim
         records = self._transaction.known(schema)
         if len(records) > _UNINDEXED_MAX:
-            index = self._indexes.setdefault((schema, fields), _HolderIndex(fields))
+            index = self._indexes.setdefault((schema, fields), _HolderIndex(schema, fields))
             own = self._transaction.own  # `synod.state()` changes that record without its object
             shared = [] if own is None else [record for record in records if record.key == own[1].key]
             records = index.candidates(records, values) + shared
-        is_held = any(record is not taker and record.exists and record.has(*claim) for record in records)
+        is_held = any(
+            record is not taker and record.exists and record.unique_values(fields) == values for record in records
+        )
         if is_held and not taker.showed(claim):
             raise taken(schema, fields)
 
@@ -201,3 +198,10 @@ class Claims:
         if not any(record.showed(claim) for record in self._transaction.known(schema) if record.key == taker):
             raise taken(schema, claim[0], holder, taker)
         warn_of_duplicate(self._transaction.engine.catalog.service, schema, claim[0], holder, taker)
+
+
+def _differs(one: object, other: object) -> bool:
+    try:
+        return one != other
+    except (ValueError, TypeError, ArithmeticError):  # as for an array of NumPy
+        return True

@@ -25,8 +25,10 @@ import weakref
 from collections import OrderedDict
 from collections.abc import Callable
 from contextvars import Context, ContextVar
+from itertools import islice
 from typing import Final
 
+from synod.framework._pace import TURN_BYTES
 from synod.framework.state.models import watch_assignments
 
 from ._schema import Schema
@@ -243,14 +245,23 @@ class UnsavedRecords:
                 self._loop.time(),
             )
 
-    def _look(self) -> None:
-        due, self._due, self._recent = self._due, self._recent, {}
-        self._timer = self._loop.call_later(CHECK_S, self._look) if self._due else None
-        for watch in list(due):
+    def _look(self, recent_before: int | None = None) -> None:
+        """Compare the due records, over several turns of the event loop. Each turn keeps up with what was handed out since the last."""
+        at_least = 0 if recent_before is None else len(self._recent) - recent_before
+        spent = 0
+        for count, watch in enumerate([*islice(self._due, max(at_least, TURN_BYTES // _WATCH_BYTES))]):
+            if spent >= TURN_BYTES and count >= at_least:
+                break
             watch.compare()
             watch.weaken()
-            del due[watch]
+            del self._due[watch]
             self._keep_if_alive(watch)
+            spent += watch.size
+        if self._due:
+            self._timer = self._loop.call_later(0, self._look, len(self._recent))
+        else:
+            self._due, self._recent = self._recent, {}
+            self._timer = self._loop.call_later(CHECK_S, self._look) if self._due else None
         while self._kept_bytes > KEPT_BYTES_MAX:
             self._evict(next(iter(self._kept_sizes)))
 

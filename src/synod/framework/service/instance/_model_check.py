@@ -40,6 +40,7 @@ from typing import Final
 from synod.base import BadVersion, NodeExists, SynodError, UserError, printable, shortened
 from synod.client import clock_here
 from synod.formats.state import ModelSchema, RecordMisfit, Schemas, pattern_of
+from synod.framework._pace import RECORD_BYTES, Pace
 from synod.framework.service.hosting import supervisor
 from synod.framework.shards import Instance, Ownership
 from synod.framework.state.location import Checker, LocatedStore, checker_of, read_schemas, write_schemas
@@ -285,8 +286,10 @@ class ModelCheck:
 
     async def _first(self, model: Model, keys: list[str]) -> RecordMisfit | None:
         records = await self._store.store.read_many(keys)
+        pace = Pace()
         for check, is_rename in (model.check, False), (model.renamed, True):
             for key, state in records:
+                await pace.spend(RECORD_BYTES + len(state))
                 if check and (reason := check(key, state)):
                     return RecordMisfit(key, shortened(reason, 300), zlib.crc32(state), is_rename)
         return None

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 from synod.base import NotApplied, SynodError, UserError
 from synod.client import Unavailable
 from synod.formats.state import Layout
+from synod.framework._pace import map_keys
 from synod.framework.state import UNCHANGED, unsaved
 from synod.framework.state.bulk import KEYS
 from synod.framework.state.models import EMPTY
@@ -119,9 +120,9 @@ class PostgresStore:
 
     async def read_rows(self, what: str, keys: Sequence[str]) -> list[_Found]:
         """Read keys from one snapshot. `what` is for errors."""
-        ids = [*map(id_of, keys)]
-        if len(ids) <= _SHARED_KEYS_MAX:
-            return await _explained(what, self._batches.read(ids))
+        if len(keys) <= _SHARED_KEYS_MAX:
+            return await _explained(what, self._batches.read([*map(id_of, keys)]))
+        ids = await map_keys(id_of, keys)
         [found] = await _explained(what, self._read_all([ids]))
         return found
 
