@@ -31,7 +31,7 @@ _log = logging.getLogger("synod.state")
 _UNINDEXED_MAX: Final = 32
 """Up to so many records of a table are all asked whether they have a value."""
 
-_QUERIES_AT_ONCE: Final = 200
+_QUERIES_AT_ONCE: Final = 64
 
 Filters = dict[str, object]
 

@@ -9,11 +9,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from synod.base import NotApplied
-from synod.framework._pace import RECORD_BYTES, Pace
+from synod.client import Unavailable
 from synod.framework.state import Conflict
+
+_REPEATS_AT_ONCE: Final = 64
+"""Hundreds of queries at once would block the event loop, and time out in the queue for connections."""
 
 Versions = dict[int, object]
 ReadGuards = Callable[[Collection[int]], Awaitable[Versions]]
@@ -203,13 +206,15 @@ async def renew_proofs(searches: Sequence[Search], read: ReadGuards) -> None:
     versions = await read(wanted)  # before the queries, so that a write in between fails the commit
     due = [search for search in searches if not search.proof.holds_at(versions)]
     changed: dict[Search, NotApplied | None] = {}
-    pace = Pace()
-
-    async def repeat(search: Search) -> bool:
-        await pace.spend(RECORD_BYTES)
-        return await search.holds()
-
-    results = await asyncio.gather(*map(repeat, due), return_exceptions=True)
+    results: list[bool | BaseException] = []
+    for start in range(0, len(due), _REPEATS_AT_ONCE):
+        part = due[start : start + _REPEATS_AT_ONCE]
+        results += await asyncio.gather(*[search.holds() for search in part], return_exceptions=True)
+        if all(
+            isinstance(result, Unavailable) for result in results[start:]
+        ):  # in an outage, each further part would wait as long
+            results += [results[-1]] * (len(due) - len(results))
+            break
     for search, result in zip(due, results, strict=True):
         if result is False or isinstance(result, NotApplied):
             changed[search] = result or None
