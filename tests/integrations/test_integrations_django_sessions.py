@@ -329,6 +329,14 @@ def test_the_last_change_of_a_member_wins(site, monkeypatch, method):
     assert session["flag"] is True
 
 
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_an_assignment_of_the_same_value_is_a_write(site, monkeypatch, method):
+    def assign(session):
+        session["cart"] = session["cart"]
+
+    assert SessionStore(overtake(site, monkeypatch, method, assign, check_out))["cart"] == ["tea"]
+
+
 def before_commit(monkeypatch, other):
     """Run a function once, after the next commit has read its sessions."""
     add_to, pending = DeferredChanges.add_to, [other]

@@ -57,6 +57,38 @@ class SessionStore(SessionBase):
     def __init__(self, session_key: str | None = None) -> None:
         super().__init__(session_key)
         self._versions: list[_Version] = []
+        self._assigned: set[str] = set()
+
+    def __setitem__(self, key: str, value: object) -> None:
+        """Assign a member. That counts as a write even if the value is the same."""
+        super().__setitem__(key, value)
+        self._assigned.add(key)
+
+    def update(self, dict_: Any) -> None:  # noqa: ANN401 -- what `dict.update` takes
+        """Assign several members.
+
+        Args:
+            dict_: Their names and values.
+        """
+        super().update(members := dict(dict_))
+        self._assigned.update(members)
+
+    async def aset(self, key: str, value: object) -> None:
+        """Assign a member in an async view.
+
+        Args:
+            key: Its name.
+            value: Its value.
+        """
+        await self.aupdate({key: value})
+
+    async def aupdate(self, dict_: Any) -> None:  # noqa: ANN401 -- what `dict.update` takes
+        """Assign several members in an async view.
+
+        Args:
+            dict_: Their names and values.
+        """
+        await sync_to_async(self.update)(dict_)
 
     def load(self) -> dict[str, Any]:
         """Read the session. An unknown or expired key is dropped, so that a client cannot choose its own key.
@@ -94,7 +126,7 @@ class SessionStore(SessionBase):
     def save(self, must_create: bool = False) -> None:
         """Store the session's data and its expiry. A session without a valid key gets a new one.
 
-        Only the members that have changed since the load are written, so other requests keep their changes to the rest.
+        Only the members that were assigned or changed since the load are written, so other requests keep their changes to the rest.
 
         Args:
             must_create: Whether to create a session under the current key, instead of updating one.
@@ -150,7 +182,7 @@ class SessionStore(SessionBase):
         data = self.encode(self._get_session())
         if _table().create(session_key, DjangoSession.of(session_key, data, self.get_expiry_date())) is None:
             return False
-        self._versions = [_Version(data)]
+        self._versions, self._assigned = [_Version(data)], set()
         return True
 
     def _update(self, session_key: str, *, new_key: str) -> bool:
@@ -162,6 +194,7 @@ class SessionStore(SessionBase):
         versions = [version for version in self._versions if not (version.change and version.change.is_rolled_back)]
         base, own = versions[-1].data, self.decode(ours)
         changed, removed = self._differences(base=self.decode(base), ours=own)
+        changed |= {name: own[name] for name in own if name in self._assigned}
         may_start_anew = new_key != session_key and table.is_in_transaction
 
         def revise(stored: DjangoSession | None) -> DjangoSession | None:
@@ -178,6 +211,8 @@ class SessionStore(SessionBase):
         if (change := table.update(session_key, revise, new_key=new_key)) is None:
             return False
         self._versions = [_Version(ours)] if change.is_saved else [*versions, _Version(ours, change)]
+        if change.is_saved:
+            self._assigned = set()
         return True
 
     def _differences(self, *, base: dict[str, Any], ours: dict[str, Any]) -> tuple[dict[str, Any], set[str]]:
