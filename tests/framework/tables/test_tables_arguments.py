@@ -285,6 +285,7 @@ async def test_a_caught_error_excuses_only_the_changes_of_its_own_function(synod
         with pytest.raises(Refused):
             await bank.transact(fail, account)
         account.email = "new"
+        (await bank.accounts.get("ann")).email = "another"
 
     async with bank.running() as ann:
         with pytest.raises(synod.UserError, match="Pass the record's ID"):

@@ -232,9 +232,7 @@ class Priority(enum.IntEnum):
         (holding(Decimal, clamp(Decimal(1), Decimal(5))), Decimal("0.99")),
         (holding(Priority, Priority), 7),
         (holding(str, known("en", "de"), pattern="^(en|de|fr|fi|it)$"), "fr"),
-        (holding(str, lambda tag: known("en", "de")(tag[:2]) + tag[2:], min_length=5), "fr-CA"),
         (holding(time, clamp(time(9), time(17))), time(7)),
-        (holding(int, lambda size: size or 20), 0),
         (holding(float, lambda stars: round(clamp(1, 5)(stars), 1)), 5.55),
         *((holding(str | None, lambda text: None if text in ("", "n/a") else text), given) for given in ("", "n/a")),
         *((holding(date, clamp(date(2020, 1, 1), date.max)), given) for given in (date(2019, 12, 31), "1999-01-01")),
@@ -278,6 +276,15 @@ def test_a_lookup_follows_a_conversion(model, given, meant, caplog):
     ("model", "given", "meant", "warning"),
     [
         (holding(int, clamp(1, 5), le=6), 6, 6, "turns 6 into 5"),
+        (holding(int, lambda size: size or 20), 0, 0, "turns 0 into 20"),
+        (holding(int, known(3, 1, 5), ge=1, le=5), 4, 4, "turns 4 into 3"),
+        (
+            holding(str, lambda tag: known("en", "de")(tag[:2]) + tag[2:], min_length=5),
+            "fr-CA",
+            "fr-CA",
+            "only the first",
+        ),
+        (holding(str, lambda url: "https:" + url.split(":")[1]), "http://a.org", "https://a.org", "both values"),
         (holding(Literal["cancelled", "canceled"], known("canceled")), "cancelled", "canceled", "finds both values"),
         (
             holding(str, known("UTC"), pattern="^(UTC|Asia/Tokyo)$"),
@@ -287,7 +294,7 @@ def test_a_lookup_follows_a_conversion(model, given, meant, caplog):
         ),
     ],
 )
-def test_a_lookup_warns_once_if_the_field_rejects_all_other_values(model, given, meant, warning, caplog):
+def test_a_lookup_warns_once_if_other_values_do_not_decide(model, given, meant, warning, caplog):
     assert [field_value(model, "item", given) for _ in range(2)] == [meant, meant]
     assert caplog.text.count(warning) == 1
 

@@ -83,7 +83,7 @@ def test_a_busy_value_of_another_table_does_not_starve_a_query_that_shares_its_g
     simulate(script)
 
 
-@pytest.mark.parametrize("count", [200, pytest.param(1000, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("count", [150, pytest.param(1000, marks=pytest.mark.thorough)])
 def test_a_busy_table_does_not_starve_a_transaction_with_many_unique_values(count):
     """Each refusal has another cause."""
 

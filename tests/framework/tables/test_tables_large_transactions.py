@@ -138,7 +138,7 @@ async def test_the_work_for_unique_values_is_linear(options, ttl_s):
 
     async with library.app, library.http:
         with (
-            calls_by_turn(Record, "has", "forms") as looks,
+            calls_by_turn(Record, "unique_values", "forms") as looks,
             calls_by_turn(TableSearch, "run", weight=lambda search: 1 + len(search.without)) as searched_keys,
         ):
             await library.transact(lambda: add_all(guests, range(count)))

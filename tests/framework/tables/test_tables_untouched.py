@@ -147,7 +147,15 @@ Sorted = Annotated[list[Line], AfterValidator(lambda lines: sorted(lines, key=la
         (set[Method], ["card", "wire"], lambda items: items.remove(Method.CARD), ["wire"]),
         (dict[Method, int], {"wire": 1, "card": 1}, lambda sums: sums.update(card=2), {"wire": 1, "card": 2}),
         (Options, {"size": 1, "color": 2}, lambda options: options.update(size=3), {"size": 3, "color": 2}),
-        (Known, ["a", "new"], lambda items: items.append("b"), ["a", "new", "b"]),
+        (Known, ["a", "new"], lambda items: items.append("b"), ["a", "b"]),
+        (Known, ["a", "new"], len, ["a", "new"]),
+        (Annotated[list[Lower], AfterValidator(sorted)], ["B", "A"], lambda items: items.pop(0), ["b"]),
+        (
+            list[tuple[int, Method]],
+            [[1, "wire"]],
+            lambda items: items.__setitem__(0, (2, Method.OTHER)),
+            [[2, "other"]],
+        ),
         (Known, ["a", "new"], list.clear, []),
         (
             Annotated[list[str], AfterValidator(lambda tags: tags or ["a"])],
@@ -165,7 +173,7 @@ Sorted = Annotated[list[Line], AfterValidator(lambda lines: sorted(lines, key=la
             [line("coin", 2), line("wire", 3)],
         ),
         (
-            list[Line],
+            list[create_model("Named", __base__=Line, note=str)],
             [line("wire", note="a")],
             lambda lines: lines.append(lines.pop().model_copy(update={"count": 1})),
             [line("wire", 1, "a")],

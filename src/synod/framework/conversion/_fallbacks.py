@@ -110,12 +110,11 @@ def _judge_quantity(convert: Convert, given: object, result: object, start: Any,
 
     if start == end:
         return Verdict.CONVERSION
-    if not start:  # as in `size or 20`
-        return Verdict.FALLBACK
     steps: list[Any] = [Decimal(str(step)) for step in _STEPS]
     if not isinstance(start, Decimal):
         steps = [dt.timedelta(days=step) for step in _STEPS if step < dt.timedelta.max.days]
-    if (farthest := next(outcomes(steps), None)) is not None and farthest[1] != end:
+    converted = (outcome for outcome in outcomes(steps) if outcome[0] != outcome[1])  # a known value says nothing
+    if (farthest := next(converted, None)) is not None and farthest[1] != end:
         return Verdict.CONVERSION
     distance = abs(start - end)
     inner = outcomes(-size for size in (*steps, *(distance * count for count in range(2, _INNER_VALUES))))
@@ -145,8 +144,12 @@ def _judge_text(convert: Convert, text: str, form: object) -> Verdict:
     if len(words) == len(given_words) > 1:  # one word may have a fallback of its own, as in "en-CA" for "fr-CA"
         replaced = [place.span() for place, word in zip(places, words, strict=True) if place[0].casefold() != word]
         if form in _results(convert, _variants(text, replaced)):
-            return Verdict.FALLBACK
+            kept = [place.span() for place in places if place.span() not in replaced]
+            is_constant = all(result == form for result in _results(convert, _variants(text, kept)))
+            return Verdict.FALLBACK if is_constant else _by_resemblance(text, form)
     if results := [*_results(convert, _variants(text, [(0, len(text))]))]:
+        if form in results and words == given_words[:1] != []:  # "en" for "en-US", and for unknown languages too
+            return Verdict.PERHAPS_CONVERSION
         return Verdict.FALLBACK if form in results else Verdict.CONVERSION
     if "".join(given_words) == "".join(words) != "":  # as for a number with a checksum, whose spaces are removed
         return Verdict.CONVERSION

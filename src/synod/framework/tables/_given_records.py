@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Collection, Iterable, Iterator
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from synod.base import UserError
@@ -96,7 +97,9 @@ class GivenRecords:
             return
         changes = {id(change.value): change for change in self._changes(self._foreign - self._own)}
         for function, record in suspects:
-            if (names := _changed_fields(record, changes)) and await self._is_lost(record, names):
+            if (names := _changed_fields(record, changes)) and await self._is_lost(
+                record, names, changes.get(id(record))
+            ):
                 collections = {number for number, change in changes.items() if not is_model(type(change.value))}
                 is_doubtful = changes.keys() & Snapshot([record], with_others=True).objects.keys() <= collections
                 self.restore(doubtful=collections)
@@ -104,11 +107,17 @@ class GivenRecords:
                     DoubtfulChange if is_doubtful else UserError,
                     f"{function} changed {type(record).__name__}.{names[0]} in an argument, which its transaction has "
                     "not loaded and so would not save",
-                    "Pass the record's ID, and load the record inside the function. To build a result, change a copy.",
+                    "Pass the record's ID, and load the record inside the function. To build a result, change a deep copy.",
                 )
 
-    async def _is_lost(self, given: object, names: list[str]) -> bool:
-        """The function may also have deleted the stored record, or have changed the same fields in it."""
+    async def _is_lost(self, given: object, names: list[str], change: Change | None) -> bool:
+        """The function may also have deleted the stored record, or have given it the same values.
+
+        Where the argument differed from the stored record before, the results differ too, so any change to that field counts.
+        """
+        earlier = (
+            {} if change is None else dict(zip(attribute_names(change.value.__class__), change.before, strict=False))
+        )
         is_stored = False
         for schema in self._catalog.schemas:
             if type(given) is schema.model and (key := schema.key_of(schema.id_of(given))) is not None:
@@ -118,7 +127,13 @@ class GivenRecords:
                 if current is given or record.versioned.state == EMPTY:
                     return False
                 is_stored, before = True, schema.load(key, record.versioned.state)
-                if all(_agree(current, given, name) or not _agree(current, before, name) for name in names):
+                differing = [name for name in names if not _agree(current, given, name)]
+                was_current = (
+                    [name for name in change.fields() if _agree(SimpleNamespace(**earlier), before, name)]
+                    if change
+                    else []
+                )
+                if not any(name in was_current or _agree(current, before, name) for name in differing):
                     return False
         return is_stored
 

@@ -8,7 +8,7 @@ shows now, what it showed, and what is stored.
     ---------------------------------------------  ----------------------------------------------------------
     shows what it showed                           it was
     shows another value, or is new                 the model writes it
-    is an item or a key that a validator hides     it was, unless its collection was assigned or has lost an item
+    is an item or a key that a validator hides     it was, while its collection has the same items and was not assigned
 
 Which stored item a shown one came from can only be inferred. So the result is loaded, and a field that would then show something
 else than the program has left in it is stored as the model writes it.
@@ -22,6 +22,7 @@ from typing import Any, Final, NamedTuple
 
 from synod.framework.conversion import DumpedModel, Mismatch, dump, load
 
+from ._defaults import fields_of
 from ._unknown_fields import match_items, origins, stored_names
 
 
@@ -141,7 +142,9 @@ class _Merge:
         if len(now) == len(shown):
             for index in set(range(len(shown))).difference(sources):
                 if sources[index] is None and (place := places[index]) is not None:
-                    sources[index] = index if _is_changed_item(now[index], shown[index], stored[place], shown) else None
+                    is_validated = self._is_reloaded and isinstance(now[index], list | dict)
+                    if is_validated or _is_changed_copy(now[index], shown[index], stored[place], shown):
+                        sources[index] = index
         items = []
         for item, form, source in zip(written, now, sources, strict=True):
             place = None if source is None else places[source]
@@ -150,14 +153,18 @@ class _Merge:
         return _arranged(items, shown, stored, is_assigned=origin.is_assigned)
 
     def _sources(self, now: list[Any], shown: list[Any]) -> _Places:
-        """Return where each item was. A loaded model is known by its identity, and anything else by its value."""
+        """Return where each item was. A model, a list or a dict is known by its identity, and anything else by its value."""
+        if self._is_reloaded:
+            objects, earlier = [self._origin_of(form).shown for form in now], shown
+        else:
+            objects, earlier = getattr(now, "objects", now), getattr(shown, "objects", shown)
+        kept = {id(item) for item, form in zip(earlier, shown, strict=True) if isinstance(form, list | dict)}
+        kept.intersection_update(map(id, objects))
 
-        def mark(form: object, earlier: object) -> str:
-            return f"@{id(earlier)}" if isinstance(earlier, DumpedModel) and id(earlier) in self._in_use else repr(form)
+        def marks(items: list[Any], forms: list[Any]) -> list[str]:
+            return [f"@{id(item)}" if id(item) in kept else repr(form) for item, form in zip(items, forms, strict=True)]
 
-        return _equal_places(
-            [mark(form, self._origin_of(form).shown) for form in now], [mark(form, form) for form in shown]
-        )
+        return _equal_places(marks(objects, now), marks(earlier, shown))
 
     def _dict(self, written: dict[str, Any], now: dict[str, Any], origin: Origin) -> dict[str, Any]:
         shown, stored = [*origin.shown.items()], [*origin.stored.items()]
@@ -191,31 +198,27 @@ class _Item(NamedTuple):
 
 
 def _arranged(items: list[_Item], shown: list[Any], stored: list[Any], *, is_assigned: bool) -> list[Any]:
-    """Return a collection to store. If it has lost nothing, it keeps its hidden items. If nothing has moved, it keeps its order."""
+    """Return a collection to store. With the same items as before, it keeps its hidden ones. If nothing has moved, it keeps its order."""
     sources = [item.source for item in items if item.source is not None]
     untraced = [(item.form, shown[item.source]) for item in items if item.source is not None and item.place is None]
-    if is_assigned or len(sources) < len(shown) or not all(_is_same(*pair) for pair in untraced):
+    if is_assigned or not len(items) == len(sources) == len(shown) or not all(_is_same(*pair) for pair in untraced):
         return [item.merged for item in items]
-    items = [item for item in items if item.source is None or item.place is not None]  # hidden items give the others
-    by_place = {item.place: item for item in items if item.place is not None}
-    if sources == sorted(sources):
-        ordered = iter(sorted(by_place))
-        items = [item if item.place is None else by_place[next(ordered)] for item in items]
-    merged = [item.merged for item in items]
+    by_place = {item.place: item.merged for item in items if item.place is not None}  # hidden items give the others
+    merged = [by_place[place] for place in (sorted(by_place) if sources == sorted(sources) else by_place)]
     for place, hidden in enumerate(stored):
         if place not in by_place:
             merged.insert(place, hidden)
     return merged
 
 
-def _is_changed_item(now: Any, before: Any, stored: Any, shown: list[Any]) -> bool:
-    """Return whether an item continues the one that was at its index. A copy of a model needs a field that identifies it."""
-    if not isinstance(now, DumpedModel):
-        return isinstance(now, list | dict)
-    if not isinstance(before, dict) or not isinstance(stored, dict):
+def _is_changed_copy(now: Any, before: Any, stored: Any, shown: list[Any]) -> bool:
+    """Return whether a new model has fields without a constant default that identify it as the one that was at its index."""
+    if not isinstance(now, DumpedModel) or not isinstance(before, dict) or not isinstance(stored, dict):
         return False
+    fields = fields_of(now.source.__class__).values()
+    keys = now.keys() & {field.keys[0] for field in fields if field.has_factory or not field.has_default}
+    same = {key: now[key] for key in keys if now[key] and now[key] == before.get(key) == stored.get(key)}
     others = (other for other in shown if other is not before and isinstance(other, dict))
-    same = {key: item for key, item in now.items() if item and item == before.get(key) == stored.get(key)}
     return bool(same) and not any(same.items() <= other.items() for other in others)
 
 
