@@ -71,6 +71,10 @@ class GivenRecords:
         if id(record) in self._loaded:
             self._settled[id(record)] = self._form_of(record)
 
+    def note_put(self, record: object) -> None:
+        """Note that an argument has become a record of the attempt, which may replace or delete it like any other."""
+        self._loaded.pop(id(record), None)
+
     @property
     def is_contested(self) -> bool:
         """Whether both this attempt and other code have assigned one field, which therefore cannot be changed back."""

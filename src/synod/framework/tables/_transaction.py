@@ -270,6 +270,8 @@ class Transaction:
         self._records[key], replaced = record, record.value
         record.put(value, is_loaded=not is_new and self.engine.catalog.watches.is_loaded(value))
         self.engine.unsaved.forget(value)
+        if self.given is not None:
+            self.given.note_put(value)
         if replaced is not None and replaced is not value:
             self.engine.unsaved.add(schema, replaced)
 
