@@ -12,7 +12,6 @@ from synod.balance import Outcome, make_policy
 from synod.framework.service.registry import _reports
 from synod.framework.service.transport import _caller_reports
 from synod.server.http._callers import ask_callers
-from synod.server.page import _callers
 from synod.server.page._callers import Callers
 from synod.service import Discovery, Registration
 
@@ -20,8 +19,6 @@ from synod.service import Discovery, Registration
 async def test_callers_report_while_a_user_looks(tmp_path, monkeypatch):
     """They write nothing before that, and nothing some time after it."""
     monkeypatch.setattr(_caller_reports, "REPORT_S", 0.05)
-    monkeypatch.setattr(_reports, "ASKED_S", 2.0)
-    monkeypatch.setattr(_callers, "AGAIN_S", 60.0)
     balancer = make_policy("round_robin", rng=random.Random(1))
     async with (
         replica(tmp_path) as running,
@@ -45,6 +42,9 @@ async def test_callers_report_while_a_user_looks(tmp_path, monkeypatch):
         found = await running.until("services", reported)
         assert found.pop(busy.endpoint.name) == (1, 0)
         assert list(found.values()) == [(0, 1)]
+
+        monkeypatch.setattr(_reports, "ASKED_S", 1e-3)  # only now, because the cached page could miss a short report
+        await ask_callers(running.server.host, ["shop"])
         await running.until("services", lambda found: not found["services"][0]["callers"])
         assert await cell.children("/callers/shop") == []
 
