@@ -43,6 +43,7 @@ from synod.formats.jobs import RUN as RUN
 from synod.formats.jobs import JobRecord
 from synod.wire import CREATE_EPHEMERAL, Change, Create, Delete, SetData, Stat, path_problem, validate_path
 
+from ._background import start_task
 from ._clock import clock_here, is_simulated
 from ._environment import current_environment, wrong_environment
 from ._errors import Unavailable
@@ -164,7 +165,7 @@ async def create_record(cell: Cell, path: str, record: JobRecord | None = None) 
         await cell.create(path, b"" if record is None else record.encode(), makepath=True)
     except NodeExists:
         return False
-    cell.run_in_background(sweep_sometimes(cell, path))
+    start_task(cell, "the cleanup of jobs", sweep_sometimes(cell, path))
     return True
 
 

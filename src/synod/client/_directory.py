@@ -32,6 +32,7 @@ from weakref import WeakKeyDictionary, ref
 from synod.base import NodeExists, NoNode, SynodError, Unimplemented
 from synod.wire import Create, Delete, Stat
 
+from ._background import start_task
 from ._waiting import REPLY_GRACE_S, parent_of
 
 if TYPE_CHECKING:
@@ -176,7 +177,9 @@ class EmptyDirectories:
         """
         cell = self._cell()
         if cell is not None and directories:
-            await asyncio.wait({cell.run_in_background(_delete_idle(cell, directories))}, timeout=REPLY_GRACE_S)
+            await asyncio.wait(
+                {start_task(cell, "the cleanup of locks", _delete_idle(cell, directories))}, timeout=REPLY_GRACE_S
+            )
 
     def _wait(self, seconds: float) -> None:
         self._has_timer = True
@@ -199,7 +202,7 @@ class EmptyDirectories:
             self._made.popitem(last=False)
             self._never_used.pop(path, None)
         if due:
-            cell.run_in_background(_delete_idle(cell, due))
+            start_task(cell, "the cleanup of locks", _delete_idle(cell, due))
 
 
 _by_client: WeakKeyDictionary[Cell, EmptyDirectories] = WeakKeyDictionary()

@@ -14,8 +14,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from ._background import start_own_loop
 from ._hold_reaper import HoldReaper
 from ._waiting import watch_for_deletion
 
@@ -47,7 +49,9 @@ class Hold:
         self.fencing_token = fencing_token
         self._cell = cell
         self._reaper = HoldReaper(cell, lease, delete)
-        self._watch = asyncio.get_running_loop().create_task(watch_for_deletion(cell, path, fencing_token, lease))
+        self._watch = start_own_loop(
+            cell, "the watch on a held lock", partial(watch_for_deletion, cell, path, fencing_token, lease)
+        )
         self._is_open = True
 
     @property

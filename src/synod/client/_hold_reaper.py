@@ -23,6 +23,8 @@ from typing import TYPE_CHECKING, Any
 
 from synod.base import SynodError
 
+from ._background import start_task
+
 if TYPE_CHECKING:
     from ._cell import Cell
     from ._lease import Lease
@@ -81,7 +83,7 @@ class HoldReaper:
         _log.warning(
             "%s was lost and not released; releasing it now so that other clients can acquire it", self._lease.what
         )
-        self._deleting = self._cell.run_in_background(_quietly(delete))
+        self._deleting = start_task(self._cell, "the release of a lost lock", _quietly(delete))
 
 
 async def _quietly(delete: Callable[[], Coroutine[Any, Any, None]]) -> None:

@@ -46,6 +46,7 @@ from synod.base import (
 from synod.client import _arguments as arguments
 from synod.wire import Stat, validate_path
 
+from ._background import start_task
 from ._clock import clock_here, rng_here
 from ._errors import Unavailable
 from ._limit_expiry import Expiry
@@ -413,7 +414,7 @@ class Limit:
     def _look_soon(self) -> None:
         self._more.set()
         if self._keeper is None:
-            self._keeper = self._cell.run_in_background(self._keep())
+            self._keeper = start_task(self._cell, "the upkeep of a rate limit", self._keep())
             self._keeper.add_done_callback(self._keeper_ended)
 
     def _keeper_ended(self, keeper: asyncio.Task[None]) -> None:
@@ -426,7 +427,7 @@ class Limit:
                 self._keeper = None
             self._answer_all(self._closed())
 
-    def _answer_all(self, error: SynodError | None) -> None:
+    def _answer_all(self, error: Exception | None) -> None:
         """End the wait of all calls, with an error or without a limit."""
         calls, self._calls = self._calls, deque()
         for call in calls:
@@ -474,6 +475,9 @@ class Limit:
             raise
         except SynodError as error:
             self._answer_all(error)
+        except Exception as error:  # the next call starts another task
+            self._answer_all(error)
+            raise
         else:
             self._answer_all(self._closed())
         finally:

@@ -32,6 +32,7 @@ from typing import TYPE_CHECKING, Final
 from synod.base import BadVersion, NoAuth, NodeExists, NoNode, NotEmpty, QuotaExceeded, SynodError, Unimplemented
 from synod.wire import Stat
 
+from ._background import start_task
 from ._clock import rng_here
 from ._directory import make_directory
 from ._limit_shares import Ledger, Mark
@@ -113,7 +114,7 @@ class Expiry:
         self._has_work = True
         if not self._is_sweeping and not cell.is_closed:
             self._is_sweeping = True
-            cell.run_in_background(self._sweep(cell, clocks))
+            start_task(cell, "the cleanup of rate limits", self._sweep(cell, clocks))
 
     async def _sweep(self, cell: Cell, clocks: Callable[[], Mark]) -> None:
         """Delete expired limits, including those of other clients, until none is left to wait for."""

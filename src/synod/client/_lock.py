@@ -42,6 +42,7 @@ from typing import TYPE_CHECKING, ClassVar, Final, Self
 
 from synod.base import LOCK_MARK, LocalProtocolError, LockLost, LockNotAcquired, NoNode, SessionExpired, hook, measure
 from synod.client import _arguments as arguments
+from synod.system.background import reported
 from synod.wire import validate_path
 
 from ._contender import Contender, queue_of
@@ -454,7 +455,7 @@ class Lock:
 
     def leave_soon(self) -> None:
         """Release the lock in the background."""
-        self._cell.run_in_background(self.release())
+        reported("the release of a lock", self._cell.run_in_background(self.release()))
 
     async def _withdraw(self, *, patience: float | None = None) -> None:
         """End the acquisition or the attempt, and delete the znode. After `patience` seconds, stop waiting for that."""

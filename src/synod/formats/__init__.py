@@ -7,14 +7,17 @@ A record that never leaves one module, such as the ledger of a rate limit, is de
 
 from __future__ import annotations
 
+from ._failing_loop import FAILING_LOOP_PREFIX, FailingLoop
 from ._fields import NUMBER_MAX, TEXT_CHARS_MAX, compact_json, list_of, number_of, objects_of, read_object, text_of
 from ._origin import Origin
 from ._quota import limits_in
 from ._times import UnclearTime, is_date_alone, parse_time
 
 __all__ = [
+    "FAILING_LOOP_PREFIX",
     "NUMBER_MAX",
     "TEXT_CHARS_MAX",
+    "FailingLoop",
     "Origin",
     "UnclearTime",
     "compact_json",

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 from synod.base import NoAuth, NoNode, QuotaExceeded, SessionExpired, SynodError, UserError
 from synod.client import Stat, State, Unavailable, WatcherEvent, arguments, validate_path, waiting
+from synod.client._internal import start_own_loop
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -185,7 +186,9 @@ class Cache:
             self._begin()
             self.mark("", data=False)
             self._cell.add_listener(self._heard)
-            self._task = asyncio.get_running_loop().create_task(self._follow())
+            self._task = start_own_loop(
+                self._cell, "the update of a cache", self._run, is_taken=lambda _: not self._first.is_set()
+            )
             self._task.add_done_callback(self._ended)
         first = asyncio.ensure_future(self._first.wait())
         try:
@@ -247,6 +250,18 @@ class Cache:
             self._marked.set()
         elif state == "closed":
             self.mark("", data=False)
+
+    async def _run(self) -> None:
+        """After an unexpected error, read everything again: a mark may have been consumed without its read."""
+        try:
+            await self._follow()
+        except BaseException:
+            for name, followed in self._known.items():
+                if name:
+                    self.mark(name, data=True)
+                if followed.listed or not name:
+                    self.mark(name, data=False)
+            raise
 
     async def _follow(self) -> None:
         """Read all marked znodes, publish the view, and wait for the next mark."""

@@ -34,7 +34,7 @@ from synod.base import (
     SynodError,
 )
 from synod.client import Delete, Stat, Unavailable, Watcher, arguments, directories, validate_path, waiting
-from synod.client._internal import Hold
+from synod.client._internal import Hold, start_task
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -451,7 +451,7 @@ class _Claims:
     def settle(self) -> None:
         """As `wait_settled`, in the background."""
         if self._open and self._cell.state != "closed":
-            self._cell.run_in_background(self._settle())
+            start_task(self._cell, "the return of queue items", self._settle())
 
     async def _settle(self) -> None:
         with contextlib.suppress(NotApplied):  # the client was closed: the end of the session deletes them
