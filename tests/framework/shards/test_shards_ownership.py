@@ -8,10 +8,12 @@ import contextlib
 import pytest
 from ownership_world import held, variant, world_of
 
+from _background_faults import fail_once
 from client.recipes.recipes_world import in_calm_world
 from synod.client import Cell
 from synod.client._clock import clock_here
 from synod.framework.shards import Elsewhere, Instance, KeyBusy, KeyRules, Ownership, RunCancelled
+from synod.framework.shards._shard import Shard
 
 
 @pytest.mark.parametrize(
@@ -144,3 +146,22 @@ def test_no_run_starts_between_the_loss_of_a_lock_and_the_shards_reaction():
 
     in_calm_world(instance)
     assert started == [True, False]
+
+
+@pytest.mark.fails_in_background
+@pytest.mark.parametrize("steps", [["_take"], ["_look"], ["_serve"], ["_serve", "_give_back"]])
+def test_a_shard_that_has_failed_does_not_queue_behind_its_own_lock(steps, monkeypatch, background_failures):
+    async def instance(hosts, _world) -> None:
+        async with Cell(hosts) as cell:
+            ownership = Ownership(cell, "shop", KeyRules(["/items/{item}"]), "a", count=1)
+            await ownership.agree()
+            await ownership.start(Instance("a"))
+            await asyncio.wait_for(ownership.ready(), 20)
+            async with held(ownership, "/items/1"):
+                assert await cell.lock("/shards/shop/owners/000").contenders() == ["a"]
+            await ownership.close()
+
+    for step in steps:
+        fail_once(monkeypatch, Shard, step)
+    in_calm_world(instance)
+    assert len(background_failures) == 1

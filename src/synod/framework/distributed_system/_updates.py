@@ -27,6 +27,7 @@ from synod.base import LockLost, NotApplied, SynodError, UserError
 from synod.framework.service.request_locks import TRY_S, Key, key_bytes
 from synod.framework.state.commit import Entry
 from synod.framework.state.models import decode
+from synod.system.background import reported
 
 from ._dispatch import RequestDeadline
 from ._loop_thread import SystemLoop
@@ -120,7 +121,7 @@ class _KeyUpdates:
         self._waiting: OrderedDict[_Turn, None] = OrderedDict()
         self._unconfirmed: list[_Turn] = []  # those whose functions have ended
         self._has_lock = False
-        self._task = asyncio.create_task(self._serve(), context=Context())
+        self._task = reported("the queue of a key's updates", asyncio.create_task(self._serve(), context=Context()))
 
     def join(self, turn: _Turn) -> None:
         self._waiting[turn] = None

@@ -13,10 +13,12 @@ import asyncio
 import contextlib
 import re
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from synod.base import SynodError
 from synod.client import Contender, waiting
+from synod.client._internal import start_own_loop
 from synod.formats.jobs import MEMBERS, member_data
 from synod.framework._ephemeral_node import EphemeralNode
 
@@ -97,6 +99,7 @@ class Membership(EphemeralNode):
 
     async def keep(self) -> None:
         """Stay a member until this is cancelled."""
+        await self.leave()  # after a failure, the previous znode would still get its share of the jobs
         try:
             await super().keep()
         finally:
@@ -112,7 +115,8 @@ class Membership(EphemeralNode):
         contender = self._contender = Contender(self._cell, self._directory, mark, self._data)
         await contender.join()
         lease = self._cell.lease("the membership", session_id=contender.session_id)
-        watching = asyncio.ensure_future(waiting.watch_for_deletion(self._cell, contender.path, contender.czxid, lease))
+        watch = partial(waiting.watch_for_deletion, self._cell, contender.path, contender.czxid, lease)
+        watching = start_own_loop(self._cell, "the watch on the job scheduler's entry", watch)
         self._watching = (watching, lease)
         lease.on_lost(self.invalidate)
         self.me = contender.name

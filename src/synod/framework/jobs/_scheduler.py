@@ -12,16 +12,19 @@ import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, tzinfo
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import xxhash
 
 from synod.base import BadVersion, LockLost, NoNode, SynodError, measure
 from synod.client import DEATHS_MAX, JobRecord, claims, clock_here, set_when_clock_moves, waiting
+from synod.client._internal import start_own_loop
 from synod.formats.jobs import SCHEDULER
+from synod.system.background import reported
 
 from ._backoff import pause_after
 from ._clock import APART_MAX_S, MOVED_S, TOLD_S, WallClock
@@ -80,6 +83,7 @@ class Scheduler:
         self._members = Membership(cell, path, _build(jobs), self._jobs, by, self._clock, self._members_changed)
         self._is_trusted = True
         self._stopping = asyncio.Event()
+        self._is_member = False
         self._places = asyncio.Semaphore(CONCURRENCY_MAX)
         self._tasks: set[asyncio.Task[None]] = set()
         self._runs: set[asyncio.Task[None]] = set()
@@ -116,13 +120,15 @@ class Scheduler:
 
     def start(self) -> None:
         """Begin to claim ticks, in the background."""
-        self._spawn(self._tasks, self._plan())
+        self._start_loop("the job scheduler", self._plan)
+
+    def _start_loop(self, what: str, run: Callable[[], Awaitable[None]]) -> None:
+        self._tasks.add(start_own_loop(self._cell, what, run))
 
     def _spawn(self, among: set[asyncio.Task[None]], work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.get_running_loop().create_task(work)
+        task = reported("a step of the job scheduler", asyncio.get_running_loop().create_task(work))
         among.add(task)
         task.add_done_callback(among.discard)
-        task.add_done_callback(_report)
 
     async def stop(self, grace: float) -> None:
         """Claim nothing more, and let other processes take over immediately; wait for the active runs.
@@ -151,9 +157,11 @@ class Scheduler:
         """Carry out what the planner says, as long as this process's clock can be trusted."""
         set_when_clock_moves(self._woken)
         await self._compare_clocks()
-        self._spawn(self._tasks, self._members.keep())
-        self._spawn(self._tasks, self._members.follow())
-        self._spawn(self._tasks, self._members.follow_operators(self._reread))
+        if not self._is_member:
+            self._is_member = True
+            self._start_loop("the registration of the job scheduler", self._members.keep)
+            self._start_loop("the watch on other job schedulers", self._members.follow)
+            self._start_loop("the watch for paused jobs", partial(self._members.follow_operators, self._reread))
         while True:
             if not self._clock.is_known:
                 await self._compare_clocks()
@@ -232,6 +240,9 @@ class Scheduler:
             if not self._stopping.is_set():
                 self._spawn(self._tasks, self._look_after(error, job))  # `stop` waits for runs, but not for the cell
             return
+        except Exception:  # the planner would wait for this action forever
+            self._observe(job, None, pause=REFUSED_S)
+            raise
         self._observe(job, known, has_ended=has_ended, pause=pause)
 
     async def _look_after(self, error: SynodError, job: Job) -> None:
@@ -408,9 +419,3 @@ def _build(jobs: Sequence[Job]) -> str:
 
 def _zone(job: Job) -> tzinfo:
     return getattr(job.schedule, "tz", UTC)
-
-
-def _report(task: asyncio.Task[None]) -> None:
-    """Log the error of a task that should never fail."""
-    if not task.cancelled() and (error := task.exception()) is not None:
-        _log.critical("the job scheduler has failed, which is a bug in synod. Restart this process", exc_info=error)

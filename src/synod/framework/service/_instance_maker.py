@@ -1,4 +1,4 @@
-"""Makes the instances of a service from its declarations, and patches the web frameworks for them.
+"""Makes the settings of a service's instances from its declarations, and patches the web frameworks for them.
 
 A service has one *regular* instance, which joins the other instances. Before that, a script or a job of the lifespan may need a
 *provisional* one: a client or a temporary owner. The keys are decided for it too, but the application may still add routes and
@@ -8,6 +8,7 @@ declarations. So those keys are provisional, and the regular instance decides th
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 
 from synod.client._internal import is_at_edge
@@ -19,19 +20,19 @@ from ._service_keys import ServiceKeys
 from ._service_state import ServiceState
 from .adapters import adapt
 from .asgi import App
-from .instance import LocalInstance
+from .instance import InstanceSettings
 from .routes import Keyed
 from .transactions import adapt_thread_pools
 
 
 class InstanceMaker:
-    """Makes each `LocalInstance` of one service, and knows whether its declarations are final.
+    """Makes the settings for each instance of one service, and knows whether its declarations are final.
 
     Args:
         service: the name of the service.
         keys: its routes and functions.
         state: its stored data.
-        new_instance: `LocalInstance`, with the options that no declaration changes.
+        new_settings: `InstanceSettings`, with the options that no declaration changes.
         is_fenced: whether it has `fenced=True` or `atomic=True`.
     """
 
@@ -40,14 +41,14 @@ class InstanceMaker:
         service: str,
         keys: ServiceKeys,
         state: ServiceState,
-        new_instance: Callable[..., LocalInstance],
+        new_settings: Callable[..., InstanceSettings],
         *,
         is_fenced: bool,
     ) -> None:
         self._service = service
         self._keys = keys
         self._state = state
-        self._new_instance = new_instance
+        self._new_settings = new_settings
         self._is_fenced = is_fenced
         self._are_keys_provisional = False
 
@@ -61,20 +62,21 @@ class InstanceMaker:
         if self._are_keys_provisional and self._keys.table.rules:
             self._keys.decide(again=True)
 
-    def regular(self, calls: Calls, internal: App, *, is_standby: bool) -> LocalInstance:
-        """Make the instance that joins the service. `internal` is the application of its internal port."""
+    def regular(self, calls: Calls, internal: App, *, is_standby: bool) -> InstanceSettings:
+        """Describe the instance that joins the service. `internal` is the application of its internal port."""
         self._keys.decide(again=self._are_keys_provisional)
         self._are_keys_provisional = False
-        instance, functions = self._make_with(calls, internal), self._keys.functions
-        instance.is_standby = is_standby
-        instance.stores_responses = self._stores_responses()
-        instance.call_limits = functions.limits
-        instance.receivers = {name: function.receiver for name, function in functions.functions.items()}
-        instance.delivers_calls = bool(functions.functions)
-        return instance
+        settings, functions = self._make_with(calls, internal), self._keys.functions
+        return replace(
+            settings,
+            starts_as_standby=is_standby,
+            stores_responses=self._stores_responses(),
+            call_limits=functions.limits,
+            receivers={name: function.receiver for name, function in functions.functions.items()},
+        )
 
-    def provisional(self, calls: Calls, internal: App) -> LocalInstance:
-        """Make a client or a temporary owner. The lifespan may add routes afterward, and those need their keys too."""
+    def provisional(self, calls: Calls, internal: App) -> InstanceSettings:
+        """Describe a client or a temporary owner. The lifespan may add routes afterward, and those need their keys too."""
         self._are_keys_provisional |= not self._keys.table.rules
         return self._make_with(calls, internal)
 
@@ -88,15 +90,15 @@ class InstanceMaker:
             return False
         return self._state.is_atomic or any(rule.key != SESSIONS_TEMPLATE for rule in self._keys.table_rules)
 
-    def _make_with(self, calls: Calls, internal: App) -> LocalInstance:
+    def _make_with(self, calls: Calls, internal: App) -> InstanceSettings:
         _adapt_frameworks(self._state)
         table = self._keys.decide()
         if self._state.has_state:
             adapt("state")  # after the routes are read, which imports Django's views and their libraries
-        return self._new_instance(
-            self._service,
-            table.published(),
-            internal,
+        return self._new_settings(
+            service=self._service,
+            rules=table.published(),
+            app=internal,
             state=self._state.options,
             views=self._state.specs,
             key_table=table,

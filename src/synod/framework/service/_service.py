@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import cached_property, partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, Self, TypeVar, overload
@@ -64,6 +65,7 @@ from .hosting import (
 )
 from .instance import (
     InstanceLifecycle,
+    InstanceSettings,
     LocalInstance,
     Model,
     ServiceAccess,
@@ -239,8 +241,8 @@ class Service:
         self._state = ServiceState(state, state_ttl_s, is_atomic=atomic, is_pipelined=pipelined, is_strict=strict)
         self._tables: ServiceTables | None = None
         traffic = Traffic()
-        new_instance = partial(
-            LocalInstance,
+        new_settings = partial(
+            InstanceSettings,
             hosts=cell,
             host=host,
             fenced=fenced or atomic,
@@ -250,7 +252,7 @@ class Service:
             version=app_version(version, getattr(layer_with(self._app, "version"), "version", None)),
             traffic=traffic,
         )
-        self._maker = InstanceMaker(name, self._keys, self._state, new_instance, is_fenced=fenced or atomic)
+        self._maker = InstanceMaker(name, self._keys, self._state, new_settings, is_fenced=fenced or atomic)
         self._drain_s = arguments.seconds_or_none(drain_s, "drain_s")
         self._lifecycle = InstanceLifecycle(name, self._make_instance, drain_s=DRAIN_S)
         self._websocket_start = WebSocketStart(self._lifecycle, has_state=self._state.has_state)
@@ -957,11 +959,10 @@ class Service:
 
     def _make_instance(self) -> LocalInstance:
         self._declare_sessions()
-        instance = self._maker.regular(self._calls, self._dispatcher.internal, is_standby=self._lifespan.is_skipped)
-        instance.mount_path = mount_path_of(self, inside=self._dispatcher.outer_app)
-        instance.bypass = self._bypass()
+        settings = self._maker.regular(self._calls, self._dispatcher.internal, is_standby=self._lifespan.is_skipped)
         self._lifecycle.drain_s = self.drain_s  # its default depends on the routes, which are final now
-        return instance
+        mount_path = mount_path_of(self, inside=self._dispatcher.outer_app)
+        return LocalInstance(replace(settings, mount_path=mount_path, bypass=self._bypass()))
 
     def _bypass(self) -> str:
         """Return the value of `Instance.bypass`."""
@@ -971,7 +972,7 @@ class Service:
         return next(bypasses_of(self, inside=self._dispatcher.outer_app), "")
 
     def _make_provisional(self, internal: App) -> LocalInstance:
-        return self._maker.provisional(self._calls, internal)
+        return LocalInstance(self._maker.provisional(self._calls, internal))
 
     # -- requests -------------------------------------------------------------------------------------
 

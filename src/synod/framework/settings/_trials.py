@@ -148,6 +148,7 @@ class SettingsInstance:
 
     async def _stay(self) -> None:
         """Keep an entry of this process, in every session."""
+        await self.leave()  # after a failure, the previous entry may still exist
         directory = await self._directory("instances")
         await store_fields(self._cell, self._path, self._table, self._description)
         while True:

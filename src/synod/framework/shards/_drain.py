@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from synod.base import DRAINS_PATH, NoAuth, NoNode, SynodError
 from synod.client import waiting
+from synod.client._internal import start_loop
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -39,7 +40,7 @@ class Drain:
         self._on_change = on_change
         self._over = 0  # the `czxid` of a wish that was for an earlier process
         self._known = asyncio.Event()
-        self._task = cell.run_in_background(self._follow())
+        self._task = start_loop(cell, f"the watch for drains of {service}", self._follow)
 
     async def known(self) -> None:
         """Wait until the cell has said whether there is a wish, or has refused to."""

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from synod.base import NoNode, SynodError
 from synod.client import Contender, Lease, waiting
+from synod.client._internal import start_own_loop
 
 from ._generated_keys import published
 from ._queue import REPLACED, Holder, QueueEntry
@@ -73,7 +74,7 @@ class KeptRun:
         await self._entry.join()
         self._lease = self._cell.lease(f"the key {self._turn.key}", session_id=self._entry.session_id)
         self._lease.on_lost(self._lost)
-        self._listening = asyncio.get_running_loop().create_task(self._listen())
+        self._listening = start_own_loop(self._cell, "the watch on a request whose key has moved", self._listen)
 
     def _lost(self) -> None:
         if not self._fenced:

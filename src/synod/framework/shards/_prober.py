@@ -19,8 +19,10 @@ from typing import TYPE_CHECKING, Final
 
 from synod.base import SynodError
 from synod.client import waiting
+from synod.client._internal import start_loop, start_task
 from synod.client.recipes import Cache
 from synod.formats.services import Instance, decode_suspects, encode_suspects
+from synod.system.background import reported
 
 from ._directory import Directory
 from ._failure_detector import TICK_S, FailureVerdict, ProbeHistory, ProbeResult, ring_of, watched_by
@@ -74,7 +76,7 @@ class Prober:
     async def start(self) -> None:
         """Begin to watch."""
         await self._suspicions.start()
-        self._task = self._cell.run_in_background(self._watch())
+        self._task = start_loop(self._cell, f"the failure detector of {self._directory.service}", self._watch)
 
     async def stop(self) -> None:
         """Stop watching, and take all suspicions back."""
@@ -106,11 +108,11 @@ class Prober:
         """Ask those whose turn it is, publish the suspects, and decide which instances count as lost."""
         instances, entries = self._directory.instances, self._suspicions.view
         if self._seen != (instances, entries):
-            self._seen = instances, entries
             self._ring = ring_of(instances.values())
             self._verdict.heard(self._ring, _decode(entries), now)
+            self._seen = instances, entries
         for name in self._evidence.tick(watched_by(self._ring, self._name), now):
-            question = asyncio.get_running_loop().create_task(self._question(instances[name]))
+            question = reported("a probe of an instance", asyncio.create_task(self._question(instances[name])))
             self._questions.add(question)
             question.add_done_callback(self._questions.discard)
         suspects = self._evidence.suspects
@@ -121,7 +123,7 @@ class Prober:
             self.lost = lost
             self._news.set()
         for name in (lost & suspects) - self._ended:
-            self._cell.run_in_background(self._end_election(name))
+            start_task(self._cell, "the replacement of a lost planner", self._end_election(name))
         self._ended = lost & suspects
 
     def _log_unreachable(self, suspects: frozenset[str], now: float) -> None:

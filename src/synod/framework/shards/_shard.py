@@ -34,6 +34,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from synod.base import SECOND, LockLost, SynodError
 from synod.client import Lock, waiting
+from synod.client._internal import start_loop, start_task
 
 from ._kept_runs import KeptElsewhere, KeptRun, find_kept
 from ._queue import QueueEntry, ShardQueue
@@ -93,6 +94,7 @@ class Shard:
         self._joined = joined
         self._on_open = on_open
         self._lock: Lock | None = None
+        self._unreleased: Lock | None = None  # from before it is acquired until `_give_back` is done with it
         self._holder_path = ""  # of the lock
         self._lock_lease: Lease | None = None
         self._lease: Lease | None = None
@@ -169,7 +171,7 @@ class Shard:
         self.is_wanted = wanted
         self._changed.set()
         if wanted and (self._task is None or self._task.done()):
-            self._task = self._cell.run_in_background(self._keep())
+            self._task = start_loop(self._cell, "the ownership of a shard", self._keep)
 
     async def given_back(self) -> None:
         """Wait until the shard is handed over, after `want(wanted=False)`."""
@@ -192,9 +194,12 @@ class Shard:
 
     async def _keep(self) -> None:
         """Acquire, serve and hand over the shard, for as long as the table assigns it to this instance."""
+        if self._unreleased is not None:  # `_give_back` has failed, and a new lock would queue behind this one
+            self.queue.lose_all("another instance may own its key")
+            await self._give_back(self._unreleased)
         said = ""
         while self.is_wanted and self._cell.state != "closed":
-            lock = Lock(self._cell, self._lock_path, identifier=self._instance)
+            lock = self._unreleased = Lock(self._cell, self._lock_path, identifier=self._instance)
             lock.is_always_released = True  # by `_give_back`, when the runs have ended or have their entries
             failure: SynodError | None = None
             try:
@@ -206,6 +211,9 @@ class Shard:
                 pass
             except SynodError as error:
                 failure = error
+            except Exception:  # until the restart, nothing would notice that the lock is lost or no longer wanted
+                await self._give_back(lock)
+                raise
             await self._give_back(lock)
             if failure is not None:
                 if said != str(failure):
@@ -249,12 +257,12 @@ class Shard:
         for kept in await find_kept(self._cell, self._kept_path, self.number):
             if kept.path.rpartition("/")[2] not in own:  # the queue knows the runs of this instance
                 self.queue.block(kept.key, kept.path, kept.holder, partial(self._ask_to_cancel, kept))
-                self._cell.run_in_background(self._await_end(kept))
+                start_loop(self._cell, "the wait for a request on a former owner", partial(self._await_end, kept))
         await self._wait_for(self._joined())
         lock.check()
 
     def _ask_to_cancel(self, kept: KeptElsewhere) -> None:
-        self._cell.run_in_background(kept.cancel())
+        start_task(self._cell, "the cancellation of a request on a former owner", kept.cancel())
 
     async def _await_end(self, kept: KeptElsewhere) -> None:
         with contextlib.suppress(SynodError):  # the client is closed
@@ -325,6 +333,7 @@ class Shard:
             self._lease.let_go()
         with contextlib.suppress(SynodError):
             await lock.release()
+        self._unreleased = None
 
     async def _is_holder(self) -> bool:
         """Whether the cell still has the lock's entry of this instance. If not, the next owner may have missed those of the runs.

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from synod.base import BadVersion, LockLost, NodeExists, NoNode, SynodError
 from synod.client import waiting
+from synod.client._internal import start_task
 from synod.client.recipes import Cache, Election
 from synod.formats.services import Instance, Table
 
@@ -96,7 +97,7 @@ async def _plan(cell: Cell, path: str, settings: Settings, members: Cache, watch
         if settings.fenced:
             replaced = lost.difference(table.instances)
             for name in replaced - broken:
-                cell.run_in_background(_free(path, settings.shards, name, watching))
+                start_task(cell, "the takeover from a lost instance", _free(path, settings.shards, name, watching))
             broken = replaced
         await _next_change(planner.wake_at, members, view, watching, lost)
 

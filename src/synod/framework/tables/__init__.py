@@ -34,7 +34,7 @@ from ._edits import commit_edit, edited_record
 from ._engine import CommitContext, Engine
 from ._entry import RequestTransaction, RequestTransactions
 from ._functions import forced_restarts, run_transaction, run_transaction_blocking
-from ._lifetime_changes import report_lifetimes
+from ._lifetime_changes import record_new_lifetimes, report_lifetimes
 from ._phase import Phase
 from ._read_session import ReadSession
 from ._schema import Fields, Schema
@@ -68,6 +68,7 @@ __all__ = [
     "edited_record",
     "fixture_lifetimes",
     "forced_restarts",
+    "record_new_lifetimes",
     "report_duplicates",
     "report_lifetimes",
     "run_transaction",

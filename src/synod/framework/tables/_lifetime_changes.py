@@ -12,6 +12,15 @@ from ._catalog import Catalog
 _log = logging.getLogger("synod.state")
 
 
+async def record_new_lifetimes(catalog: Catalog, locator: Locator, old_shapes: Collection[str]) -> None:
+    """Record the lifetimes of new tables. Call this before their shapes are recorded.
+
+    To another instance, a shape without a lifetime is that of keys with `state_ttl_s`.
+    """
+    if new := {schema.spec.shape: schema.ttl_s for schema in catalog.schemas if schema.spec.shape not in old_shapes}:
+        await locator.record_lifetimes(await locator.lifetimes() | new)
+
+
 async def report_lifetimes(
     catalog: Catalog, locator: Locator, old_shapes: Collection[str], ttl_s: float | None
 ) -> None:
@@ -27,5 +36,5 @@ async def report_lifetimes(
                 *("forever" if one is None else f"{one:.13g} s" for one in (before, schema.ttl_s)),
                 before and f"{before:.13g}",
             )
-    if current != recorded:
-        await locator.record_lifetimes(current)
+    if recorded | current != recorded:  # another release may have further tables
+        await locator.record_lifetimes(recorded | current)

@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from synod.base import UserError
 from synod.processes import dying_with_parent
+from synod.system.background import reported
 
 from ._backend import ServerStatus
 from ._config import managed_config
@@ -70,7 +71,7 @@ class HAProxy:
         self._process = process
         self._control = control
         self._alerts: deque[str] = deque(maxlen=_ALERTS_MAX)
-        self._reading = asyncio.create_task(self._read_alerts())
+        self._reading = reported("the reader of HAProxy's output", asyncio.create_task(self._read_alerts()))
 
     @classmethod
     async def start(
@@ -143,7 +144,7 @@ class HAProxy:
                 os.kill(self.pid, signal.SIGKILL)  # `Process.kill` could reap it, and asyncio would lose the exit code
         self._control.close()
         code = await self._process.wait()
-        await self._reading
+        await asyncio.wait([self._reading])
         return "; ".join([f"exit code {code}", *self._alerts])
 
     async def _request(self, command: str) -> str:

@@ -20,6 +20,7 @@ from typing import Final
 from synod.base import SHARDS_PATH, SynodError, UserError
 from synod.client import Cell, Unavailable
 from synod.client.recipes import Cache
+from synod.system.background import reported
 from synod.system.own_address import addresses_of
 from synod.system.platform import add_signal_handler
 from synod.tools.common import not_ignored
@@ -110,7 +111,7 @@ class _Proxy:
         await self._start_haproxy(self._read_certificate())
 
     async def serve(self) -> None:
-        watch_end = asyncio.create_task(_end_of(self._instances))
+        watch_end = reported("the proxy's watch on the cell", asyncio.create_task(_end_of(self._instances)))
         try:
             while not self._stop_signals:
                 await self._step()

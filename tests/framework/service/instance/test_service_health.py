@@ -23,9 +23,7 @@ class Checked:
 
     def __init__(self):
         self.now, self.is_reachable, self.published = 0, True, {}
-        self.cell = SimpleNamespace(
-            now=lambda: self.now, session_timeout_ms=4_000, is_closed=True, run_in_background=lambda work: work.close()
-        )
+        self.cell = SimpleNamespace(now=lambda: self.now, session_timeout_ms=4_000, is_closed=True)
         self.instances = {"a": Instance("a"), "b": Instance("b")}
         ownership = SimpleNamespace(
             name="a",

@@ -29,6 +29,7 @@ from typing import Final
 from synod.base import OutcomeUnknown, SynodError
 from synod.framework.state.cell import CellStore
 from synod.framework.state.location import LocatedStore
+from synod.system.background import log_failure
 
 from ._direct_commits import OUTCOME_S, UNCONFIRMED, DirectCommits, Plan, Rejected, Value
 from ._recent import Recent
@@ -201,6 +202,8 @@ class KeyTurns:
                     for turn in batch:
                         self._after_attempt(turn)
                 await asyncio.sleep(0)  # so that the callers' next writes join the next batch
+        except Exception as error:  # noqa: BLE001 -- nobody awaits this task
+            log_failure("a batch of writes", error)
         finally:
             self._sender = self._loop.create_task(self._send_all()) if self._ready and not self._is_closed else None
 

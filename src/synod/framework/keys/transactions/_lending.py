@@ -14,11 +14,11 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable, Callable
-from contextvars import Context
 from functools import partial
 from typing import Final
 
 from synod.base import NotApplied, SynodError
+from synod.client._internal import start_task
 from synod.framework.service.asgi import Problem, Receive, Send
 from synod.framework.service.kinds import LEND_PATH, LOAN_HEADER
 from synod.framework.service.peers import SETTLED, InstanceMonitor
@@ -95,4 +95,4 @@ def _revoke(ownership: Ownership, store: Store, run: Run, loan: Loan) -> None:
                 return
 
     if not cell.is_closed:
-        Context().run(cell.run_in_background, revoke())
+        start_task(cell, "the revocation of a loan", revoke())

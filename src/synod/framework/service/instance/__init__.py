@@ -7,6 +7,7 @@ from ._background import Background, close_backgrounds, test_fixtures
 from ._edge import EdgeLink
 from ._instance import LocalInstance
 from ._instance_options import internal_ports_of, session_timeout_of
+from ._instance_settings import InstanceSettings
 from ._lifecycle import InstanceLifecycle, respond_to_health_check
 from ._models import CHANGE_ADVICE, RENAME_ADVICE, Model, declared_models
 from ._older_modes import AutomaticKey
@@ -21,6 +22,7 @@ __all__ = [
     "Background",
     "EdgeLink",
     "InstanceLifecycle",
+    "InstanceSettings",
     "LocalInstance",
     "Meter",
     "Model",

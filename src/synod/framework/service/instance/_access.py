@@ -22,10 +22,12 @@ import asyncio
 import contextlib
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from functools import partial
 from typing import Final
 
 from synod.base import UserError
 from synod.client import Unavailable
+from synod.client._internal import start_loop
 from synod.framework._job_context import IS_JOBS_PROCESS, LIFESPAN_JOBS, JobContext, StopJobs, current_job
 from synod.framework.service.asgi import UNAPPLIED, App, Message, Problem, Receive, Scope, Send
 from synod.framework.service.hosting import StartupGate, has_lifespan, on_loop
@@ -247,7 +249,7 @@ class _Connection:
                 owner = self._make(_refuse)
                 await owner.start({})
                 self._owner = owner
-                owner.cell.run_in_background(_yield_keys(owner))
+                start_loop(owner.cell, "the handover from a temporary owner", partial(_yield_keys, owner))
         if self._owner is not None:
             return self._owner
         directory = client.ownership.directory

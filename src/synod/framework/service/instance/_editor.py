@@ -14,10 +14,10 @@ import logging
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from contextvars import Context
 from typing import Final
 
 from synod.base import BadVersion, NotApplied, UserError, counted, printable
+from synod.client._internal import start_loop
 from synod.formats.state import EditOutcome, EditRequest, KeyEdit, ModelSchema, digest_of, field_names, pattern_of
 from synod.framework.conversion import Mismatch, load
 from synod.framework.service.routes import Keyed, KeyTable, Spelling, spell_key, stored_shape
@@ -54,7 +54,7 @@ class Editor:
         self._views, self._tables = views, tables
         self._published: dict[str, list[ModelSchema]] = {}
         self._taker = EditTaker(store.locator, self._is_suited, self._apply)
-        self._task = Context().run(store.locator.cell.run_in_background, self._taker.run())
+        self._task = start_loop(store.locator.cell, f"the watch for edits of {store.locator.name}", self._taker.run)
 
     async def close(self, wait_s: float = 0.0) -> None:
         """Stop, after the present edit if that ends in time."""

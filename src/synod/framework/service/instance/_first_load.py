@@ -22,7 +22,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import contextvars
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import Final
@@ -72,10 +71,9 @@ class FirstLoad:
         self._load: Load | None = None
         """The progress that was last reported."""
         self._has_been_ready = False
-        self._task: asyncio.Task[None] | None = None
 
     async def wait(self, find_others: Callable[[], Awaitable[Collection[Instance]]]) -> None:
-        """Return when the instance should join. The rest of the load is then followed in the background.
+        """Return when the instance should join. Unless `state` is then `LOADED`, run `follow` in the background.
 
         Raises:
             Unavailable: the load has stalled, and another instance serves the public port.
@@ -93,7 +91,6 @@ class FirstLoad:
         )
         if self._views.has_copy:
             self._set_state(CopyState.STALLED if self._has_stalled else CopyState.LOADING)
-            self._task = asyncio.create_task(self._follow(), context=contextvars.Context())
 
     async def _wait(self, find_others: Callable[[], Awaitable[Collection[Instance]]]) -> None:
         began, others, may_start = self._now(), await find_others(), False
@@ -175,7 +172,8 @@ class FirstLoad:
             _log.warning("%s", text)
             supervisor.tell("warning", text=text)
 
-    async def _follow(self) -> None:
+    async def follow(self) -> None:
+        """Report the rest of the load."""
         while not self._views.is_loaded:
             before = self.state
             await self._step()
@@ -204,14 +202,6 @@ class FirstLoad:
             return "another instance on this machine is loading its tables"
         self._has_been_ready = True
         return ""
-
-    async def stop(self) -> None:
-        """Stop following the load."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
-        if self._report is not None:
-            await self._report.withdraw()
 
 
 class LoadReport:

@@ -59,7 +59,7 @@ _PROBED_KEY: Final = "/.synod/ready"
 
 
 class Health:
-    """Checks one instance until `stop`. `store` is None if the service has no state."""
+    """Checks one instance. `store` is None if the service has no state."""
 
     def __init__(
         self, cell: Cell, ownership: Ownership, store: Store | None, contended: ContendedKeys, traffic: Traffic
@@ -79,13 +79,9 @@ class Health:
         self._rejections: deque[int] = deque([0], maxlen=WINDOW_CHECKS + 1)
         self._pauses = deque([(self._stalls.pauses, self._stalls.paused_s)], maxlen=WINDOW_CHECKS + 1)
         self._stutters = False
-        self._task = cell.run_in_background(self._repeat())
 
-    def stop(self) -> None:
-        """Stop checking."""
-        self._task.cancel()
-
-    async def _repeat(self) -> None:
+    async def run(self) -> None:
+        """Keep checking."""
         while True:
             await asyncio.sleep(CHECK_S)
             await self.check(asyncio.get_running_loop().time)

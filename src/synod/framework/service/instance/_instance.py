@@ -13,28 +13,33 @@ import os
 import secrets
 import socket
 import weakref
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator
 from functools import cached_property, partial
 from ipaddress import ip_address
 from typing import Any, Final
 
 from synod.base import SynodError, UserError, is_loopback
 from synod.client import Cell, SessionInfo, State, clock_here, find_credentials, is_simulated, parse_hosts
-from synod.client._internal import check_environment, connect_or_local, is_at_edge, is_cell_named, is_hosted_here
-from synod.formats.state import StoredCall
+from synod.client._internal import (
+    check_environment,
+    connect_or_local,
+    is_at_edge,
+    is_cell_named,
+    is_hosted_here,
+    start_loop,
+)
+from synod.formats.services import CopyState
 from synod.framework._job_context import current_job
-from synod.framework.service.asgi import App
 from synod.framework.service.hosting import probe, report_sibling_workers, server_of_worker, supervisor
 from synod.framework.service.peers import LINK_VERSION, Links, PeerClient, caller_hash
-from synod.framework.service.routes import KeyTable
 from synod.framework.service.saving import Saver, Storage, TableSaver
-from synod.framework.service.tasks import CallLimits, Outbox, Receiver, ReleaseCheck
-from synod.framework.shards import ContendedKeys, Instance, KeyRules, Ownership, Stalls
+from synod.framework.service.tasks import Outbox, ReleaseCheck
+from synod.framework.shards import ContendedKeys, Instance, Ownership, Stalls
 from synod.framework.state.admin import StateAdmin
 from synod.framework.state.changes import Watchers
 from synod.framework.state.commit import Store
-from synod.framework.state.location import LocatedStore, StateOptions, StateReader, open_store, reader_of
-from synod.framework.state.queries import SqliteViews, Views, ViewSpec
+from synod.framework.state.location import LocatedStore, StateReader, open_store, reader_of
+from synod.framework.state.queries import SqliteViews, Views
 from synod.framework.tables import Catalog
 from synod.system.own_address import LOOPBACK, host_variable, means_loopback, published_address
 from synod.system.version import __version__
@@ -45,6 +50,7 @@ from ._first_load import FirstLoad, LoadReport, read_instances
 from ._health import Health
 from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
 from ._instance_reports import InstanceReports, address_text
+from ._instance_settings import InstanceSettings
 from ._instance_tables import InstanceTables
 from ._instance_views import InstanceViews, check_view_keys
 from ._internal_port import InternalPort
@@ -52,7 +58,6 @@ from ._model_check import ModelCheck
 from ._models import declared_models
 from ._older_modes import InstanceKeys
 from ._stored_keys import check_and_record_keys, check_client_keys, digest_of_keys
-from ._traffic import Traffic
 from ._varying_defaults import settle_defaults
 
 _log = logging.getLogger("synod.service._member")
@@ -80,84 +85,40 @@ _local_instances: Final[weakref.WeakKeyDictionary[LocalInstance, int]] = weakref
 class LocalInstance:
     """This process as an instance of a service.
 
-    Args:
-        service: the name of the service.
-        rules: which requests write to which key.
-        app: serves the internal port.
-        hosts: the cell's addresses; None is the cell that `SYNOD_CELL` or the user's `client.toml` names, else one inside
-            this process, for development.
-        host: the address of this machine for other instances; None finds it.
-        fenced: whether the store checks the token of every write.
-        weight: the share of the keys, relative to other instances.
-        session_timeout_ms: None uses `SYNOD_SESSION_TIMEOUT_MS`, else `SESSION_MS`.
-        internal_ports: a range such as "7200-7210"; None uses `SYNOD_INTERNAL_PORTS`, else any free port.
-        state: where the state of its keys is kept; None if they have none.
-        key_table: its keys, which are checked against the stored state.
-        deliver: runs a stored call through an instance.
-        keys: loads the older modes for an instance.
-        has_own_keys: whether a route or a keyed function has a key.
-        version: of the application, for operators.
-        traffic: counts the requests.
-        views: what `Service.view` and `Service.table` have declared.
-        catalog: its tables, if it has any.
+    Each part registers its close when it is opened. Some parts open at their first use, so the reverse of that order is not
+    enough. `stop` closes four stacks, one after the other:
+
+        _work      what starts work: the loops, the editor, the outbox and the internal port
+        _engines   what that work uses: the tables, the views, and the connections to other instances
+        _stores    the stores, and the link of an edge site
+        _session   the reports, the keys, and the client of the cell
 
     Raises:
         UserError: the session timeout or the range of ports is not valid.
     """
 
-    def __init__(
-        self,
-        service: str,
-        rules: KeyRules,
-        app: App,
-        *,
-        hosts: str | None,
-        host: str | None,
-        fenced: bool,
-        weight: float,
-        session_timeout_ms: int | None = None,
-        internal_ports: str | int | range | None = None,
-        state: StateOptions | None = None,
-        key_table: KeyTable,
-        deliver: Callable[[LocalInstance, StoredCall], Awaitable[None]],
-        keys: Callable[[LocalInstance], InstanceKeys],
-        has_own_keys: bool,
-        version: str = "",
-        traffic: Traffic | None = None,
-        views: Sequence[ViewSpec] = (),
-        catalog: Catalog | None = None,
-    ) -> None:
+    def __init__(self, settings: InstanceSettings) -> None:
         self.name = f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
+        self._settings = settings
+        self._work, self._engines, self._stores, self._session = (contextlib.AsyncExitStack() for _ in range(4))
         self.peer_client = PeerClient()
+        self._engines.push_async_callback(self.peer_client.aclose)
         self.links = Links()
-        self.service = service
-        self._rules = rules
-        self._app = app
-        self._hosts = hosts
-        self._host = host
-        self._fenced = fenced
-        self._weight = weight
-        self._session_timeout_ms = session_timeout_of(session_timeout_ms)
-        self._internal_ports = internal_ports_of(internal_ports)
-        self._state_options = state
-        self.key_table = key_table
-        self._deliver = deliver
-        self._load_keys = keys
-        self.is_atomic = state is not None and state.is_atomic
-        self.is_pipelined = state is not None and state.is_pipelined
-        self._has_only_tables = catalog is not None and not (has_own_keys or self.is_atomic)
-        self.has_transactions = self.is_atomic or catalog is not None
+        self._engines.callback(self.links.close)
+        self.service = settings.service
+        self._session_timeout_ms = session_timeout_of(settings.session_timeout_ms)
+        self._internal_ports = internal_ports_of(settings.internal_ports)
+        self.key_table = settings.key_table
+        self.is_atomic = settings.state is not None and settings.state.is_atomic
+        self.is_pipelined = settings.state is not None and settings.state.is_pipelined
+        self._has_only_tables = settings.catalog is not None and not (settings.has_own_keys or self.is_atomic)
+        self.has_transactions = self.is_atomic or settings.catalog is not None
         """Whether each write is a transaction. Only with `is_atomic` do keyed functions join it."""
-        self._version = version
-        self._traffic = traffic or Traffic()
-        self.contended = ContendedKeys(service)
+        self.contended = ContendedKeys(self.service)
         self._pid = os.getpid()
-        self._view_specs = views
-        self._catalog = catalog
         self.tables: InstanceTables | None = None
         self._views: InstanceViews | None = None
         self._first_load: FirstLoad | None = None
-        self._reports: InstanceReports | None = None
         self._health: Health | None = None
         self._editor: Editor | None = None
         self.storage: Storage | None = None
@@ -168,23 +129,14 @@ class LocalInstance:
         self._cell: Cell | None = None
         self._port: InternalPort | None = None
         self._ownership: Ownership | None = None
-        self._named_cell = find_credentials(hosts).named
+        self._named_cell = find_credentials(settings.hosts).named
         self._has_started = False
         self.is_discarded = False
-        self.stores_responses = False
-        """Set this before `start`: see `Instance.stores_responses`."""
-        self.mount_path = ""
-        self.bypass = ""
-        self.is_standby = False
-        """Set this before `start`: see `Instance.standby`."""
-        self.call_limits: dict[str, CallLimits] = {}
-        """Set this before `start`, for each keyed function."""
-        self.receivers: dict[str, Receiver] = {}
-        """Set this before `start`, for each keyed function."""
+        self.is_standby = settings.starts_as_standby
+        """A standby delivers no calls, because functions may need what the lifespan sets up."""
+        self._reports: InstanceReports | None = None
         self._release_check: ReleaseCheck | None = None
         self._model_check: ModelCheck | None = None
-        self.delivers_calls = False
-        """Set this before `start`. A standby delivers none, because functions may need what the lifespan sets up."""
         self.loop: asyncio.AbstractEventLoop | None = None
         """The event loop that the connections, the keys and their queues belong to."""
         self._calls: set[asyncio.Future[None]] = set()
@@ -198,7 +150,7 @@ class LocalInstance:
     @cached_property
     def keys(self) -> InstanceKeys:
         """The older modes. Using this imports them."""
-        return self._load_keys(self)
+        return self._settings.keys(self)
 
     @cached_property
     def saver(self) -> Saver[Any]:
@@ -230,7 +182,7 @@ class LocalInstance:
         """Whether this instance can serve all keys. With state in the cell, that needs the cell, even if it is fenced."""
         if self._health is not None and self._health.has_given_up_keys:
             return False  # reads would still run here, and fail
-        cell, state = self.cell, self._state_options
+        cell, state = self.cell, self._settings.state
         if self.edge is not None:
             return cell.state == "connected"
         is_cut_off = cell.state != "connected" and cell.now() >= cell.lease_deadline  # a reconnect does not count
@@ -259,62 +211,88 @@ class LocalInstance:
             for other in self._others():
                 if other.is_abandoned and not other.ownership.has_runs:
                     await other.discard()  # otherwise its keys stay taken until its session times out
-            cell = self._cell = await self._client()
+            cell = await self._open_cell()
             supervisor.follow(cell)
             cell.add_listener(partial(self._log_loss, Stalls.of(cell)))
             self._check_cell(cell)
-            make = partial(Ownership, cell, self.service, self._rules, self.name, fenced=self._fenced)
+            make = partial(Ownership, cell, self.service, self._settings.rules, self.name, fenced=self._settings.fenced)
             is_disposable = _is_private(cell) or is_hosted_here(cell)
             ownership = self._ownership = make(count=DEVELOPMENT_SHARDS) if is_disposable else make()
+            self._session.push_async_callback(_quietly, ownership.close)
             await check_environment(cell, ownership.directory.path, f"the service {self.service}")
             await ownership.agree()
             store = await self._open_state(cell)
-            host = await _own_address(cell, self._host or host_variable())
+            host = await _own_address(cell, self._settings.host or host_variable())
             path = ownership.directory.path
             own = Instance(self.name, public_address=_public_address(host))
             if store is not None and not self._has_only_tables:
                 _ = self.saver  # imports the older modes before the first request
             await self._load_views(own, LoadReport(cell, path, self.name), partial(read_instances, cell, path))
-            self._port = InternalPort(self._app, host=host, port=self._internal_ports or 0, state=state)
+            self._port = InternalPort(self._settings.app, host=host, port=self._internal_ports or 0, state=state)
+            self._work.push_async_callback(self._close_port, self._port)
+            if self.storage is not None:
+                self._work.push_async_callback(self.storage.outbox.close)
             await self._port.open()
             peer = self._port.peer
             await ownership.start(
                 self._described(
-                    Instance(self.name, peer.address, self._weight, peer.certificate or "", peer.secret), host
+                    Instance(self.name, peer.address, self._settings.weight, peer.certificate or "", peer.secret), host
                 ),
                 partial(probe, self.peer_client),
                 expects_others=self._expects_others(host),
             )
             self._publish_copy()  # it may have changed since the entry was made
-            if self._model_check is not None:
-                await self._model_check.publish()
-            self._reports = InstanceReports(cell, ownership, self._traffic, self.contended)
-            self._reports.start()
-            self._health = Health(
-                cell, ownership, self.storage.store if self.storage else None, self.contended, self._traffic
-            )
+            await self._start_reports()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(READY_S):
                     await ownership.ready()
             if self._release_check is not None:
-                await self._release_check.start()
+                self._work.callback(self._start_loop("the check of pending tasks", self._release_check.run).cancel)
+                await self._release_check.first_result()
         except BaseException:
             await self.stop()
             raise
         self._has_started = True
         if store is not None:
             self._editor = Editor(
-                store, self.key_table, lambda hold_s: self.keys.new_loans(hold_s), self._view_specs, lambda: self.tables
+                store,
+                self.key_table,
+                lambda hold_s: self.keys.new_loans(hold_s),
+                self._settings.views,
+                lambda: self.tables,
             )
+            self._work.push_async_callback(self._editor.close)
         self._start_deliveries()
         if self.tables is not None:
-            self.tables.note_started()
+            self._work.callback(self._start_loop("the check of stored records", self.tables.check_records).cancel)
+
+    async def _open_cell(self) -> Cell:
+        self._cell = await self._client()
+        self._session.push_async_callback(_quietly, self._cell.close)
+        return self._cell
+
+    async def _start_reports(self) -> None:
+        """Keep operators informed of this instance's models, traffic and health."""
+        if self._model_check is not None:
+            await self._model_check.publish()
+            self._work.callback(self._start_loop("the check of models", self._model_check.follow).cancel)
+        cell, traffic = self.ownership.directory.cell, self._settings.traffic
+        self._reports = InstanceReports(cell, self.ownership, traffic, self.contended)
+        self._reports.start()
+        self._session.push_async_callback(_quietly, self._reports.close)
+        self._health = Health(
+            cell, self.ownership, self.storage.store if self.storage else None, self.contended, traffic
+        )
+        self._work.callback(self._start_loop("the search for problems", self._health.run).cancel)
+
+    def _start_loop(self, what: str, run: Callable[[], Awaitable[None]]) -> asyncio.Task[None]:
+        return start_loop(self.ownership.directory.cell, f"{what} of {self.service}", run)
 
     async def _start_at_edge(self) -> None:
         """Serve requests as a client of the service. The cell never learns of this instance, so nothing there waits for it."""
         await self.connect(needs_cell=True)
         try:
-            check_service(self.ownership.directory, self._rules)
+            check_service(self.ownership.directory, self._settings.rules)
             if self._reader is not None:
                 store = self._reader.located
                 self.storage = Storage(self.service, store, SESSION_MS / 1000, self._outbox(store))
@@ -331,7 +309,7 @@ class LocalInstance:
         self._start_deliveries()
 
     def _start_deliveries(self) -> None:
-        if self.storage is not None and self.delivers_calls and not self.is_standby:
+        if self.storage is not None and self._settings.receivers and not self.is_standby:
             self.storage.outbox.start()
 
     async def connect(self, *, needs_cell: bool) -> None:
@@ -341,32 +319,37 @@ class LocalInstance:
             needs_cell: whether this process is only a client. It then refuses the empty in-process cell that is used when
                 no cell is configured, and key types that differ from those of the instances.
         """
-        if needs_cell and not is_cell_named(self._hosts):
+        if needs_cell and not is_cell_named(self._settings.hosts):
             raise UserError(
                 f"cannot connect to the service {self.service}, because no cell is configured. Set SYNOD_CELL to the "
                 "cell that its instances use."
             )
         if is_at_edge():
-            check_state(self.service, self._state_options)
+            check_state(self.service, self._settings.state)
         self.loop = asyncio.get_running_loop()
         try:
-            cell = self._cell = await self._client()
-            ownership = self._ownership = Ownership(cell, self.service, self._rules, self.name)
+            cell = await self._open_cell()
+            ownership = self._ownership = Ownership(cell, self.service, self._settings.rules, self.name)
+            self._session.push_async_callback(_quietly, ownership.close)
             if cell.read_only:
-                self.edge = EdgeLink(cell, partial(connect_or_local, self._hosts))
+                self.edge = EdgeLink(cell, partial(connect_or_local, self._settings.hosts))
+                self._stores.push_async_callback(self.edge.close)
                 self.links = self.edge.links
+                self._engines.callback(self.links.close)
                 await self.edge.start()
             else:
                 await cell.sync()
             if await cell.exists(f"{ownership.directory.path}/.environment"):
                 await check_environment(cell, ownership.directory.path, f"the service {self.service}")
             await ownership.follow()
-            if self._state_options is not None:
+            if self._settings.state is not None:
                 await check_client_keys(cell, self.service, self.key_table, may_refuse=needs_cell)
-                self._reader = reader_of(self._state_options, cell, self.service)
-                self.watchers = Watchers(self._reader)
-                if self._catalog is not None:
-                    tables = self._open_tables(self._catalog, self._reader.located, self._outbox(self._reader.located))
+                self._reader = reader_of(self._settings.state, cell, self.service)
+                self._use_store(self._reader)
+                if self._settings.catalog is not None:
+                    tables = self._open_tables(
+                        self._settings.catalog, self._reader.located, self._outbox(self._reader.located)
+                    )
                     if self.edge is not None:
                         tables.commit_through(self.edge, self._store_on)
                 if (job := current_job()) is not None and job.is_once:
@@ -394,11 +377,11 @@ class LocalInstance:
     def views(self) -> InstanceViews:
         """Return the views of a service that has some."""
         if self._views is None:
-            check_view_keys(self._view_specs, self.key_table, self.service)
+            check_view_keys(self._settings.views, self.key_table, self.service)
             self._views = InstanceViews(
-                self._view_specs,
-                self._view_engine,
-                has_copy=self._state_options is not None and self._state_options.url is None,
+                self._settings.views,
+                self._start_view_engine,
+                has_copy=self._settings.state is not None and self._settings.state.url is None,
                 on_change=self._publish_copy,
             )
         return self._views
@@ -406,43 +389,53 @@ class LocalInstance:
     async def _load_views(
         self, own: Instance, report: LoadReport | None, find_others: Callable[[], Awaitable[list[Instance]]]
     ) -> None:
-        if self._view_specs:
+        if self._settings.views:
             self._first_load = FirstLoad(self.views(), own, report, self._publish_copy)
+            if report is not None:
+                self._engines.push_async_callback(report.withdraw)
             await self._first_load.wait(find_others)
+            if self._first_load.state is not CopyState.LOADED:
+                following = self._start_loop("the report on the first load", self._first_load.follow)
+                self._engines.push_async_callback(_cancel_and_wait, following)
 
     def _publish_copy(self) -> None:
         if self._first_load is not None:
             self.ownership.publish_copy(self._first_load.state, self.views().copied)
 
+    def _start_view_engine(self) -> Views:
+        engine = self._view_engine()
+        self._engines.push_async_callback(_cancel_and_wait, self._start_loop("the query engine", engine.run))
+        return engine
+
     def _view_engine(self) -> Views:
-        options = self._state_options
+        options = self._settings.state
         assert options is not None
         if options.url is not None:
             from synod.framework.state.postgres_views import PostgresViews
 
-            return PostgresViews(self._view_specs, self.store)
+            return PostgresViews(self._settings.views, self.store)
         return SqliteViews(
-            self._view_specs, self.another_client, options, self.service, is_patient=self.storage is None
+            self._settings.views, self.another_client, options, self.service, is_patient=self.storage is None
         )
 
     def _described(self, entry: Instance, host: str) -> Instance:
         """Add what operators and other instances need to know of this instance to its entry."""
-        state = self._state_options
+        state = self._settings.state
         if self._first_load is not None:
             entry = entry._replace(copy=self._first_load.state, copied=self.views().copied)
         return entry._replace(
             link=LINK_VERSION,
             caller_hash=caller_hash(self.cell),
             standby=self.is_standby,
-            version=self._version,
+            version=self._settings.version,
             synod=__version__,
             public_address=_public_address(host),
-            mount_path=self.mount_path,
-            bypass=self.bypass,
+            mount_path=self._settings.mount_path,
+            bypass=self._settings.bypass,
             started_ms=clock_here().wall_ms(),
-            is_replaceable=self._fenced and state is not None and state.url is None,
+            is_replaceable=self._settings.fenced and state is not None and state.url is None,
             is_atomic=self.is_atomic,
-            stores_responses=self.stores_responses,
+            stores_responses=self._settings.stores_responses,
             digests=() if self._model_check is None else (*self._model_check.release, digest_of_keys(self.key_table)),
         )
 
@@ -452,38 +445,52 @@ class LocalInstance:
         storage.use_tables(self._open_tables(catalog, store, storage.outbox).request_transactions(), catalog)
 
     def _outbox(self, store: Store, *, is_pipelined: bool = False) -> Outbox:
-        deliver, table = partial(self._deliver, self), self.key_table
+        deliver, table = partial(self._settings.deliver, self), self.key_table
         return Outbox(
-            store, self.ownership, table, deliver, self.call_limits, self.receivers, is_pipelined=is_pipelined
+            store,
+            self.ownership,
+            table,
+            deliver,
+            self._settings.call_limits,
+            self._settings.receivers,
+            is_pipelined=is_pipelined,
         )
 
     def _store_on(self, cell: Cell) -> tuple[LocatedStore, Outbox]:
-        assert self._state_options is not None
-        located = reader_of(self._state_options, cell, self.service).located
+        assert self._settings.state is not None
+        located = reader_of(self._settings.state, cell, self.service).located
         return located, self._outbox(located)
 
     def _open_tables(self, catalog: Catalog, located: LocatedStore, outbox: Outbox) -> InstanceTables:
         self.tables = InstanceTables(catalog, self.store, lambda: self.views().engine, located, outbox, self.contended)
+        self._engines.callback(self.tables.close)
         return self.tables
 
+    def _use_store(self, store: LocatedStore | StateReader) -> None:
+        self.watchers = Watchers(store)
+        self._stores.push_async_callback(self.watchers.wait_closed)
+        self._stores.push_async_callback(store.close)
+
     async def _open_state(self, cell: Cell) -> LocatedStore | None:
-        options = self._state_options
+        options = self._settings.state
         if options is None:
             return None
         store = await open_store(options, cell, self.service)
-        await settle_defaults(cell, self.service, self._view_specs)
+        self._use_store(store)
+        await settle_defaults(cell, self.service, self._settings.views)
         outbox = self._outbox(store, is_pipelined=options.is_pipelined)
         self.storage = Storage(self.service, store, cell.session_timeout_ms / 1000, outbox)
-        if self._catalog is not None:
+        if self._settings.catalog is not None:
             self.storage.use_tables(
-                await self._open_tables(self._catalog, store, outbox).open_for_writes(), self._catalog
+                await self._open_tables(self._settings.catalog, store, outbox).open_for_writes(), self._settings.catalog
             )
         elif options.is_atomic and not options.is_pipelined:
             store.on_tables = partial(self._meet_tables, store, self.storage)
-        self.watchers = Watchers(store)
         old_shapes = await StateAdmin(cell, self.service).shapes()
-        self._release_check = ReleaseCheck(self.ownership, store.calls, self.receivers, old_shapes)
-        models = declared_models(() if self._catalog is None else self._catalog.schemas, self._view_specs)
+        self._release_check = ReleaseCheck(self.ownership, store.calls, self._settings.receivers, old_shapes)
+        models = declared_models(
+            () if self._settings.catalog is None else self._settings.catalog.schemas, self._settings.views
+        )
         self._model_check = ModelCheck(self.ownership, store, models)
         await self._model_check.check()
         await check_and_record_keys(cell, self.service, store, self.key_table)
@@ -514,7 +521,7 @@ class LocalInstance:
 
     def _check_cell(self, cell: Cell) -> None:
         """Warn if the cell is not what the service needs or has asked for."""
-        if not is_cell_named(self._hosts):
+        if not is_cell_named(self._settings.hosts):
             _log.warning(
                 "no cell is configured, so %s uses an in-process cell. If the service runs in several processes, "
                 "each of them owns every key, and updates are lost. Set SYNOD_CELL to one cell for all of them, or "
@@ -536,25 +543,27 @@ class LocalInstance:
     def _log_loss(self, stalls: Stalls, state: State) -> None:
         if state == "suspended" and (stall := stalls.explain()):
             _log.warning("%s: the connection to the cell was lost because %s", self.service, stall)
-        elif state == "suspended" and self._state_options is not None and self._state_options.url is None:
+        elif state == "suspended" and self._settings.state is not None and self._settings.state.url is None:
             _log.warning(
                 "%s: the cell is not responding. Requests that use a table or a key get 503 if this persists.",
                 self.service,
             )
         elif state == "suspended":
-            after = "continue too" if self._fenced else "get 503 if this persists"
+            after = "continue too" if self._settings.fenced else "get 503 if this persists"
             _log.warning("%s: the cell is not responding. Reads continue, and writes %s.", self.service, after)
         elif state == "expired":
             _log.warning("%s: the session expired. This instance is joining the service again.", self.service)
 
     def another_client(self) -> Cell:
         """Return a new client of this instance's cell, for long reads behind which no write should queue."""
-        return connect_or_local(self._hosts, read_only=is_at_edge())
+        return connect_or_local(self._settings.hosts, read_only=is_at_edge())
 
     def _client(self, session: SessionInfo | None = None) -> Cell:
         if is_at_edge():
-            return connect_or_local(self._hosts, read_only=True)
-        return connect_or_local(self._hosts, session_timeout_ms=self._session_timeout_ms or SESSION_MS, session=session)
+            return connect_or_local(self._settings.hosts, read_only=True)
+        return connect_or_local(
+            self._settings.hosts, session_timeout_ms=self._session_timeout_ms or SESSION_MS, session=session
+        )
 
     @property
     def is_abandoned(self) -> bool:
@@ -579,7 +588,7 @@ class LocalInstance:
     @property
     def has_other_cell(self) -> bool:
         """Whether another cell is configured by now."""
-        return find_credentials(self._hosts).named != self._named_cell
+        return find_credentials(self._settings.hosts).named != self._named_cell
 
     async def discard(self) -> None:
         """End an instance whose event loop does not run any more, from another event loop, so that its keys are free."""
@@ -641,46 +650,29 @@ class LocalInstance:
         await self.stop()
 
     async def stop(self) -> None:
-        """Stop immediately, without waiting for requests."""
+        """Stop immediately, without waiting for requests. If a part fails to close, the others are closed nevertheless."""
         self.end_watches()
         _local_instances.pop(self, None)
-        if self._editor is not None:
-            await self._editor.close()
-        if self._health is not None:
-            self._health.stop()
-        if self._release_check is not None:
-            self._release_check.stop()
-        if self._model_check is not None:
-            self._model_check.stop()
-        if self.storage is not None:
-            await self.storage.outbox.close()
-        port, self._port = self._port, None
-        if port is not None:
-            await port.close(0.0)
-        if self.tables is not None:
-            self.tables.close()
-        if self._first_load is not None:
-            await self._first_load.stop()
-        if self._views is not None:
-            await self._views.stop()
-        self.links.close()
-        await self.peer_client.aclose()
-        if self.storage is not None:
-            await self.storage.store.close()
-        if self._reader is not None:
-            await self._reader.close()
-        if self.edge is not None:
-            await self.edge.close()
-        if self.watchers is not None:
-            await self.watchers.wait_closed()
-        cell, self._cell = self._cell, None
-        if cell is not None:
-            with contextlib.suppress(SynodError):
-                if self._reports is not None:
-                    await self._reports.close()
-                if self._ownership is not None:
-                    await self._ownership.close()
-                await cell.close()
+        async with self._session:
+            try:
+                async with self._stores, self._engines:
+                    await self._work.aclose()
+            finally:
+                self._cell = None
+
+    async def _close_port(self, port: InternalPort) -> None:
+        self._port = None
+        await port.close(0.0)
+
+
+async def _cancel_and_wait(task: asyncio.Task[None]) -> None:
+    task.cancel()
+    await asyncio.wait([task])
+
+
+async def _quietly(close: Callable[[], Awaitable[None]]) -> None:
+    with contextlib.suppress(SynodError):  # the end of the session cleans up
+        await close()
 
 
 def _public_address(host: str) -> str:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from collections.abc import Callable
-from contextvars import Context
 
 from synod.base import SynodError, UserError
 from synod.client import Cell
@@ -20,6 +18,7 @@ from synod.framework.tables import (
     CommitContext,
     Engine,
     RequestTransactions,
+    record_new_lifetimes,
     report_duplicates,
     report_lifetimes,
 )
@@ -52,7 +51,6 @@ class InstanceTables:
         self._is_prepared, self._joining = False, 0
         self._site: tuple[EdgeLink, Callable[[Cell], tuple[LocatedStore, Outbox]]] | None = None
         self._old_shapes: set[str] = set()
-        self._checks: asyncio.Task[None] | None = None
 
     def commit_through(self, link: EdgeLink, store_on: Callable[[Cell], tuple[LocatedStore, Outbox]]) -> None:
         """Use the regular session of an edge site. `store_on` returns the store and the outbox for such a session."""
@@ -100,6 +98,8 @@ class InstanceTables:
             )
         context = await self._joined_context()
         self._old_shapes = await recorded_shapes(self._located.locator.cell, self.engine.catalog.service)
+        with contextlib.suppress(SynodError):  # only a warning depends on it
+            await record_new_lifetimes(self.engine.catalog, self._located.locator, self._old_shapes)
         context.follow_calls(self._outbox.scan_soon)
         return self.request_transactions()
 
@@ -107,11 +107,8 @@ class InstanceTables:
         """Return what loads the writes of an instance."""
         return RequestTransactions(self.engine, self._writer_now())
 
-    def note_started(self) -> None:
-        """Start the checks that must not delay an instance."""
-        self._checks = Context().run(self._located.locator.cell.run_in_background, self._check_records())
-
-    async def _check_records(self) -> None:
+    async def check_records(self) -> None:
+        """Run the checks that must not delay an instance's start."""
         with contextlib.suppress(SynodError):
             await report_lifetimes(
                 self.engine.catalog, self._located.locator, self._old_shapes, self._located.store.ttl_s
@@ -120,8 +117,6 @@ class InstanceTables:
 
     def close(self) -> None:
         """Stop the background work."""
-        if self._checks is not None:
-            self._checks.cancel()
         self.engine.unsaved.close()
         if self._context is not None:
             self._context.close()

@@ -1,4 +1,4 @@
-"""Starts and stops the engine of an instance's views, and chooses the tables that it loads before their first query.
+"""Starts the engine of an instance's views, and chooses the tables that it loads before their first query.
 
 A table without an index is copied only once it is queried, because a copy costs memory and a read of each write. An instance
 publishes which tables it copies, and one that starts beside it loads the same. `_first_load` has the wait for them.
@@ -6,8 +6,6 @@ publishes which tables it copies, and one that starts beside it loads the same. 
 
 from __future__ import annotations
 
-import asyncio
-import contextvars
 from collections.abc import Callable, Collection, Sequence
 
 from synod.base import UserError
@@ -26,11 +24,11 @@ def check_view_keys(specs: Sequence[ViewSpec], table: KeyTable, service: str) ->
 
 
 class InstanceViews:
-    """Runs an engine from its first use until `stop`.
+    """Runs an engine from its first use.
 
     Args:
         specs: the views and tables.
-        make_engine: returns their engine.
+        start_engine: starts their engine, and returns it.
         has_copy: whether that engine keeps a copy, as it does for state in the cell.
         on_change: called when `copied` has changed.
     """
@@ -38,26 +36,24 @@ class InstanceViews:
     def __init__(
         self,
         specs: Sequence[ViewSpec],
-        make_engine: Callable[[], Views],
+        start_engine: Callable[[], Views],
         *,
         has_copy: bool,
         on_change: Callable[[], None],
     ) -> None:
         self.has_copy = has_copy
         self._specs = specs
-        self._make_engine = make_engine
+        self._start_engine = start_engine
         self._on_change = on_change
         self._copied = {spec.shape for spec in specs if not spec.is_lazy}
         self._engine: Views | None = None
-        self._task: asyncio.Task[None] | None = None
 
     @property
     def engine(self) -> Views:
         """The engine, which this starts if it is not running."""
         if self._engine is None:
-            engine = self._engine = self._make_engine()
+            engine = self._engine = self._start_engine()
             engine.on_query = self._note_query
-            self._task = asyncio.create_task(engine.run(), context=contextvars.Context())  # it outlives a first query
         return self._engine
 
     @property
@@ -101,9 +97,3 @@ class InstanceViews:
         is_unknown = any(other.copied is None for other in others) if others else is_replacement
         if wanted := [spec for spec in self._specs if spec.shape in self._copied or is_unknown or not self.has_copy]:
             self.engine.preload(wanted)
-
-    async def stop(self) -> None:
-        """End the engine."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])

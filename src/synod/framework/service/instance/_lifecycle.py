@@ -23,6 +23,7 @@ from synod.base import NotApplied, SynodError, UserError
 from synod.client._internal import keep_in_process_cell
 from synod.framework.service.asgi import Problem, Send
 from synod.framework.service.hosting import supervisor
+from synod.system.background import reported
 
 from ._instance import LocalInstance
 
@@ -136,7 +137,7 @@ class InstanceLifecycle:
     def begin(self) -> None:
         """Join in the background, unless that is done. A load balancer sends no request before its health check succeeds."""
         if self.instance is None and self._starting is None and not self._refuses_to_join:
-            self._beginning = asyncio.create_task(self._join())
+            self._beginning = reported(f"the start of {self._service}", asyncio.create_task(self._join()))
 
     async def _join(self) -> None:
         try:

@@ -33,7 +33,6 @@ import os.path
 import re
 import zlib
 from collections.abc import Sequence
-from contextvars import Context
 from itertools import zip_longest
 from typing import Final
 
@@ -85,7 +84,6 @@ class ModelCheck:
         self._running: set[str] = set()  # the digests of the instances that ran before this one
         self._is_stale = True
         self._sample_size: int | None = None  # how many records the latest search has tried, if it left some out
-        self._task: asyncio.Task[None] | None = None
 
     async def check(self) -> None:
         """Warn about records that do not fit. Raise `UserError` if a table's new model is the cause."""
@@ -189,14 +187,8 @@ class ModelCheck:
             self._models[number] = self._models[number]._replace(published=model)
 
     async def publish(self) -> None:
-        """Publish the schemas, and keep them current until `stop`."""
+        """Publish the schemas."""
         await self._change(refused=(), refused_ms=0)
-        self._task = Context().run(self._cell.run_in_background, self._follow())
-
-    def stop(self) -> None:
-        """End the background work."""
-        if self._task is not None:
-            self._task.cancel()
 
     async def _change(self, *, refused: tuple[ModelSchema, ...], refused_ms: int) -> None:
         """Record how a start has ended. A failure to do so does not change that."""
@@ -218,8 +210,8 @@ class ModelCheck:
         accepted = tuple(dict.fromkeys((*(model.digest for model in models), *old.accepted)))
         return old._replace(models=models, accepted=accepted[: len(models) + len(old.models) + _EARLIER_MODELS])
 
-    async def _follow(self) -> None:
-        """Sends no request while nothing changes, and no record is known not to fit."""
+    async def follow(self) -> None:
+        """Keep the schemas current. This sends no request while nothing changes, and no record is known not to fit."""
         seen: set[str] | None = None
         session_id = 0
         while True:

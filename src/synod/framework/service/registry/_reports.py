@@ -14,6 +14,7 @@ from typing import Final
 
 from synod.base import CALLERS_PATH, NoAuth, NoNode, SynodError
 from synod.client import Cell, clock_here, waiting
+from synod.client._internal import start_loop, start_task
 from synod.formats.services import (
     ReportRequest,
 )
@@ -54,7 +55,7 @@ class Reports(abc.ABC):
     def start(self) -> None:
         """Report when the page asks. A client that only reads cannot."""
         if not self._cell.read_only:
-            self._task = self._cell.run_in_background(self._follow())
+            self._task = start_loop(self._cell, "the report for the dashboard", self._follow)
 
     async def close(self) -> None:
         """Report no more."""
@@ -63,7 +64,7 @@ class Reports(abc.ABC):
             task.cancel()
             await asyncio.wait({task})
             if self._own and not self._cell.is_closed:
-                withdrawing = self._cell.run_in_background(self._withdraw_at_last())
+                withdrawing = start_task(self._cell, "the removal of a report", self._withdraw_at_last())
                 if self._cell.state == "connected":
                     await asyncio.wait({withdrawing}, timeout=waiting.REPLY_GRACE_S)
 

@@ -26,7 +26,6 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Collection, Mapping
-from contextvars import Context
 from typing import Final, Protocol
 
 from synod.base import BadVersion, NodeExists, SynodError, printable, shortened
@@ -72,7 +71,7 @@ class ReleaseCheck:
     """The check of one instance.
 
     Args:
-        ownership: of the instance, which joins the service before `start`.
+        ownership: of the instance, which joins the service before `run`.
         calls: of the service.
         functions: of this release, by name.
         old_shapes: of the keys at the previous start, which 0.4.0 has recorded too.
@@ -92,21 +91,15 @@ class ReleaseCheck:
         self._reported: set[str] = set()
         self._has_recorded = self._has_searched = self._has_searched_as_oldest = False
         self._has_result = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
 
-    async def start(self) -> None:
-        """Begin to check, and wait for the first result."""
-        self._task = Context().run(self._cell.run_in_background, self._repeat())
+    async def first_result(self) -> None:
+        """Wait for the first result of `run`, but not for long."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(START_S):
                 await self._has_result.wait()
 
-    def stop(self) -> None:
-        """Stop checking."""
-        if self._task is not None:
-            self._task.cancel()
-
-    async def _repeat(self) -> None:
+    async def run(self) -> None:
+        """Check for as long as the result can change."""
         try:
             while True:
                 try:

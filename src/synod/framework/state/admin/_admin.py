@@ -207,7 +207,7 @@ class StateAdmin:
         else:
             from synod.framework.state import postgres
 
-            store = postgres.PostgresStore(self._database(location), self.name, ttl_s)
+            store = postgres.PostgresStore(self._cell, self._database(location), self.name, ttl_s)
         located = LocatedStore(store, self.locator)
         try:
             await located.join()

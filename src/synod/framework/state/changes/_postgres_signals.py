@@ -6,6 +6,8 @@ import asyncio
 from typing import Final
 
 from synod.base import SynodError
+from synod.client import Cell
+from synod.client._internal import start_loop
 from synod.framework.state.postgres import CONNECTIONS_MAX, IS_LIVE, PostgresRows, id_of, rows_among
 
 from ._change_signals import POLL_S, Listener
@@ -19,7 +21,8 @@ class PostgresSignals:
     reads_max: Final = CONNECTIONS_MAX // 3
     """Concurrent reads for watchers, which leave most connections to requests."""
 
-    def __init__(self, rows: PostgresRows) -> None:
+    def __init__(self, cell: Cell, rows: PostgresRows) -> None:
+        self._cell = cell
         self._rows = rows
         self._row_ids: dict[Listener, bytes] = {}
         self._poller: asyncio.Task[None] | None = None
@@ -27,7 +30,7 @@ class PostgresSignals:
     async def follow(self, listener: Listener) -> None:
         """Signal after the changes of the key, until cancelled."""
         self._row_ids[listener] = id_of(listener.key)
-        poller = self._poller = self._poller or asyncio.create_task(self._poll())
+        poller = self._poller = self._poller or start_loop(self._cell, "the poll for watched records", self._poll)
         try:
             await asyncio.Event().wait()
         finally:

@@ -21,10 +21,12 @@ import contextlib
 import copy
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import QuotaExceeded
 from synod.client import Unavailable
+from synod.client._internal import keep_running, start_own_loop
 from synod.framework.state.cell import CellStore
 from synod.framework.state.commit import Store
 from synod.framework.state.location import LocatedStore, StateReader
@@ -88,7 +90,10 @@ class Watchers:
         self.loop = asyncio.get_running_loop()
         self.is_closed = False
         self._store = store
-        self._signals = _signals_of(store)
+        located = store.located if isinstance(store, StateReader) else store
+        assert isinstance(located, LocatedStore)
+        self._cell = located.locator.cell
+        self._signals = _signals_of(located)
         self._read_slots = asyncio.Semaphore(self._signals.reads_max)
         self._outages = 0
         self._watched: set[str] = set()
@@ -142,9 +147,9 @@ class Watchers:
             reader.refresh()
 
     async def _run(self, reader: _KeyReader) -> None:
-        following = asyncio.create_task(self._signals.follow(reader))
+        following = start_own_loop(self._cell, "the watch on a record", partial(self._signals.follow, reader))
         try:
-            await reader.run(self._read)
+            await keep_running(self._cell, "the read of a watched record", partial(reader.run, self._read))
         finally:
             following.cancel()
             del self._readers[reader.key], self._tasks[reader.key]
@@ -216,12 +221,9 @@ class Subscription:
         self._wakeup.set()
 
 
-def _signals_of(source: Store | StateReader) -> CellSignals | PostgresSignals:
-    """Return the signals for a result of `open_store` or `reader_of`."""
-    located = source.located if isinstance(source, StateReader) else source
-    assert isinstance(located, LocatedStore)
+def _signals_of(located: LocatedStore) -> CellSignals | PostgresSignals:
     if isinstance(located.store, CellStore):
         return CellSignals(located.store)
     from ._postgres_signals import PostgresSignals
 
-    return PostgresSignals(located.store.rows)
+    return PostgresSignals(located.store.cell, located.store.rows)

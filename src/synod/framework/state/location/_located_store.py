@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable
-from contextvars import Context
 from functools import cached_property
 from typing import TYPE_CHECKING
 
@@ -18,6 +17,7 @@ from synod.base import (
     UserError,
 )
 from synod.client import State, Unavailable
+from synod.client._internal import start_loop
 from synod.formats.state import CELL, HAS_CALLS, POSTGRESQL, Layout, Location, RequestId
 from synod.framework.state import UNCHANGED, unsaved
 from synod.framework.state.cell import REQUEST_S, WITH_TABLES, CellCommits, CellStore, Member
@@ -94,7 +94,9 @@ class LocatedStore:
             raise
         self._cell.add_listener(self._on_state)
         if not self._has_tables:
-            self._watching = Context().run(self._cell.run_in_background, self._watch_location())
+            self._watching = start_loop(
+                self._cell, f"the watch on the location of {self._locator.name}", self._watch_location
+            )
         if self._report is not None:
             self._report.start()
 

@@ -13,6 +13,7 @@ from typing import Final
 
 from synod.base import NodeExists, NoNode, SynodError
 from synod.client import Cell, clock_here
+from synod.client._internal import start_loop
 from synod.formats.state import (
     BEFORE_ERROR,
     CALL_OVERDUE_MS,
@@ -106,7 +107,7 @@ class CallReport:
 
     def start(self) -> None:
         """Keep the report current."""
-        self._task = self._cell.run_in_background(self._repeat())
+        self._task = start_loop(self._cell, f"the count of the tasks of {self._layout.name}", self._repeat)
 
     async def close(self) -> None:
         """Write a last report, if the cell and the database respond."""

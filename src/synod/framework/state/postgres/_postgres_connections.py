@@ -12,6 +12,8 @@ from collections.abc import Awaitable, Callable
 from contextvars import Context
 from typing import Any, Final
 
+from synod.system.background import reported
+
 SPARE_S: Final = 5.0
 """How long an unused connection stays open, unless it is the last."""
 
@@ -128,7 +130,8 @@ class Connections:
 
     def _grow(self) -> None:
         if self._waiters and (self._opener is None or self._opener.done()):
-            self._opener = asyncio.get_running_loop().create_task(self._open_for_waiters(), context=Context())
+            opener = asyncio.get_running_loop().create_task(self._open_for_waiters(), context=Context())
+            self._opener = reported("the opening of connections to PostgreSQL", opener)
 
     async def _open_for_waiters(self) -> None:
         while self._waiters and len(self._busy) < self._limit:

@@ -10,7 +10,8 @@ from collections.abc import AsyncIterator, Awaitable, Sequence
 from typing import Any, Final, TypeVar
 
 from synod.base import NotApplied, SynodError, UserError
-from synod.client import Unavailable
+from synod.client import Cell, Unavailable
+from synod.client._internal import start_loop
 from synod.formats.state import Layout
 from synod.framework._pace import map_keys
 from synod.framework.state import UNCHANGED, unsaved
@@ -56,6 +57,7 @@ class PostgresStore:
     """The states of one service or system, in PostgreSQL. Set `state_id`, then call `open`.
 
     Args:
+        cell: the client with which the background work ends.
         rows: its rows.
         name: of the service, or `system:NAMESPACE`.
         ttl_s: how long after its last change a key is deleted; None keeps it.
@@ -64,7 +66,8 @@ class PostgresStore:
         state_id: the id that the database has for this state. Every statement checks it.
     """
 
-    def __init__(self, rows: PostgresRows, name: str, ttl_s: float | None = None) -> None:
+    def __init__(self, cell: Cell, rows: PostgresRows, name: str, ttl_s: float | None = None) -> None:
+        self.cell = cell
         self.rows = rows
         self.calls = PostgresCalls(rows.database, rows.name)
         self.ttl_s = ttl_s
@@ -81,7 +84,10 @@ class PostgresStore:
         await self.durability.check()
         with contextlib.suppress(UserError):  # the first send tries again, and reports the cause
             await self.calls.prepare()
-        self._tasks = [asyncio.create_task(self._clean_up()), asyncio.create_task(self.durability.watch())]
+        self._tasks = [
+            start_loop(self.cell, f"the cleanup of {self.layout.name}", self._clean_up),
+            start_loop(self.cell, f"the check of the database of {self.layout.name}", self.durability.watch),
+        ]
 
     async def close(self) -> None:
         """Stop the background work, and close the connections."""

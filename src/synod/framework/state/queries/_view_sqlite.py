@@ -87,6 +87,7 @@ class SqliteViews:
         self._members: dict[ViewSpec, object] = {}  # who has passed a barrier, after which its guards cover the view
         self._indexes_built = 0
         self._failure = ""
+        self._has_run = False
         self._measured = {"view.keys": 0, "view.size": 0}
         self._has_warned = False
         self._torn_warning_at: dict[ViewSpec, float] = {}
@@ -115,19 +116,23 @@ class SqliteViews:
         """Load the copy, and follow the changes. After a failure, start again with an empty copy."""
         retry_s = _RETRY_S_MIN
         while True:
+            if self._has_run:
+                async with self._locked.turn():
+                    self._tables.clear()
+            self._has_run = True
             try:
                 await self._follow()
-            except Exception as error:  # noqa: BLE001 -- lists fail until this recovers, and writes continue
+            except SynodError as error:
                 retry_s = min(2 * retry_s, _RETRY_S_MAX) if self._failure else _RETRY_S_MIN
                 self._failure = type(error).__name__
                 _log.warning(
                     "the records of %s cannot be read, so queries fail. Writes are not affected. Retrying in %g s: %s",
                     *(self._name, retry_s, error),
-                    exc_info=not isinstance(error, SynodError),
                 )
+            except Exception as error:  # queries name it until the restart
+                self._failure = type(error).__name__
+                raise
             await asyncio.sleep(retry_s)
-            async with self._locked.turn():
-                self._tables.clear()
 
     async def _follow(self) -> None:
         async with self._connect() as cell:

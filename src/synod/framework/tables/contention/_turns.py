@@ -29,7 +29,7 @@ from typing import Final
 
 from synod.base import NoNode, SynodError
 from synod.client import Cell, State
-from synod.client._internal import watch_tree
+from synod.client._internal import start_loop, start_task, watch_tree
 from synod.framework.state.commit import Versioned, guard_of
 from synod.wire import EVENT_CREATED, EVENT_DATA_CHANGED, EVENT_DELETED, WatcherEvent
 
@@ -160,7 +160,7 @@ class Turns:
         self._has_gap = asyncio.Event()
         self._early_events: list[WatcherEvent] | None = None  # a list until the claims are listed
         cell.add_listener(self._on_state)
-        self._watching = Context().run(cell.run_in_background, self._watch())
+        self._watching = start_loop(cell, "the watch for turns on popular records", self._watch)
 
     @property
     def are_shared(self) -> bool:
@@ -199,7 +199,7 @@ class Turns:
             token = self._cell.draw_name()[:12]
             claim = self._claims[token] = _Claim(token, CLAIM_S / 2 + ticket.needs_s, ticket.items)
             claim.tickets, claim.runs_handlers = [], ticket.runs_handler
-            Context().run(self._cell.run_in_background, self._publish(claim))
+            start_task(self._cell, "the claim of a turn on a popular record", self._publish(claim))
         claim.add(ticket)
 
     def is_reserved(self, key: str) -> bool:
