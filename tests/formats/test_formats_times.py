@@ -44,6 +44,10 @@ def in_berlin() -> Iterator[None]:
         ("2027-01-31 14:30 EST", "2027-01-31 19:30"),
         ("2026-10-25 02:30+01:00 Europe/Berlin", "2026-10-25 01:30"),
         ("2026-10-25 03:00", "2026-10-25 02:00"),
+        ("2027-01-31 14:30:00-05", "2027-01-31 19:30"),
+        ("2027-01-31_14:30-05:00", "2027-01-31 19:30"),
+        ("2027-01-31T14+02:00", "2027-01-31 12:00"),
+        ("2027-01-31T14Z", "2027-01-31 14:00"),
         ("12:30", "2027-01-31 11:30"),
         ("today 23:00", "2027-01-31 22:00"),
         ("today 01:00+14:00", "2027-01-31 11:00"),
@@ -60,6 +64,12 @@ def test_a_clear_time_is_read(text: str, in_utc: str) -> None:
         *((f"2027-01-31 {clock}", "colons") for clock in ("14.30", "14,5", "14:30.5", "14.30.15", "9.30 UTC")),
         *((f"2027-01-31{rest}", "") for rest in ("T1430.5", "+02:00", "-14:00", " 14:3", " 930", " 14:30:15:20")),
         *((text, "") for text in ("1430", "14", "yesterday", "UTC", "2027-W04", "01/02/2027 14:30", "2027-01")),
+        *(
+            (f"2027-01-31_{clock}", "colons")
+            for clock in ("14-00", "14-30", "14-00-00", "14_00", "1400-05", "140000-01")
+        ),
+        *((f"2027-01-31 {clock}", "colons") for clock in ("14-05", "14-0500", "14-05:00", "14-00 UTC", "14:30-00")),
+        ("yesterday 09-10", "colons"),
         ("2027-01-31 14:30+05.30", ""),
         ("2027-01-31 14:30+01:75", ""),
         ("2027-01-31 14:00-15:00", "No time zone"),
@@ -85,7 +95,9 @@ def test_an_unclear_time_is_refused(text: str, reason: str) -> None:
     assert reason in str(refusal.value)
 
 
-@pytest.mark.parametrize("text", ["2027-01-31T14.30Z", "2027-01-31T14:30", "today 14:30Z", "14:30Z", 5, None])
+@pytest.mark.parametrize(
+    "text", ["2027-01-31T14.30Z", "2027-01-31T14-05", "2027-01-31T14:30", "today 14:30Z", "14:30Z", 5, None]
+)
 def test_an_import_takes_only_a_time_that_is_the_same_everywhere(text: object) -> None:
     with pytest.raises(ValueError, match="due_at must be a time with a zone"):
         _seconds_of({"due_at": text}, "due_at")

@@ -2,7 +2,7 @@
 
     date      2027-01-31, 20270131, 2027-W04-7, today or yesterday
     clock     14:30, 14:30:15, 14:30:15.250; after a date also 14, 1430, 143015 and 143015.250
-    offset    Z, +01, +0100 or +01:00
+    offset    Z, +01, +0100 or +01:00; a negative one only after minutes, because `14-05` is 14:05 in a file name
     zone      UTC, or a name such as Europe/Berlin
 
 Only seconds have a fraction: `14.30` is 14:30 in much of Europe, and 14:18 in ISO 8601. `datetime.fromisoformat` is not
@@ -19,7 +19,7 @@ _TIME: Final = re.compile(
     r"""
     (?P<date> \d{4}-\d\d-\d\d | \d{8} | \d{4}-W\d\d-\d | \d{4}W\d{3} | today | yesterday )?
     (?:
-        (?(date)[Tt_\ ])
+        (?(date) (?P<separator> [Tt_\ ] ) )
         (?P<clock> \d\d?:\d\d (?: :\d\d (?:[.,]\d+)? )? | (?(date) (?: \d\d | \d{4} | \d{6} (?:[.,]\d+)? ) | (?!) ) )
         (?: \ ? (?P<offset> [Zz] | [+-]\d\d (?: :?[0-5]\d )? ) )?
     )?
@@ -27,6 +27,8 @@ _TIME: Final = re.compile(
     """,
     re.VERBOSE | re.ASCII,
 )
+
+_USE_COLONS: Final = "Separate hours, minutes and seconds with colons, as in 14:30."
 
 _DAYS_AGO: Final = {None: 0, "today": 0, "yesterday": 1}
 
@@ -56,8 +58,10 @@ def parse_time(text: str, *, now: datetime | None = None) -> datetime:
     """
     parts = _TIME.fullmatch(" ".join(text.split()))
     if parts is None:
-        has_dot = re.search(r"(?<![\d:])\d\d?(:\d\d)?[.,]\d", text)
-        raise UnclearTime("Separate hours, minutes and seconds with colons, as in 14:30." if has_dot else "")
+        lacks_colons = re.search(r"(?<![\d:])\d\d?(:\d\d)?[.,]\d|[Tt_ ]\d\d?[-_]\d", text)
+        raise UnclearTime(_USE_COLONS if lacks_colons else "")
+    if _has_unclear_hyphen(parts):
+        raise UnclearTime(f"{_USE_COLONS} Write an offset in full, as in 14:30-05:00.")
     is_relative = parts["date"] in _DAYS_AGO
     if is_relative and parts["clock"] is None:
         raise UnclearTime("")
@@ -79,6 +83,16 @@ def is_date_alone(text: str) -> bool:
     """Whether a text that `parse_time` accepts has no time of day."""
     parts = _TIME.fullmatch(" ".join(text.split()))
     return parts is not None and parts["clock"] is None
+
+
+def _has_unclear_hyphen(parts: re.Match[str]) -> bool:
+    """Whether what looks like a negative offset may be minutes, seconds, or a counter in a file name."""
+    clock, offset = parts["clock"], parts["offset"] or ""
+    if not offset.startswith("-"):
+        return False
+    if len(clock) == len("14"):
+        return True
+    return offset == "-00" or (len(offset) == len("-05") and parts["separator"] == "_")
 
 
 def _moment(parts: re.Match[str], now: datetime | None) -> datetime:
