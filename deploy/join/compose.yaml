@@ -37,7 +37,8 @@ x-shop: &shop
   restart: unless-stopped
   stop_grace_period: 120s  # instances take up to 71 s to drain, and the replica waits up to 10 s until the cell can spare it
   healthcheck:  # passes once the container's replica votes and its instance serves
-    test: [CMD, python3, -c, "import urllib.request as r; r.build_opener(r.ProxyHandler({})).open('http://127.0.0.1:8000/.synod/ready')"]
+    # No argument may contain a space, because podman 4.3 splits the command there.
+    test: [CMD, python3, -c, "r=__import__('urllib.request').request;r.build_opener(r.ProxyHandler({})).open('http://127.0.0.1:8000/.synod/ready')"]
     interval: 5s
     timeout: 5s
     start_period: 10m

@@ -9,6 +9,8 @@ import re
 import shlex
 import subprocess
 import sys
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
@@ -105,6 +107,26 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     assert (done.returncode, [line for line in done.stderr.splitlines() if "shop" in line]) == (0, [])
     assert setting("KillMode") == "mixed"
     assert setting("Environment=SYNOD_DATA_DIR").startswith(f"/var/lib/{setting('StateDirectory')}/")
+
+
+@pytest.mark.parametrize("unit", sorted(FILES.parent.glob("*/*.service")), ids=lambda unit: unit.parent.name)
+def test_a_child_that_runs_out_of_memory_does_not_stop_its_unit(unit: Path) -> None:
+    assert "\nOOMPolicy=continue\n" in unit.read_text().partition("[Service]")[2]
+
+
+@pytest.mark.parametrize(("status", "exit_code"), [(200, 0), (503, 1)])
+def test_the_health_command_works_if_it_is_split_at_spaces(status: int, exit_code: int) -> None:
+    """That is what podman 4.3 does to it."""
+
+    class Readiness(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response(status)
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Readiness) as server:
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        command = " ".join(COMPOSE["x-shop"]["healthcheck"]["test"]).replace(":8000", f":{server.server_port}")
+        assert subprocess.run([sys.executable, *command.split()[2:]], check=False).returncode == exit_code
 
 
 def test_each_listed_container_has_its_name_and_its_own_volume() -> None:
