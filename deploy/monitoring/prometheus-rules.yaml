@@ -115,8 +115,9 @@ groups:
         annotations:
           summary: Replica {{ $labels.instance }} has only {{ $value | humanize1024 }}B of free disk space.
           description: Delete files outside its data directory, or enlarge the file system, before it stops voting.
+      # A voter with a full disk or without a majority reports its age too, and has its own alerts.
       - alert: SynodEdgeSiteDisconnected
-        expr: synod_state_age_seconds > 60
+        expr: synod_state_age_seconds > 60 unless on (job, cell, instance) synod_voter == 1
         labels: {severity: warning}
         annotations:
           summary: Replica {{ $labels.instance }} serves data that is up to {{ $value | humanizeDuration }} old.
@@ -138,14 +139,22 @@ groups:
 
   - name: synod-performance
     rules:
+      # Every running replica counts each change. The first leader that a replica sees after its start is no change.
+      # Without rounding, the extrapolation of `increase` would make 3 changes more than 3.
+      - record: synod:leader_changes:increase1h
+        expr: round(max by (job, cell) (increase(clamp_min(synod_leader_changes_total - 1, 0)[1h:15s])))
+      # Only the successor counts a planned hand-over. It may be scraped later than the others, hence the minute.
       - alert: SynodFrequentElections
         expr: >
-          max by (job, cell) (
-            sum without (reason) (increase(synod_elections_total{reason!~"start|hand-over"}[1h]))
+          (
+            synod:leader_changes:increase1h
+            - round(sum by (job, cell) (increase(synod_elections_total{reason="hand-over"}[1h:15s])))
+            or synod:leader_changes:increase1h
           ) > 3
+        for: 1m
         labels: {severity: warning}
         annotations:
-          summary: The cell had more than 3 unplanned elections in the last hour.
+          summary: The cell had more than 3 unplanned changes of its leader in the last hour.
           description: Run `synod status --details`, and look for slow disks and stalls.
       - alert: SynodSlowDisk
         expr: histogram_quantile(0.99, rate(synod_sync_seconds_bucket[5m])) > 0.05

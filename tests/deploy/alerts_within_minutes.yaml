@@ -228,7 +228,7 @@ tests:
     input_series:
       - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x40}
       - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x40}
-      - {series: 'synod_elections_total{job="synod", cell="prod", instance="a", reason="silence"}', values: 0+1x40}
+      - {series: 'synod_leader_changes_total{job="synod", cell="prod", instance="a"}', values: 1+1x40}
       - {series: 'synod_stalls_total{job="synod", cell="prod", instance="a", what="disk"}', values: 0+1x40}
       - {series: 'synod_sync_seconds_bucket{job="synod", cell="prod", instance="a", le="0.01"}', values: 0+0x40}
       - {series: 'synod_sync_seconds_bucket{job="synod", cell="prod", instance="a", le="0.2"}', values: 0+100x40}
@@ -408,3 +408,112 @@ tests:
           - {labels: '{alertname="SynodRouteErrors", cell="prod"}', value: 1}
           - {labels: '{alertname="SynodRouteSlow", cell="prod"}', value: 1}
           - {labels: '{alertname="SynodRouteRestarts", cell="prod"}', value: 1}
+
+  - name: an edge site that is cut off
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x90}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x90}
+      - {series: 'synod_state_age_seconds{job="synod", cell="prod", instance="b"}', values: 0+60x40}
+      - {series: 'synod_voter{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_voter{job="synod", cell="prod", instance="b"}', values: 0x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="SynodEdgeSiteDisconnected", cell="prod", instance="b"}', value: 1}
+
+  - name: a voter with a full disk is no edge site
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x90}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x90}
+      - {series: 'synod_state_age_seconds{job="synod", cell="prod", instance="b"}', values: 0+60x40}
+      - {series: 'synod_voter{job="synod", cell="prod", instance="b"}', values: 1x40}
+      - {series: 'synod_abstaining{job="synod", cell="prod", instance="b"}', values: 1x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="SynodReplicaNotVoting", cell="prod", instance="b"}', value: 1}
+
+  - name: four unplanned changes of the leader, and a planned one
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x90}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x90}
+      - {series: 'synod_leader_changes_total{job="synod", cell="prod", instance="a"}', values: 1x30 2 3 4 5 6x50}
+      - {series: 'synod_elections_total{job="synod", cell="prod", instance="a", reason="hand-over"}', values: 0x30 1x50}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{alertname="SynodFrequentElections", cell="prod"}', value: 1}
+
+  - name: three changes of the leader are not more than three, however many replicas and reasons count them
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x90}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x90}
+      - {series: 'synod_leader_changes_total{job="synod", cell="prod", instance="a"}', values: 5x30 6 7 8x50}
+      - {series: 'synod_leader_changes_total{job="synod", cell="prod", instance="b"}', values: 0x20 1x9 2 3 4x50}
+      - {series: 'synod_elections_total{job="synod", cell="prod", instance="a", reason="hand-over"}', values: 0x90}
+      - {series: 'synod_elections_total{job="synod", cell="prod", instance="a", reason="silence"}', values: 0x30 1 2 3x50}
+      - {series: 'synod_elections_total{job="synod", cell="prod", instance="a", reason="stands down"}', values: 0x30 1 2 3x50}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 70m
+        exp_samples: []
+
+  - name: planned changes of the leader are silent
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x90}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x90}
+      - {series: 'synod_leader_changes_total{job="synod", cell="prod", instance="a"}', values: 1x30 2+1x7 9x50}
+      - {series: 'synod_elections_total{job="synod", cell="prod", instance="a", reason="hand-over"}', values: 0x30 1 1 2 2 3 3 4x50}
+      - {series: 'synod_elections_total{job="synod", cell="prod", instance="b", reason="hand-over"}', values: 0x31 1 1 2 2 3 3 4x50}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 70m
+        exp_samples: []
+
+  - name: a follower that keeps restarting does not change the leader
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x90}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x90}
+      - {series: 'synod_leader_changes_total{job="synod", cell="prod", instance="a"}', values: 1x90}
+      - {series: 'synod_leader_changes_total{job="synod", cell="prod", instance="b"}', values: 1x30 0 1 0 1 0 1 0 1 0 1x50}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 70m
+        exp_samples: []
+
+  - name: a critical finding alerts once, although each replica reports it
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x90}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x90}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="b"}', values: 1x40}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="a", id="service-down", level="critical", subject="shop"}', values: _x5 1x30}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="b", id="service-down", level="critical", subject="shop"}', values: _x5 1x30}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="SynodCriticalFinding", cell="prod"}', value: 1}
+
+  - name: a critical finding is silent if it is brief, or if only a replica with old data reports it
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x90}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x90}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="b"}', values: 0x40}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="a", id="service-down", level="critical", subject="shop"}', values: _x5 1 stale}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="b", id="service-down", level="critical", subject="shop"}', values: 1x30}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="SynodReplicaDown", cell="prod", instance="b"}', value: 1}

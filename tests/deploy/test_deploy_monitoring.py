@@ -28,6 +28,11 @@ QUERIES = [target["expr"] for panel in DASHBOARD["panels"] for target in panel.g
 ]
 
 
+def filled_in(query: str) -> str:
+    values = {"$job": "synod", "$cell": "prod", "$__rate_interval": "5m"}
+    return re.sub(r"\$\w+", lambda name: values[name[0]], query)
+
+
 def promtool(*arguments: str | Path) -> str:
     done = subprocess.run(["promtool", *arguments], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -46,13 +51,60 @@ def test_each_alert_fires_in_a_test_and_a_healthy_cell_is_silent():
 @pytest.mark.requires("promtool")
 def test_each_query_of_the_dashboard_parses(tmp_path):
     """Prometheus parses them as recording rules, after Grafana's variables are filled in."""
-    values = {"$job": "synod", "$cell": "prod", "$__rate_interval": "1m"}
-    rules = [
-        {"record": f"query{number}", "expr": re.sub(r"\$\w+", lambda name: values[name[0]], query)}
-        for number, query in enumerate(QUERIES)
-    ]
+    rules = [{"record": f"query{number}", "expr": filled_in(query)} for number, query in enumerate(QUERIES)]
     (tmp_path / "rules.yaml").write_text(yaml.safe_dump({"groups": [{"name": "dashboard", "rules": rules}]}))
     assert f"{len(QUERIES)} rules found" in promtool("check", "rules", tmp_path / "rules.yaml")
+
+
+@pytest.mark.requires("promtool")
+def test_the_dashboard_counts_once_what_every_replica_exports(tmp_path):
+    """Service discovery gives each replica further labels, such as `pod`. A replica that is cut off has old values."""
+    gauges = {
+        ("synod_findings", 'id="service-down"'): "1x10",
+        ("synod_calls_pending", 'service="shop"'): "7x10",
+        ("synod_calls_overdue", 'service="shop"'): "3x10",
+        ("synod_calls_failing", 'service="shop"'): "2x10",
+        ("synod_state_usage_ratio", 'service="shop"'): "0.5x10",
+    }
+    ready = gauges | {
+        ("synod_ready", ""): "1x10",
+        ("synod_leader_changes_total", ""): "0 1 2 3x7",
+        ("synod_route_requests_total", 'process="p", outcome="ok"'): "0+60x10",
+        ("synod_route_requests_total", 'process="p", outcome="error"'): "0+60x10",
+        ("synod_route_requests_total", 'process="q", outcome="ok"'): "0+60x10",
+        ("synod_route_restarts_total", 'process="p"'): "0+60x10",
+    }
+    cut_off = dict.fromkeys(gauges, "99x10") | {("synod_ready", ""): "0x10"}
+    totals = {
+        "Elections in the last hour": [2],
+        "Requests by route": [3],
+        "Errors by route": [1],
+        "Restarts by route": [1],
+        "Instances with requests": [2],
+        "Requests by instance": [3],
+        "Findings": [1],
+        "Pending tasks": [7],
+        "Overdue and failing tasks": [3, 2],
+        "Quota used": [0.5],
+    }
+    series = [
+        {"series": f'{name}{{job="synod", cell="prod", instance="{pod}", pod="{pod}", {labels}}}', "values": values}
+        for pod, exported in {"a": ready, "b": ready, "c": cut_off}.items()
+        for (name, labels), values in exported.items()
+    ]
+    panels = {panel["title"]: panel for panel in DASHBOARD["panels"]}
+    checks = [
+        {
+            "expr": f"round(sum({filled_in(target['expr'])}), 0.125)",
+            "eval_time": "10m",
+            "exp_samples": [{"labels": "{}", "value": total}],
+        }
+        for title, expected in totals.items()
+        for target, total in zip(panels[title]["targets"], expected, strict=True)
+    ]
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": checks}
+    (tmp_path / "test.yaml").write_text(yaml.safe_dump({"tests": [test]}))
+    promtool("test", "rules", tmp_path / "test.yaml")
 
 
 def test_a_certificate_from_a_secret_never_expires():
@@ -66,7 +118,7 @@ def test_cells_are_never_mixed():
     """Each aggregation of a rule keeps the cell's labels, and each panel selects one cell."""
     for rule in RULES:
         for grouping in re.findall(r"\b(?:sum|min|max|count|avg)\b\s*(.{0,16})", rule["expr"]):
-            assert grouping.startswith(("by (job, cell", "without (reason)")), rule
+            assert grouping.startswith("by (job, cell"), rule
     for panel in DASHBOARD["panels"]:
         for target in panel.get("targets", ()):
             assert not re.search(r'\b(?:synod_\w+|process_\w+|up)\b(?!\{job="\$job", cell="\$cell")', target["expr"])
