@@ -183,7 +183,8 @@ def rejected(files: Files, peer: Identity, *, dials: bool) -> tuple[str, str]:
             ),
             (
                 "replica 1 has a certificate that has expired. Run `synod certs renew` on the machine with the CA, "
-                "and install the new file. If this machine's clock is wrong, correct the clock instead"
+                "and install the new file. If the cell uses --join, issue the new certificate with "
+                "`synod certs user NAME`. If this machine's clock is wrong, correct the clock instead"
             ),
         ),
         (

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
+from _docs import page
 from synod.base import ConfigError
 from synod.certs import (
     OPERATOR_SUBJECT,
@@ -20,6 +21,7 @@ from synod.certs import (
     Pem,
     Secret,
     client_context,
+    explain,
     find_keyring,
     fingerprint_in,
     is_superseded,
@@ -179,6 +181,18 @@ def test_machines_with_one_secret_trust_each_other(tmp_path: Path) -> None:
             assert subject_of(greet(context, a.server, host=host)[1]) == subject
         with pytest.raises(Refused):
             greet(context, a.server, host="b")
+
+
+def test_the_advice_for_another_name_works_with_a_secret(tmp_path: Path) -> None:
+    """The listed name is accepted, and so is the `server_name` of the manual's scrape job."""
+    keyring, replica = machine(tmp_path, OLD)
+    context = ssl.create_default_context(cadata=keyring.authorities)
+    with pytest.raises(Refused) as refused:
+        greet(context, replica.server, host="a.prod.svc")
+    assert "exactly as --join lists them" in explain(refused.value.error, peer="the replica")
+    assert "server_name: localhost" in page("operations/monitoring")
+    for host in ("a", "localhost"):
+        greet(context, replica.server, host=host)
 
 
 def test_no_clock_invalidates_the_certificates_of_a_machine(tmp_path: Path) -> None:

@@ -13,6 +13,9 @@ WRONG_NAME: Final = frozenset({62, 64})
 UNKNOWN_CA: Final = frozenset({2, 7, 18, 19, 20, 21})
 """No issuer, a bad signature, a certificate signed by itself, at either end of the chain."""
 
+RENEW_JOINED: Final = "If the cell uses --join, issue the new certificate with `synod certs user NAME`"
+"""Such a cell has no use for `synod certs renew`, and only the certificates of its users expire."""
+
 _MEND_CA: Final = (
     "If the cell uses --join, give both sides the same SYNOD_SECRET. Otherwise, copy the cell's ca.pem to both"
 )
@@ -77,7 +80,7 @@ def _unverified(error: ssl.SSLCertVerificationError, peer: str) -> str:
     if code == EXPIRED:
         return (
             f"{peer} has a certificate that has expired. Run `synod certs renew` on the machine with the CA, and "
-            "install the new file. If this machine's clock is wrong, correct the clock instead"
+            f"install the new file. {RENEW_JOINED}. If this machine's clock is wrong, correct the clock instead"
         )
     if code == NOT_YET_VALID:
         return f"{peer} has a certificate that is not valid yet. Compare the two machines' clocks"
@@ -88,8 +91,10 @@ def _unverified(error: ssl.SSLCertVerificationError, peer: str) -> str:
         )
     if code in WRONG_NAME:
         return (
-            f"{peer} has a certificate for another name ({error.verify_message.rstrip('.')}). Connect to a name in "
-            "the certificate, or add this name with `synod certs replica --name`. If the certificate belongs to "
-            "another replica, install each machine's own file"
+            f"{peer} has a certificate for another name ({error.verify_message.rstrip('.')}). If the cell uses "
+            "--join, connect to the names exactly as --join lists them. Where they do not resolve, add a DNS search "
+            "domain or entries in /etc/hosts. For a cell from `synod init`, connect to a name in the certificate, "
+            "or add this name with `synod certs replica --name`. If the certificate belongs to another replica, "
+            "install each machine's own file"
         )
     return f"{peer} has a certificate that cannot be used: {error.verify_message}"

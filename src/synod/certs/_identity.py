@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from ._errors import CertError
-from ._explain import EXPIRED, NOT_YET_VALID, UNKNOWN_CA, WRONG_NAME, WRONG_USAGE
+from ._explain import EXPIRED, NOT_YET_VALID, RENEW_JOINED, UNKNOWN_CA, WRONG_NAME, WRONG_USAGE
 from ._files import Pem, add_authorities, add_certificate, certificates_in, read_pem
 from ._handshake import Refused, greet
 
@@ -208,7 +208,7 @@ def refuse_dates(
     if now >= ends:
         raise CertError(
             f"{cert} expired on {_utc(ends):%Y-%m-%d}. Run `synod certs renew` on the machine with the CA, and {how}. "
-            "No restart is needed"
+            f"{RENEW_JOINED}. No restart is needed"
         )
     if now < begins:
         raise CertError(
