@@ -8,6 +8,8 @@ import sys
 from datetime import UTC, datetime
 from typing import Literal
 
+from synod.system.journal import add_priorities
+
 LogFormat = Literal["text", "json"]
 
 NOTE = "%s: %s"
@@ -47,4 +49,5 @@ def log_to_stderr(log: LogFormat, replica: int) -> None:
     handler.setFormatter(
         JsonLines(replica) if log == "json" else logging.Formatter("%(asctime)s %(levelname)s %(message)s")
     )
+    add_priorities(handler)
     logging.basicConfig(level=logging.INFO, handlers=[handler])

@@ -2,6 +2,7 @@
 
 - `platform` has everything that differs between Linux, macOS and Windows.
 - `files`, `compression` and `http_protocol` read input from outside, with limits.
+- `journal` gives log lines their priority in systemd's journal.
 - `libraries` and `uvicorn_internals` check the undocumented parts of other libraries that synod uses.
 - `background` logs the failures of tasks that nobody awaits.
 - `listeners` lets a port close without losing a connection that it has just accepted.

@@ -20,6 +20,7 @@ from __future__ import annotations
 import sys
 
 from synod.processes import watch_parent
+from synod.system.journal import add_default_priorities
 
 from ._output import clean_exit, report_errors
 from ._serve import plain, serve
@@ -31,6 +32,7 @@ def main() -> None:
     """Run the command that was typed."""
     watch_parent()
     with clean_exit():
+        add_default_priorities()
         words = plain(sys.argv[1:])
         if words is not None:
             with report_errors():

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 import traceback
 
 import click
 
+from synod.system.journal import write_stderr
 from synod.tools.common import REFUSED
 
 from ._options import Command, Seconds, cell_or_local_option, option
@@ -36,6 +38,6 @@ def migrate(config: str, wait: float, lock: str | None, cell: str) -> None:
     except (
         OSError
     ):  # from the database driver; `report_errors` would take a broken pipe for a closed stdout, and exit with 0
-        traceback.print_exc()
+        write_stderr(traceback.format_exc(), logging.ERROR)
         raise SystemExit(REFUSED) from None
     print("migrated the database" if has_migrated else "no migration was needed")

@@ -6,10 +6,11 @@ An error prints one sentence on stderr. With `--json`, stdout contains only JSON
 from __future__ import annotations
 
 import json
+import logging
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Final, NoReturn
 
 from synod.base import (
@@ -17,7 +18,8 @@ from synod.base import (
     SynodError,
     shortened,
 )
-from synod.tools.common import DONE, INTERRUPTED, UNAVAILABLE, exit_code
+from synod.system.journal import write_stderr
+from synod.tools.common import DONE, INTERRUPTED, UNAVAILABLE, Message, exit_code
 
 _LINE_LENGTH_MAX: Final = 4_000
 """A longer line of an error repeats some oversized input."""
@@ -27,11 +29,16 @@ TYPED: Final = {"children": "ls", "delete": "rm"}
 
 
 def print_error(text: str) -> None:
-    """Print one sentence on stderr, with a red prefix on a terminal."""
+    """Print one sentence on stderr, with a red prefix on a terminal. The journal gets a plain string as a warning."""
+    level = text.level if isinstance(text, Message) else logging.WARNING
     text = "\n".join(shortened(line, _LINE_LENGTH_MAX) for line in text.split("\n"))
     text = f"\x1b[31msynod:\x1b[0m {text}" if sys.stderr.isatty() else f"synod: {text}"
-    with suppress(OSError):  # stderr is closed
-        sys.stderr.write(text + "\n")
+    write_stderr(text + "\n", level)
+
+
+def print_failure(text: str) -> None:
+    """Print why the command ends. The journal gets it as an error."""
+    print_error(Message(text, logging.ERROR))
 
 
 @contextmanager
@@ -42,16 +49,16 @@ def report_errors() -> Iterator[None]:
     except KeyboardInterrupt:
         _interrupted()
     except SynodError as error:
-        print_error(_with_command_name(str(error)))
+        print_failure(_with_command_name(str(error)))
         raise SystemExit(exit_code(error)) from None
     except InvariantViolation as error:
-        print_error(f"internal error (a bug in synod): {error}. The command was stopped.")
+        print_failure(f"internal error (a bug in synod): {error}. The command was stopped.")
         raise SystemExit(UNAVAILABLE) from error
     except BrokenPipeError:
         raise SystemExit(DONE) from None
     except OSError as failure:
         where = "the output" if failure.filename is None else failure.filename
-        print_error(f"{where}: {failure.strerror or failure}. The command was stopped.")
+        print_failure(f"{where}: {failure.strerror or failure}. The command was stopped.")
         raise SystemExit(UNAVAILABLE) from None
 
 

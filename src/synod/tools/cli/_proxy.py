@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from synod.framework.service.registry import service_path
+from synod.system.journal import add_priorities
 from synod.tools.proxy import POLICIES, ProxyOptions, current_config, find_haproxy, run_proxy
 
 from ._connect import with_cell
@@ -47,6 +48,7 @@ def proxy(
     service_path(name)  # refuses an invalid name
     options = ProxyOptions(name, host, port, policy, cert)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    add_priorities(*logging.root.handlers)
     logging.getLogger("synod.proxy").setLevel(logging.INFO)
     if print_config:
         click.echo(with_cell(cell, timeout, lambda client: current_config(client, options)), nl=False)

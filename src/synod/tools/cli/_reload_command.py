@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import logging
 from functools import partial
 
 import click
 
+from synod.system.journal import write_stderr
 from synod.tools.runner import request_reload
 
 from ._options import Command, Seconds, argument, option
-from ._output import print_error
+from ._output import print_failure
 
 
 @click.command("reload", cls=Command)
@@ -28,15 +30,15 @@ def reload_service(pid: int, timeout: float) -> None:
 
     def warn(text: str) -> None:
         warnings.append(text)
-        click.echo(f"warning: {text}", err=True)
+        write_stderr(f"warning: {text}\n", logging.WARNING)
 
     try:
         failure = request_reload(pid, timeout, warn, partial(click.echo, err=True))
     except TimeoutError:
-        print_error(f"the restart has not finished after {timeout:g} s, and continues. See the log of `synod run`.")
+        print_failure(f"the restart has not finished after {timeout:g} s, and continues. See the log of `synod run`.")
         raise SystemExit(1) from None
     if failure is not None:
         hint = "The last warning above may give the cause. Otherwise, see" if warnings else "See"
-        print_error(f"the restart failed: {failure}. {hint} the log of `synod run`.")
+        print_failure(f"the restart failed: {failure}. {hint} the log of `synod run`.")
         raise SystemExit(1)
     click.echo("all instances were restarted")

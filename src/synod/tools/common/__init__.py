@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from ._durations import format_duration, format_option_duration
     from ._exit_codes import DONE, INTERRUPTED, REFUSED, UNAVAILABLE, USER, exit_code
     from ._layouts import config_at, nodes_in, recording_at, replica_in, replicas_in
-    from ._report import Report
+    from ._report import Message, Report
     from ._signals import not_ignored, raise_on_signals
     from ._users import MARK, OPERATORS_ONLY, USERS_PATH, records, tokens_in, without_tokens
 else:
@@ -20,7 +20,7 @@ else:
             "_durations": ["format_duration", "format_option_duration"],
             "_exit_codes": ["DONE", "INTERRUPTED", "REFUSED", "UNAVAILABLE", "USER", "exit_code"],
             "_layouts": ["config_at", "nodes_in", "recording_at", "replica_in", "replicas_in"],
-            "_report": ["Report"],
+            "_report": ["Message", "Report"],
             "_signals": ["not_ignored", "raise_on_signals"],
             "_users": ["MARK", "OPERATORS_ONLY", "USERS_PATH", "records", "tokens_in", "without_tokens"],
         },
@@ -35,6 +35,7 @@ __all__ = [
     "UNAVAILABLE",
     "USER",
     "USERS_PATH",
+    "Message",
     "Report",
     "config_at",
     "exit_code",

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import math
 import os
 import signal
@@ -20,7 +21,7 @@ from synod.base import SynodError
 from synod.client import Cell, connect
 from synod.client._internal import current_environment, is_local
 from synod.framework.jobs import JobRun, Jobs, cron
-from synod.tools.common import DONE, INTERRUPTED, Report
+from synod.tools.common import DONE, INTERRUPTED, Message, Report
 
 from ._command import ExitCode, outcome_of, run_command
 from ._entry import Entry
@@ -73,7 +74,11 @@ async def run_cron(
             except SynodError as error:
                 warn(f"the reload failed, and the old schedule stays in effect: {error}")
             else:
-                warn(f"reloaded the crontab, which has {len(new)} job{'' if len(new) == 1 else 's'}")
+                warn(
+                    Message(
+                        f"reloaded the crontab, which has {len(new)} job{'' if len(new) == 1 else 's'}", logging.INFO
+                    )
+                )
 
     serving = asyncio.create_task(serve())
     with report_job_log(warn):

@@ -7,7 +7,7 @@ import logging
 import traceback
 from collections.abc import Iterator
 
-from synod.tools.common import Report
+from synod.tools.common import Message, Report
 
 from ._job_names import shown
 
@@ -27,7 +27,7 @@ class _Log(logging.Handler):
             text += f": {type(error).__name__}: {error}"
             if record.levelno >= logging.CRITICAL:
                 text += "\n" + "".join(traceback.format_exception(error))
-        self._warn(shown(text))
+        self._warn(Message(shown(text), record.levelno))
 
 
 @contextlib.contextmanager

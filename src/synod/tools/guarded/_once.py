@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from functools import partial
 from typing import Any, Final, Literal
 
@@ -17,7 +18,7 @@ from synod.base import LockLost, NotApplied, SynodError
 from synod.client import Cell, Claim, JobRecord, claims, clock_here, connect, waiting
 from synod.client._internal import is_local
 from synod.framework.jobs import CheckedClock, JobFailed, overdue, wait_done
-from synod.tools.common import DONE, REFUSED, USER, Report, exit_code, format_option_duration
+from synod.tools.common import DONE, REFUSED, USER, Message, Report, exit_code, format_option_duration
 
 from ._command import CommandResult, outcome_of, run_command
 from ._job_log import report_job_log
@@ -101,12 +102,20 @@ class _Once:
                 return None
             if stat.children_count:
                 self._warn(
-                    f"{record.by} is running {self._name} for revision {self._revision}; waiting for it to finish"
+                    Message(
+                        f"{record.by} is running {self._name} for revision {self._revision}; waiting for it to finish",
+                        logging.INFO,
+                    )
                 )
             with report_job_log(self._warn):
                 is_done = await wait_done(self._cell, self.path, self._name, self._revision)
             if is_done:
-                self._warn(f"{self._name} has already run for revision {self._revision}. Nothing was run here.")
+                self._warn(
+                    Message(
+                        f"{self._name} has already run for revision {self._revision}. Nothing was run here.",
+                        logging.INFO,
+                    )
+                )
                 return None
 
     @property

@@ -16,6 +16,8 @@ from __future__ import annotations
 import logging
 from typing import Final
 
+from synod.system.journal import add_priorities
+
 FORMAT: Final = "%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s"
 
 log: Final = logging.getLogger("synod.run")
@@ -52,7 +54,11 @@ def enable_loggers_again() -> None:
 
     That is the default of `dictConfig` and `fileConfig`, and alembic's standard `env.py` uses it. It would drop every traceback
     of a failed request. Loggers that the application has disabled one by one stay disabled.
+
+    The application's own handlers receive synod's records too. Under the journal, they keep their format and gain priorities.
     """
+    for name in ("", "synod", "uvicorn", "uvicorn.error"):
+        add_priorities(*logging.getLogger(name).handlers)
     if log.disabled:  # an instance never uses this logger, so only a blanket setting disables it
         for name, logger in list(logging.root.manager.loggerDict.items()):
             if name.partition(".")[0] in ("synod", "uvicorn") and isinstance(logger, logging.Logger):
@@ -62,4 +68,5 @@ def enable_loggers_again() -> None:
 def _handler() -> logging.Handler:
     handler = logging.StreamHandler()
     handler.setFormatter(logging.Formatter(FORMAT))
+    add_priorities(handler)
     return handler
