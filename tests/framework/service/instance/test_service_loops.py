@@ -1,6 +1,6 @@
 """Every background loop of an instance is logged and resumes after an unexpected error, and `stop` ends them all."""
 
-# ruff: noqa: F401, F811 -- pytest collects the imported fixtures
+# ruff: noqa: F401 -- pytest collects the imported fixtures
 
 import asyncio
 import contextlib
