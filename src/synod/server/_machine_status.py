@@ -1,4 +1,4 @@
-"""What a replica's status says about its machine with `--join`: whether it could create a second cell, and why its backups fail."""
+"""What a replica knows about its machine with `--join`: whether it could create a second cell, its backups, and its application."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from typing import Final
 from synod.admin import MachineStatus
 from synod.base._internal import MACHINE_VARIABLE, is_edge_address
 from synod.core.replica import Hello
+from synod.formats.services import APPLICATION_VARIABLE, ApplicationState
 
 CALLER_S: Final = 10.0
 """How long a caller is reported. A replica that still runs calls about twice a second."""
@@ -28,6 +29,18 @@ def machine_status() -> MachineStatus | None:
     with contextlib.suppress(KeyError, OSError):  # a supervisor of 0.5.0 names no file
         status["backup_failure"] = Path(told["backup_failure"]).read_text("utf-8", "replace")
     return status
+
+
+def application_state() -> ApplicationState | None:
+    """Return what `synod run` reports about this machine's application; None if the machine runs no instances."""
+    run, _, path = os.environ.get(APPLICATION_VARIABLE, "").partition(":")
+    if not path:
+        return None
+    with contextlib.suppress(OSError, ValueError):  # the replica starts before the first report
+        state = ApplicationState.decode(Path(path).read_bytes())
+        if state.run == run:
+            return state
+    return ApplicationState()
 
 
 def new_secret() -> str:

@@ -147,4 +147,5 @@ async def test_a_held_request_that_no_instance_serves_gets_503(end, monkeypatch)
                     responder.hand_over(offered.extend)
                     assert len(offered) == 1
                     assert (await held.read()).startswith(b"HTTP/1.1 503")
+        assert responder.refused == 1, "health checks are not counted"
         responder.stop()

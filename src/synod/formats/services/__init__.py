@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ._application import APPLICATION_VARIABLE, ApplicationPhase, ApplicationState
 from ._drain import DrainRequest
 from ._instance import CopyState, Instance, decode_suspects, encode_suspects, process_of
 from ._load import LOAD_PREFIX, Load
@@ -34,6 +35,7 @@ from ._traffic import (
 )
 
 __all__ = [
+    "APPLICATION_VARIABLE",
     "BOUNDS_S",
     "BUCKETS",
     "BUSY",
@@ -53,6 +55,8 @@ __all__ = [
     "RESTARTS",
     "ROUTES_MAX",
     "SECONDS",
+    "ApplicationPhase",
+    "ApplicationState",
     "Bottleneck",
     "BusyKey",
     "CallerReport",

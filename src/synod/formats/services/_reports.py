@@ -80,11 +80,19 @@ def _is_pair(pair: object) -> bool:
 
 
 class Refusal(NamedTuple):
-    """Why the `synod run` with this process id serves no requests."""
+    """Why the `synod run` with this process id serves no requests.
+
+    `service` is empty if the name is unknown. `refused` counts the 503s of the supervisor since its start, without those
+    for health checks. `address` is its public port as `IP:PORT`, or `:PORT` on all addresses, and is empty until that
+    port is open. Versions up to 0.7.0 report none of these three.
+    """
 
     host: str
     pid: int
     reason: str
+    service: str = ""
+    refused: int = 0
+    address: str = ""
 
     def encode(self) -> bytes:
         """Return the value of the znode."""
@@ -97,7 +105,8 @@ class Refusal(NamedTuple):
         host, reason = (text_of(fields, key)[:TEXT_CHARS_MAX] for key in ("host", "reason"))
         if not host or not reason or type(pid := fields.get("pid")) is not int:
             raise ValueError("not a supervisor's report")
-        return cls(host, pid, reason)
+        refused = max(0, int(number_of(fields.get("refused"), 0)))
+        return cls(host, pid, reason, text_of(fields, "service"), refused, text_of(fields, "address"))
 
 
 class BusyKey(NamedTuple):

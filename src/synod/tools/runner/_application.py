@@ -21,7 +21,7 @@ from typing import Any
 from uvicorn.importer import ImportFromStringError, import_from_string
 
 from synod.base import UserError
-from synod.framework.service import Service
+from synod.framework.service import Service, supervisor
 from synod.framework.service._internal import all_services
 from synod.framework.service.asgi import is_wsgi
 
@@ -52,6 +52,7 @@ def load(
             raise UserError(
                 f"{target} is already the synod.Service {app.name!r}. Nothing was started. Omit --name and --key."
             )
+        supervisor.tell("service", name=app.name)  # in all other cases, the supervisor has it from --name
         return app, app
     services = [each for each in all_services() if name in (None, each.name)]
     for service in services:

@@ -55,6 +55,8 @@ class InstanceProcess:
         self._takes_connections = False  # after a rollback, it may run an earlier version of synod
         self._sessions: dict[int, dict[str, Any]] = {}
         self.began = time.monotonic()
+        self.service = ""
+        """The name of its service, once it has loaded the application. Versions up to 0.7.0 do not tell."""
         self.is_ready = False
         self.extra_start_s = 0.0  # the wait for its views, which does not count toward --start
         self.load: Load | None = None
@@ -133,6 +135,8 @@ class InstanceProcess:
                     self._sessions[event["id"]] = event
                 elif event["event"] == "session over":
                     self._sessions.pop(event["id"], None)
+                elif event["event"] == "service":
+                    self.service = event["name"]
                 elif event["event"] == "ready":
                     self.drain_s, self.run_s = event.get("drain_s", DRAIN_S), event.get("run_s", 0.0)
                     self._takes_connections = event.get("takes_connections", False)

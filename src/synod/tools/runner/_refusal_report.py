@@ -24,12 +24,21 @@ CHECK_S: Final = 2.0
 class RefusalReport:
     """The report of one supervisor, in the cell at `hosts`."""
 
-    def __init__(self, hosts: str) -> None:
+    def __init__(self, hosts: str, *, service: str = "", address: str = "") -> None:
         self._hosts = hosts
-        self._refusal = Refusal(socket.gethostname(), os.getpid(), "")
+        self._refusal = Refusal(socket.gethostname(), os.getpid(), "", service, address=address)
         self._task: asyncio.Task[None] | None = None
         self._lingers_s = 0.0
         self._withdrawal: asyncio.TimerHandle | None = None
+
+    @property
+    def is_active(self) -> bool:
+        """Whether there is a failure to report, or one that lingers."""
+        return self._task is not None
+
+    def update(self, *, service: str, refused: int) -> None:
+        """Set the name of the service and the number of 503s, for the current report and for later ones."""
+        self._refusal = self._refusal._replace(service=service, refused=refused)
 
     def publish(self, reason: str, *, lingers_s: float = 0.0) -> None:
         """Report a reason until `withdraw`.
@@ -47,7 +56,9 @@ class RefusalReport:
 
     def withdraw(self) -> None:
         """Remove the report, if there is one."""
-        if self._withdrawal is None:
+        if not self._lingers_s:
+            self._end()
+        elif self._withdrawal is None:
             self._withdrawal = asyncio.get_running_loop().call_later(self._lingers_s, self._end)
 
     def _end(self) -> None:

@@ -40,19 +40,23 @@ import socket
 import time
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
+from ipaddress import ip_address
 from typing import Any, Final
 
-from synod.base import UserError, counted
+from synod.base import Address, UserError, counted
+from synod.client._internal import split_chroot
+from synod.formats.services import ApplicationPhase
 from synod.framework.service._internal import PORT_SERVED
 from synod.tools.common import Report
 
+from ._application_file import ApplicationFile
 from ._instance_process import InstanceProcess
 from ._logging import log
 from ._refusal_report import RefusalReport
 from ._release import Releases
 from ._reload_socket import serve_reloads
 from ._unavailable import UnavailableResponder
-from ._watchdog import Watchdog
+from ._watchdog import WARN_S, Watchdog
 
 RESTART_DELAY_S: Final = 0.1
 """Delay before a dead instance is restarted. It doubles up to `RESTART_DELAY_S_MAX` while new instances keep crashing."""
@@ -65,6 +69,9 @@ CRASH_LOOP_DELAY_S: Final = 0.4
 MAINTENANCE: Final = "this machine is in maintenance mode (--instances 0)"
 
 LOAD_POLL_S: Final = 0.25
+
+REPORT_S: Final = 0.25
+"""Interval at which the reports take up what has no event here: loads, blocked event loops, and the number of 503s."""
 
 HEALTHY_S: Final = 10.0
 """Uptime after which a crash no longer increases the restart delay."""
@@ -92,6 +99,10 @@ class SupervisorOptions:
     """Ends the sessions of all dead processes, on a private cell whose sessions do not time out."""
     reload_pid: int | None = None
     """The process id to suggest for `synod reload`."""
+    service: str = ""
+    """The name of the service, if it is known before an instance has loaded the application."""
+    application_file: ApplicationFile | None = None
+    """Tells the replica of a listed machine whether the application serves."""
 
 
 class Supervisor:
@@ -128,7 +139,10 @@ class Supervisor:
         self.restart_wanted = asyncio.Event()
         """Set by SIGHUP. Several signals during a restart mean one more restart."""
         self._options = options
-        self._refusal = RefusalReport(options.hosts)
+        self._refusal = RefusalReport(options.hosts, address=_reported_address(public))
+        self._service = options.service
+        self._phase = ApplicationPhase.STARTING
+        self._is_hang_reported = False
         self._releases = releases
         self._watchdog = watchdog
         self._announce = announce
@@ -163,6 +177,7 @@ class Supervisor:
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._signalled, managing)
         loop.add_signal_handler(signal.SIGHUP, self.restart_wanted.set)
+        self._spawn(self._keep_reporting())
         if reloads is not None:
             self._spawn(serve_reloads(reloads, self._restart_on_request, self._warnings, self._loads))
         try:
@@ -182,6 +197,41 @@ class Supervisor:
             log.info("stopping; a second signal cancels the requests in flight")
             managing.cancel()
         self._leave()
+
+    # -- reports --------------------------------------------------------------------------------------
+
+    async def _keep_reporting(self) -> None:
+        while True:
+            self._report_hang()
+            self._report()
+            await asyncio.sleep(REPORT_S)
+
+    def _report_hang(self) -> None:
+        """Tell the cell while all instances are blocked. Their sessions expire, which would look like a deliberate stop."""
+        serving = self._serving()
+        if not serving or self._options.is_reloading:
+            return
+        is_hung = all(each.pulse.silent_s >= WARN_S for each in serving)
+        if is_hung:
+            self._refusal.publish("the event loop of every instance is blocked")
+        elif self._is_hang_reported:
+            self._refusal.withdraw()
+        self._is_hang_reported = is_hung
+
+    def _report(self) -> None:
+        self._phase = self._current_phase()
+        self._refusal.update(service=self._service, refused=self.unavailable.refused)
+        if (file := self._options.application_file) is not None:
+            file.write(self._phase, chroot=split_chroot(self._options.hosts)[1], service=self._service)
+
+    def _current_phase(self) -> ApplicationPhase:
+        """Like the health check, a machine first serves once all of its ready instances have loaded their tables."""
+        if self.is_stopping:
+            return ApplicationPhase.STOPPING
+        loaded = [each.load is None for each in self._serving()]
+        if self._refusal.is_active or not any(loaded):
+            return ApplicationPhase.STARTING
+        return ApplicationPhase.SERVING if all(loaded) else self._phase
 
     # -- start ----------------------------------------------------------------------------------------
 
@@ -259,6 +309,8 @@ class Supervisor:
         if process.is_stopping:  # it was asked to leave before it existed
             self._end(process)
         await process.settled.wait()
+        if process.service and (process.is_ready or not self._service):
+            self._service = process.service
         self._failure_warnings = [] if process.is_ready else process.warnings
         if process.is_ready:
             log.info("instance %d is ready after %.1f s", process.pid, time.monotonic() - process.began)
@@ -267,6 +319,7 @@ class Supervisor:
                 self.unavailable.hand_over(process.take_connections)
         else:
             self._record_failure(process.failure or f"an instance exited during its start ({process.exit_cause})")
+        self._report()
         return process.is_ready
 
     def _check_drain(self) -> None:
@@ -462,6 +515,7 @@ class Supervisor:
         self.unavailable.refuse_held("this machine is shutting down")
         self.is_stopping = True
         self.public.close()
+        self._report()
         for process in self._running:
             process.tell_leaving()
             if not process.is_stopping:
@@ -482,6 +536,11 @@ def report_result(requests: set[asyncio.Future[str | None]], failure: str | None
     for request in requests:
         if not request.done():
             request.set_result(failure)
+
+
+def _reported_address(public: socket.socket) -> str:
+    host, port = public.getsockname()[:2]
+    return f":{port}" if ip_address(host).is_unspecified else str(Address(host, port))
 
 
 def _kill_late(process: InstanceProcess, timeout_s: float) -> None:

@@ -36,6 +36,8 @@ class UnavailableResponder:
     """Accepts the connections of the public port from `hold` or `start` until `stop`."""
 
     def __init__(self, listening: socket.socket) -> None:
+        self.refused = 0
+        """The number of requests that got 503, without health checks."""
         self._listening = listening
         self._is_accepting = False
         self._reason: str | None = None
@@ -111,7 +113,7 @@ class UnavailableResponder:
         return connection
 
     def _refuse(self, connection: socket.socket, reason: str) -> None:
-        response = asyncio.create_task(_respond(connection, reason))
+        response = asyncio.create_task(self._respond(connection, reason))
         self._responses.add(response)
         response.add_done_callback(self._finished)
 
@@ -119,22 +121,23 @@ class UnavailableResponder:
         self._responses.remove(response)
         self._resume()
 
+    async def _respond(self, connection: socket.socket, reason: str) -> None:
+        loop = asyncio.get_running_loop()
 
-async def _respond(connection: socket.socket, reason: str) -> None:
-    loop = asyncio.get_running_loop()
+        async def send(message: Mapping[str, Any]) -> None:
+            if message["type"] == "http.response.start":
+                headers = b"".join(b"%s: %s\r\n" % pair for pair in message["headers"])
+                head = b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\n%s\r\n" % headers
+                await loop.sock_sendall(connection, head)
+            elif not first_bytes.startswith(b"HEAD"):
+                await loop.sock_sendall(connection, message["body"])
 
-    async def send(message: Mapping[str, Any]) -> None:
-        if message["type"] == "http.response.start":
-            headers = b"".join(b"%s: %s\r\n" % pair for pair in message["headers"])
-            head = b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\n%s\r\n" % headers
-            await loop.sock_sendall(connection, head)
-        elif method != b"HEAD":
-            await loop.sock_sendall(connection, message["body"])
-
-    with connection, contextlib.suppress(OSError):
-        async with asyncio.timeout(REQUEST_S):
-            method = await loop.sock_recv(connection, 4)
-            await Problem(503, reason, retry_after_s=1).respond(send)
-            connection.shutdown(socket.SHUT_WR)
-            while await loop.sock_recv(connection, 1 << 16):  # closing with unread data would reset the connection
-                pass
+        with connection, contextlib.suppress(OSError):
+            async with asyncio.timeout(REQUEST_S):
+                first_bytes = await loop.sock_recv(connection, 4096)
+                if first_bytes and not _HEALTH_CHECK.match(first_bytes):
+                    self.refused += 1
+                await Problem(503, reason, retry_after_s=1).respond(send)
+                connection.shutdown(socket.SHUT_WR)
+                while await loop.sock_recv(connection, 1 << 16):  # closing with unread data would reset the connection
+                    pass
