@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from _cells import synod
+from _cells import FEW_SHARDS, synod
 from _waiting import wait_for
-from machine.machine_processes import Machines, machines  # noqa: F401 -- a fixture
+from machine.machine_processes import PATIENCE_S, Machines, machines  # noqa: F401 -- a fixture
 from synod.tools.cli import _stoppable
 
 
@@ -51,6 +51,38 @@ def test_only_one_of_two_machines_may_reserve_its_stop(machines: Machines) -> No
     machines.stop(first)
     machines.start(first)
     assert exit_code(machines, second, "--reserve", "--wait=100") == 0
+
+
+GATED = f"""{FEW_SHARDS}
+import os, time, synod
+from starlette.applications import Starlette
+
+while os.path.exists("hangs-" + os.environ["SYNOD_DATA_DIR"]):
+    time.sleep(0.1)
+app = synod.Service("shop", Starlette(), key="/items/{{sku}}")
+"""
+
+
+@pytest.mark.slow
+def test_the_last_serving_machine_waits_until_another_serves(machines: Machines) -> None:  # noqa: F811 -- a fixture
+    (machines.path / "shop.py").write_text(GATED)
+    (gate := machines.path / "hangs-data-1").touch()
+    ports = f"--internal-ports={machines.entries[3].port}-{machines.entries[5].port}"
+    for number, count in enumerate((1, 1, 0)):
+        machines.start(
+            number, "run", "shop:app", "--port=0", ports, "--start=10m", "--linger=0", f"--instances={count}"
+        )
+    machines.says(0, "1 instance at")
+    assert '"service":"shop"' in (machines.path / "data-0/application.json").read_text()
+
+    def is_held_for_one_voter() -> bool:
+        done = synod("stoppable", str(machines.path / "data-0"), "--reserve")
+        assert done.returncode == 1
+        return "on these voters: 2. " in " ".join(done.stderr.split())
+
+    wait_for(is_held_for_one_voter, "a refusal that omits the machine in maintenance mode", PATIENCE_S)
+    gate.unlink()
+    assert exit_code(machines, 0, "--reserve", "--wait=100") == 0
 
 
 @pytest.mark.slow

@@ -12,6 +12,7 @@ from _cells import Replica, synod
 from _tls import client_context, serving, user_files
 from _waiting import PATIENCE_S
 from synod.admin import AdminClient, AdminResponse, AsyncAdminClient
+from synod.formats.services import ApplicationPhase, ApplicationState
 from synod.server.http import _reservation
 from synod.server.http._reservation import StopReservation
 
@@ -23,6 +24,7 @@ class Voters:
         self.ids = tuple(range(1, count + 1))
         self.running: dict[int, StopReservation] = {}
         self.unready: set[int] = set()
+        self.applications: dict[int, ApplicationState] = {}
         for id_ in self.ids:
             self.start(id_)
         monkeypatch.setattr(_reservation, "peer_status", self._peers)
@@ -32,7 +34,16 @@ class Voters:
 
     def start(self, id_: int) -> None:
         replica = SimpleNamespace(id=id_, configuration=SimpleNamespace(voters=self.ids))
-        self.running[id_] = StopReservation(SimpleNamespace(replica=replica, security=None))
+        self.running[id_] = StopReservation(
+            SimpleNamespace(replica=replica, security=None), lambda: self.applications.get(id_)
+        )
+
+    def run(self, applications: str) -> None:
+        """Take `PHASE:SERVICE` for each voter, or `-` for one without instances or of version 0.7.0."""
+        for id_, word in zip(self.ids, applications.split(), strict=True):
+            if word != "-":
+                phase, _, service = word.partition(":")
+                self.applications[id_] = ApplicationState(ApplicationPhase(phase), service=service)
 
     async def granted(self, *ids: int) -> list[int]:
         """Let these replicas ask at the same time."""
@@ -73,6 +84,44 @@ async def test_the_next_voter_waits_until_the_first_is_ready_again(monkeypatch):
     assert await voters.granted(1) == []
     voters.unready.clear()
     assert await voters.granted(3) == [3]
+
+
+@pytest.mark.parametrize(
+    ("applications", "may_stop"),
+    [
+        ("serving:shop starting starting:shop", False),
+        ("serving:shop starting -", False),
+        ("serving:shop starting:shop serving:blog", False),
+        ("serving:shop starting:shop stopping:shop", False),
+        ("serving:shop starting serving:shop", True),
+        ("serving:shop starting:blog stopping:shop", True),
+        ("serving:shop - -", True),
+        ("starting starting starting", True),
+        ("- starting starting", True),
+    ],
+)
+async def test_the_last_serving_voter_waits_for_one_that_starts(applications, may_stop, monkeypatch):
+    voters = Voters(3, monkeypatch)
+    voters.run(applications)
+    assert bool(await voters.granted(1)) == may_stop
+
+
+async def test_two_serving_voters_do_not_rely_on_each_other(monkeypatch):
+    """The voter that waits keeps no reservation, so a broken machine can be rolled back meanwhile."""
+    voters = Voters(3, monkeypatch)
+    monkeypatch.setattr(_reservation, "YIELD_S", PATIENCE_S)
+    voters.run("serving serving starting")
+    assert await voters.granted(1, 2) == [1]
+    voters.start(1)
+    voters.run("starting serving starting")
+    assert [await voters.granted(id_) for id_ in (2, 3)] == [[], [3]]
+
+
+async def test_a_voter_that_is_cut_off_does_not_count_as_serving(monkeypatch):
+    voters = Voters(5, monkeypatch)
+    voters.run("serving serving starting starting starting")
+    voters.unready.add(2)
+    assert await voters.granted(1) == []
 
 
 async def test_the_reservation_of_a_replica_that_does_not_stop_expires(monkeypatch):

@@ -9,6 +9,7 @@ are a header of their `/readyz`:
     one with a lower id is marked             removes its mark, and refuses
     one with a higher id is marked            reads again, since that voter may be about to yield; then refuses
     those that are ready are not a majority   removes its mark, and refuses
+    none serves, and one is starting          removes its mark, and refuses; see `_last_serving`
     otherwise                                 keeps its mark for `RESERVED_S`
 
 Each replica marks itself before it reads, so at least one of two sees the other. The mark is in the memory of the process that will
@@ -22,15 +23,19 @@ import contextlib
 import logging
 import math
 import time
+from collections.abc import Callable
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, Literal
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from starlette.responses import PlainTextResponse, Response
 
 from synod.admin import REQUEST_ERRORS, AsyncAdminClient
 from synod.certs import replica_uri
+from synod.formats.services import ApplicationPhase, ApplicationState
+from synod.server._machine_status import application_state
 from synod.server._status import peer_status
 
+from ._last_serving import APPLICATION_HEADER, Application, awaited_voters
 from ._operator import is_from_here, names_this_replica
 
 if TYPE_CHECKING:
@@ -57,18 +62,27 @@ POLL_S: Final = 0.2
 VoterState = Literal["ready", "marked", "absent"]
 
 
+class Voter(NamedTuple):
+    """What another voter's `/readyz` shows."""
+
+    state: VoterState
+    application: Application = Application()
+
+
 class StopReservation:
     """One replica's part in the reservation."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, application: Callable[[], ApplicationState | None] = application_state) -> None:
+        self._application = application
         self._host = host
         self._asking = asyncio.Lock()
         self._until = -math.inf
 
     @property
     def headers(self) -> dict[str, str]:
-        """The headers that show this replica's mark to the other voters."""
-        return {MARK: "true"} if self._asking.locked() or time.monotonic() < self._until else {}
+        """The headers that show this replica's mark and its machine's application to the other voters."""
+        mark = {MARK: "true"} if self._asking.locked() or time.monotonic() < self._until else {}
+        return mark | Application.of(self._application()).headers
 
     async def respond(self, request: Request) -> Response:
         """Respond with 200 if this replica has the reservation or needs none, and otherwise with the reason."""
@@ -109,29 +123,42 @@ class StopReservation:
             voters = replica.configuration.voters
             peers = [peer for peer in peer_status(replica) if peer["id"] in voters]
             found = await asyncio.gather(*map(self._ask, peers))
-            states = {peer["id"]: state for peer, state in zip(peers, found, strict=True)}
-            marked = [id_ for id_, state in states.items() if state == "marked"]
+            others = {peer["id"]: voter for peer, voter in zip(peers, found, strict=True)}
+            marked = [id_ for id_, voter in others.items() if voter.state == "marked"]
             if not marked:
                 break
             if min(marked) < replica.id or time.monotonic() >= until:
                 return f"replica {min(marked)} is about to stop. Wait until it has restarted"
             await asyncio.sleep(POLL_S)
-        if 2 * found.count("ready") > len(voters):
-            return None
-        absent = ", ".join(str(id_) for id_, state in states.items() if state == "absent")
+        if 2 * sum(voter.state == "ready" for voter in found) > len(voters):
+            return self._why_still_needed(others)
+        absent = ", ".join(str(id_) for id_, voter in others.items() if voter.state == "absent")
         return f"these voters are not ready, or their HTTP port cannot be reached: {absent}. Wait for them"
 
-    async def _ask(self, peer: PeerStatus) -> VoterState:
+    def _why_still_needed(self, others: dict[int, Voter]) -> str | None:
+        applications = {id_: voter.application for id_, voter in others.items()}
+        awaited = awaited_voters(Application.of(self._application()), applications)
+        if not awaited:
+            return None
+        return (
+            "this is the last voter that is known to serve the application, which is starting or failing on these "
+            f"voters: {', '.join(map(str, awaited))}. Wait until one of them is ready, or roll their release back"
+        )
+
+    async def _ask(self, peer: PeerStatus) -> Voter:
         if not peer["connected"]:
-            return "absent"
+            return Voter("absent")
         if not peer["http"]:
-            return "ready"  # without an HTTP port, it cannot have the reservation
+            return Voter("ready")  # without an HTTP port, it cannot have the reservation
         security = self._host.security
         with contextlib.suppress(*REQUEST_ERRORS), contextlib.closing(AsyncAdminClient(peer["http"])) as client:
             async with asyncio.timeout(RESPONSE_S):
                 response = await client.request("/readyz", tls=None if security is None else security.identity.client)
             if MARK in response.headers:
-                return "marked"
+                return Voter("marked")
+            application = Application.parse(response.headers.get(APPLICATION_HEADER, ""))
             if response.status == HTTPStatus.OK:
-                return "ready"
-        return "absent"
+                return Voter("ready", application)
+            if application.phase == ApplicationPhase.STARTING:  # a machine that is cut off does not count as serving
+                return Voter("absent", application)
+        return Voter("absent")
