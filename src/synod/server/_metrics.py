@@ -122,7 +122,8 @@ LABELS: Final = {
     ),
     "synod_route_requests": (
         "The labels are those of `synod_route_seconds`, and `outcome`: `ok`, `busy` (423), `client_error` (another 4xx) "
-        "or `error` (5xx)."
+        "or `error` (5xx). While the application fails on a machine, the 503s of `synod run` itself count as errors of the "
+        "route `other`. Their `service` is empty if the application has never loaded there."
     ),
     "synod_route_overloaded": (
         "The labels are those of `synod_route_seconds`, and `bottleneck`: `threads`, `cpu`, `concurrency` or `unknown`. "

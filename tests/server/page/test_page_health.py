@@ -32,8 +32,8 @@ async def until_findings(running, *expected):
     await wait_until(are_exported, f"the findings {expected}")
 
 
-async def register(cell, name, **fields):
-    path = f"/shards/shop/instances/{name}"
+async def register(cell, name, chroot="", **fields):
+    path = f"{chroot}/shards/shop/instances/{name}"
     await cell.create(path, Instance(name, f"{name}:1", **fields).encode(), ephemeral=True, makepath=True)
     return path
 
@@ -68,12 +68,23 @@ async def test_a_supervisor_reports_its_failure_until_it_ends(tmp_path, monkeypa
     monkeypatch.setattr(_refusal_report.socket, "gethostname", lambda: "web2")
     async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
         await cell.create(f"{chroot}/refusals/foreign", b'{"reason": "another program"}', makepath=True)
+        serving = await register(cell, "a", chroot)
         report = _refusal_report.RefusalReport(running.hosts + chroot)
         report.publish("it cannot be imported")
         subject = f"{chroot}/" * bool(chroot) + f"web2:{_refusal_report.os.getpid()}"
         await until_findings(running, f"warning service-not-running {subject}")
+        await cell.delete(serving)
+        down = "warning service-down " + f"{chroot}/" * bool(chroot) + "shop"
+        await until_findings(running, f"critical service-not-running {subject}", down)
+        report.update(service="shop", refused=3)
+
+        async def are_counted():
+            found = await scraped(running, "synod_route_requests", "service", "chroot", "outcome")
+            return found == {("shop", chroot, "error"): 3}
+
+        await wait_until(are_counted, "the supervisor's 503s")
         report.withdraw()
-        await until_findings(running)
+        await until_findings(running, down)
 
 
 async def test_stored_responses_warn_at_half_of_their_limit(tmp_path):

@@ -79,7 +79,7 @@ def diagnose(seen: Observations) -> Diagnosis:
     by_check["access"] += coverage(seen)
     in_tree = [
         *_applications.locks(seen),
-        *refusal_findings(seen.refusals),
+        *refusal_findings(seen.refusals, seen.services, is_partial="services" in seen.denied),
         *service_findings(seen.services, seen.now_ms),
         *job_findings(seen.jobs, seen.now_ms),
         *_applications.state(seen),

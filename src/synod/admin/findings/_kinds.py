@@ -152,9 +152,9 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
     "services": {
         "service-down": Kind(("warning",), "The service has no running instance."),
         "service-not-running": Kind(
-            ("warning",),
-            "`synod run` serves no requests on a machine, because the application does not start, keeps crashing, or "
-            "cannot open its port. The subject is `HOST:PID`.",
+            ("warning", "critical"),
+            "`synod run` serves no requests on a machine, because the application does not start, keeps crashing, hangs, or "
+            "cannot open its port. It is critical if no other machine serves the application. The subject is `HOST:PID`.",
         ),
         "service-store-failing": Kind(
             ("warning", "critical"),
@@ -170,11 +170,12 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
             ("warning",), "An instance has paused at least five times in 30 s, for 4 s in total. It keeps its keys."
         ),
         "service-requests-failing": Kind(
-            ("warning",),
+            ("warning", "critical"),
             "In the last 20 to 30 s, at least 10% of a route's requests got a 5xx, and at least about five. The finding "
             "names up to five routes, with the types of their exceptions, and never a message. `synod (503)` stands for "
             "a response of synod itself, whose body gives the reason. Instances of 0.6.0 report no types. A type can "
-            "also be missing if your own code has turned the exception into a response.",
+            "also be missing if your own code has turned the exception into a response. It is critical if 90% of all "
+            "requests of the service fail, unless the service is overloaded and still serves some.",
         ),
         "service-overloaded": Kind(
             ("warning",),

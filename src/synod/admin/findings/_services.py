@@ -23,6 +23,9 @@ FAILING_REQUESTS: Final = 5
 FAILING_WINDOW_S: Final = 30
 """A route is failing if this share of its recent requests, and about so many in the window of its rates, got a 5xx."""
 
+OUTAGE_SHARE: Final = 0.9
+"""The share of 5xx from which a service has an outage. The rest allows for static pages, and for unknown paths."""
+
 _TAB: Final = {"tab": "services"}
 
 
@@ -31,22 +34,62 @@ def service_findings(services: Sequence[Document], now_ms: int) -> list[Finding]
     return [located(finding, service) for service in services for finding in _of_service(service, now_ms)]
 
 
-def refusal_findings(refusals: Sequence[Document]) -> list[Finding]:
-    """Return the machines on which `synod run` serves no requests."""
+def refusal_findings(refusals: Sequence[Document], services: Sequence[Document], *, is_partial: bool) -> list[Finding]:
+    """Return the machines on which `synod run` serves no requests.
+
+    Such a report tells an outage from a service that was stopped on purpose, or is merely starting.
+
+    Args:
+        refusals: the reports of the supervisors.
+        services: the list of services.
+        is_partial: whether the observer's credentials may hide services.
+    """
     return [
-        located(
-            Finding(
-                "warning",
-                "service-not-running",
-                f"{row['host']}:{row['pid']}",
-                ["The application on {0} serves no requests", row["host"]],
-                [quoted(row["reason"][:1].upper() + row["reason"][1:])],
-                [["Read the log of `synod run` on that machine. Fix the cause, or roll the release back."]],
-            ),
-            row,
-        )
+        located(_not_running(row, is_outage=_is_unserved(row, refusals, services, is_partial=is_partial)), row)
         for row in refusals
     ]
+
+
+def _is_unserved(
+    refusal: Document, refusals: Sequence[Document], services: Sequence[Document], *, is_partial: bool
+) -> bool:
+    """A supervisor that does not know the name of its service may belong to any service in its chroot."""
+    candidates = [service for service in services if service.get("chroot", "") == refusal["chroot"]]
+    if refusal["service"]:
+        candidates = [service for service in candidates if service["name"] == refusal["service"]]
+    if is_partial and not (refusal["service"] and candidates):
+        return False
+    return not any(_is_served(service, refusals) for service in candidates)
+
+
+def _is_served(service: Document, refusals: Sequence[Document]) -> bool:
+    """The instances of a failing machine do not count: in a crash loop, each is registered for a moment."""
+    if not service["instances"]:
+        return not service["is_down"]  # an ACL may hide them
+    return any(
+        instance["health"] != "stalled" and not any(_runs_under(instance, refusal) for refusal in refusals)
+        for instance in service["instances"]
+    )
+
+
+def _runs_under(instance: Document, refusal: Document) -> bool:
+    host, address = instance["process"].rpartition(":")[0], instance["public_address"]
+    port = address.rpartition(":")[2]
+    return bool(address) and host == refusal["host"] and refusal["address"] in (address, f":{port}")
+
+
+def _not_running(refusal: Document, *, is_outage: bool) -> Finding:
+    details = [quoted(refusal["reason"][:1].upper() + refusal["reason"][1:])]
+    if is_outage:
+        details.append(["No other machine serves the application."])
+    return Finding(
+        "critical" if is_outage else "warning",
+        "service-not-running",
+        f"{refusal['host']}:{refusal['pid']}",
+        ["The application on {0} serves no requests", refusal["host"]],
+        details,
+        [["Read the log of `synod run` on that machine. Fix the cause, or roll the release back."]],
+    )
 
 
 def _of_health(name: str, instances: Sequence[Document]) -> Iterator[Finding]:
@@ -133,20 +176,37 @@ def _routes_overloaded(name: str, instances: Sequence[Document]) -> Finding:
     )
 
 
-def _is_failing(route: Document) -> bool:
+def _recent_failures(route: Document) -> float:
     """The window of an instance that has just started is shorter, so the total bounds the estimate."""
-    rate = route.get("server_error_rate", 0)
-    failed = min(rate * FAILING_WINDOW_S, route["errors"] - route["busy"])
-    return bool(failed >= FAILING_REQUESTS and rate >= FAILING_SHARE * route["rate"])
+    return float(min(route.get("server_error_rate", 0) * FAILING_WINDOW_S, route["errors"] - route["busy"]))
 
 
-def _failing(name: str, routes: Sequence[Document]) -> Finding:
+def _is_failing(route: Document) -> bool:
+    return _recent_failures(route) >= FAILING_REQUESTS and route["server_error_rate"] >= FAILING_SHARE * route["rate"]
+
+
+def _fails_nearly_all(service: Document) -> bool:
+    """Whether nearly all requests get a 5xx, over all routes and instances, for another reason than load shedding."""
+    routes, instances = service.get("routes", ()), service["instances"]
+    if sum(map(_recent_failures, routes)) < FAILING_REQUESTS:
+        return False
+    if any(one["can_report"] and one["rate"] is None and one["health"] == "serving" for one in instances):
+        return False  # the failing instance may merely be the first to report
+    is_overloaded = service.get("overloads") or any(one.get("route_overloads") for one in instances)
+    if is_overloaded and any(route["rate"] > route["error_rate"] for route in routes):
+        return False
+    error_rate: float = sum(route["server_error_rate"] for route in routes)
+    rate: float = sum(route["rate"] for route in routes)
+    return error_rate >= OUTAGE_SHARE * rate
+
+
+def _failing(name: str, routes: Sequence[Document], *, is_outage: bool) -> Finding:
     routes = sorted(routes, key=lambda route: -route["server_error_rate"])
     return Finding(
-        "warning",
+        "critical" if is_outage else "warning",
         "service-requests-failing",
         name,
-        ["Requests of {0} are failing", name],
+        ["Nearly all requests of {0} are failing", name] if is_outage else ["Requests of {0} are failing", name],
         [*map(_failures_of, routes[:NAMES_MAX])],
         [
             ["Read the log of the service. If a release has caused this, roll it back."],
@@ -173,8 +233,10 @@ def _processes(instances: Sequence[Document]) -> str:
 def _of_service(service: Document, now_ms: int) -> Iterator[Finding]:
     name, instances = service["name"], service["instances"]
     yield from _of_health(name, instances)
-    if failing := [route for route in service.get("routes", ()) if _is_failing(route)]:
-        yield _failing(name, failing)
+    if _fails_nearly_all(service):
+        yield _failing(name, [route for route in service["routes"] if route["server_error_rate"]], is_outage=True)
+    elif failing := [route for route in service.get("routes", ()) if _is_failing(route)]:
+        yield _failing(name, failing, is_outage=False)
     if overloaded := [instance for instance in instances if instance.get("route_overloads")]:
         yield _routes_overloaded(name, overloaded)
     if overloads := service.get("overloads"):

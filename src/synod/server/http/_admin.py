@@ -34,6 +34,7 @@ from synod.server.page import (
     calls_list,
     latest_findings,
     page_routes,
+    refusal_list,
     route_samples,
     service_list,
     state_list,
@@ -150,10 +151,11 @@ async def _route_metrics(view: AuthorizedView, shared: DashboardState, scrapers:
     """Return the metrics of the services' routes. The first scrape that finds a service asks its instances to report."""
     # A replica that is cut off would show old counts, and then a leap that looks like a burst of requests.
     services = await service_list(view, shared) if view.status["readable"] else []
+    refusals = await refusal_list(view, shared) if view.status["readable"] else []
     reporting = [one for one in services if any(instance["can_report"] for instance in one["instances"])]
     scrapers.looked(service for service in reporting if not service["is_scraped"])
     lines = []
-    for name, samples in (await route_samples(view, reporting)).items():
+    for name, samples in (await route_samples(view, reporting, refusals)).items():
         kind, text = FAMILIES[name]
         full_name = f"{name}_total" if kind == "counter" else name
         lines += [f"# HELP {full_name} {text}\n# TYPE {full_name} {kind}\n", *samples]

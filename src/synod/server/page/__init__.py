@@ -14,7 +14,16 @@ from ._events import LogEvents
 from ._history import Counters, Durations
 from ._jobs import job_document, job_named
 from ._locks import holder_named
-from ._routes import PAGE_PATHS, DashboardState, calls_list, latest_findings, page_routes, service_list, state_list
+from ._routes import (
+    PAGE_PATHS,
+    DashboardState,
+    calls_list,
+    latest_findings,
+    page_routes,
+    refusal_list,
+    service_list,
+    state_list,
+)
 from ._state import location_of
 from ._traffic import route_samples
 
@@ -38,6 +47,7 @@ __all__ = [
     "latest_findings",
     "location_of",
     "page_routes",
+    "refusal_list",
     "route_samples",
     "service_list",
     "state_list",

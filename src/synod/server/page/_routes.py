@@ -308,6 +308,11 @@ async def service_list(view: AuthorizedView, shared: DashboardState) -> list[Doc
     return _all_rows("services", (await _list("services", view, shared)).document)
 
 
+async def refusal_list(view: AuthorizedView, shared: DashboardState) -> list[Document]:
+    """Return the supervisors of all chroots that serve no requests, for the metrics."""
+    return refusals(view, (await _chroots(view, shared)).by_list["services"])
+
+
 async def latest_findings(view: AuthorizedView, shared: DashboardState) -> list[Finding]:
     """Return the Overview's findings for the metrics. If the checks are slow, return those of their previous run."""
 

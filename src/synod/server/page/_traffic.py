@@ -17,6 +17,7 @@ from synod.formats.services import (
     CLIENT_ERROR,
     COUNTS,
     ERROR,
+    OTHER,
     OUTCOMES,
     RESTARTS,
     SECONDS,
@@ -91,8 +92,10 @@ def _quantile_ms(buckets: Sequence[float], rank: float) -> float | None:
     return 1_000 * BOUNDS_S[-1]
 
 
-async def route_samples(view: AuthorizedView, services: Iterable[Document]) -> dict[str, list[str]]:
-    """Return the lines of each metric of the routes, from the current reports of these services."""
+async def route_samples(
+    view: AuthorizedView, services: Iterable[Document], refusals: Iterable[Document] = ()
+) -> dict[str, list[str]]:
+    """Return the lines of each metric of the routes, from the current reports of these services and supervisors."""
     requests, restarts, seconds, overloaded = list[str](), list[str](), list[str](), list[str]()
     time_slice = TimeSlice()
     for service in services:
@@ -113,11 +116,21 @@ async def route_samples(view: AuthorizedView, services: Iterable[Document]) -> d
                 seconds.append(f"synod_route_seconds_sum{{{labels}}} {counts[SECONDS]}\n")
             await time_slice.checkpoint()
     return {
-        "synod_route_requests": requests,
+        "synod_route_requests": requests + _refusal_samples(refusals),
         "synod_route_restarts": restarts,
         "synod_route_seconds": seconds,
         "synod_route_overloaded": overloaded,
     }
+
+
+def _refusal_samples(refusals: Iterable[Document]) -> list[str]:
+    """Count the 503s of supervisors, which know no routes. A supervisor has two reports until its old session expires."""
+    counts: dict[str, int] = {}
+    for row in refusals:
+        service, process = {"name": row["service"], "chroot": row["chroot"]}, {"name": f"{row['host']}-{row['pid']}"}
+        labels = _labels(service, process, OTHER)
+        counts[labels] = max(row["refused"], counts.get(labels, 0))
+    return [f'synod_route_requests_total{{{labels},outcome="error"}} {count}\n' for labels, count in counts.items()]
 
 
 def _labels(service: Document, instance: Document, route: str) -> str:
