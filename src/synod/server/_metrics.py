@@ -93,6 +93,7 @@ FAMILIES: Final[dict[str, tuple[Kind, str]]] = {
         "Handlers of a route that ran again, because their transaction met another one",
     ),
     "synod_route_seconds": ("histogram", "Time from a request to a route until its response starts"),
+    "synod_service_instances": ("gauge", "Registered instances of a service"),
     "synod_route_overloaded": (
         "gauge",
         "1 for a route that was overloaded in the last minute; `synod doctor` names the remedy for its bottleneck",
@@ -125,6 +126,7 @@ LABELS: Final = {
         "or `error` (5xx). While the application fails on a machine, the 503s of `synod run` itself count as errors of the "
         "route `other`. Their `service` is empty if the application has never loaded there."
     ),
+    "synod_service_instances": "The labels are `service`, `chroot` and `health`, as `synod services` shows it.",
     "synod_route_overloaded": (
         "The labels are those of `synod_route_seconds`, and `bottleneck`: `threads`, `cpu`, `concurrency` or `unknown`. "
         "Other routes have no sample. See docs/guide/load-balancing.md#overload."

@@ -1,15 +1,18 @@
 """What processes publish about their problems becomes a finding, and every finding is a metric."""
 
 import asyncio
+import contextlib
 
 import httpx
 import pytest
+from fastapi import FastAPI
 from page_world import replica
 from prometheus_client.parser import text_string_to_metric_families
 
 import synod
 from _waiting import wait_until
 from synod.admin.findings import Finding, english
+from synod.client import _background
 from synod.formats.services import Instance
 from synod.framework.state.cell import CellStore, Quotas
 from synod.server.http import _admin
@@ -113,3 +116,56 @@ async def test_slow_checks_do_not_fail_a_scrape(tmp_path, monkeypatch):
 def test_the_metrics_do_not_reveal_the_paths_of_locks():
     findings = [Finding("warning", "lock-wait", f"/locks/{user}", [""]) for user in ("anna", "bert")]
     assert _admin._finding_counts(findings) == {("lock-wait", "warning", ""): 2}
+
+
+@pytest.mark.fails_in_background
+@pytest.mark.parametrize("chroot", ["", "/team"])
+async def test_a_loop_that_keeps_failing_is_a_finding_without_the_text_of_its_error(tmp_path, monkeypatch, chroot):
+    monkeypatch.setattr(_background, "PAUSE_S_MIN", 0.01)
+
+    async def scan():
+        raise KeyError("a private value")
+
+    async def findings():
+        return [one for one in (await running.page("now"))["troubles"] if one["id"] == "background-work-failing"]
+
+    async with replica(tmp_path) as running, synod.connect(running.hosts + chroot) as cell:
+        _background.start_loop(cell, "the scan", scan)
+        [finding] = await wait_until(findings)
+        assert english(finding["details"][-1]) == "KeyError keeps interrupting the scan."
+        assert "private" not in str(finding)
+        await until_findings(running)  # the report is not taken for that of a supervisor
+
+
+@contextlib.asynccontextmanager
+async def under_a_server(hosts):
+    app = synod.Service("shop", FastAPI(), cell=hosts, key="/items/{id}")
+    received, sent = asyncio.Queue(), asyncio.Queue()
+    received.put_nowait({"type": "lifespan.startup"})
+    lifespan = asyncio.create_task(app({"type": "lifespan"}, received.get, sent.put))
+    assert (await sent.get())["type"] == "lifespan.startup.complete"
+    try:
+        yield app
+    finally:
+        received.put_nowait({"type": "lifespan.shutdown"})
+        await lifespan
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+async def test_a_service_without_instances_is_critical_unless_the_last_one_was_stopped(tmp_path, crashes):
+    async def instances_are(count):
+        return await scraped(running, "synod_service_instances", "service", "health") == {("shop", "serving"): count}
+
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        async with under_a_server(running.hosts) as last:
+            async with under_a_server(running.hosts):
+                await wait_until(lambda: instances_are(2))
+            await wait_until(lambda: cell.exists("/shards/shop/served"))
+            if crashes:
+                await last._instance.stop()
+        await wait_until(lambda: instances_are(0))
+        if crashes:
+            await until_findings(running, "critical service-down shop")
+            [finding] = (one for one in (await running.page("now"))["troubles"] if one["id"] == "service-down")
+            await cell.delete(finding["advice"][0][1].removeprefix("synod rm "))
+        await until_findings(running, "warning service-down shop")

@@ -8,6 +8,7 @@ from typing import Final
 
 from synod.admin.findings import _applications, _disks, _network, _replicas, _upkeep
 
+from ._background import failing_loop_findings
 from ._calls import call_findings
 from ._coverage import coverage
 from ._finding import LEVELS, Finding
@@ -81,6 +82,7 @@ def diagnose(seen: Observations) -> Diagnosis:
         *_applications.locks(seen),
         *refusal_findings(seen.refusals, seen.services, is_partial="services" in seen.denied),
         *service_findings(seen.services, seen.now_ms),
+        *failing_loop_findings(seen.failing_loops),
         *job_findings(seen.jobs, seen.now_ms),
         *_applications.state(seen),
         *model_findings(seen.models),

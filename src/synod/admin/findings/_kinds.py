@@ -150,7 +150,15 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
         "lock-wait": Kind(("warning",), "A client has waited for a minute or more."),
     },
     "services": {
-        "service-down": Kind(("warning",), "The service has no running instance."),
+        "service-down": Kind(
+            ("warning", "critical"),
+            "The service has no running instance. It is critical if its last instance has ended without a shutdown.",
+        ),
+        "background-work-failing": Kind(
+            ("warning",),
+            "One of synod's background loops has failed at least three times in a process, and has not run for a minute "
+            "since. The subject is `HOST:PID`.",
+        ),
         "service-not-running": Kind(
             ("warning", "critical"),
             "`synod run` serves no requests on a machine, because the application does not start, keeps crashing, hangs, or "

@@ -70,6 +70,7 @@ class Observations:
         waits: found in the tree.
         services: as the dashboard lists them.
         refusals: the machines on which `synod run` serves no requests.
+        failing_loops: the background loops that keep failing in the processes of applications.
         jobs: as the dashboard lists them.
         state: the usage and limits of each service's state, as the dashboard lists them.
         calls: each service's stored calls, as the dashboard lists them.
@@ -107,5 +108,6 @@ class Observations:
     denied: Sequence[str] = ()
     uses_secret: bool = False
     refusals: Sequence[Document] = ()
+    failing_loops: Sequence[Document] = ()
     models: Sequence[Document] = ()
     unreported: Sequence[str] = ()

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from synod.base import printable
-from synod.formats.services import REMEDIES
+from synod.formats.services import REMEDIES, SERVED_MARK
 
 from ._coverage import located
 from ._finding import Document, Finding, Sentence, quoted
@@ -226,6 +226,23 @@ def _failures_of(route: Document) -> Sentence:
     return ["{0}: {1}% of the recent requests got 5xx.", title, percent]
 
 
+def _died(name: str, path: str) -> Finding:
+    return Finding(
+        "critical",
+        "service-down",
+        name,
+        ["Service {0} has no running instance", name],
+        [["Its last instance has crashed, hung or lost the cell."]],
+        [
+            [
+                "Start the service. If it should stay stopped, run `{0}`.",
+                shlex.join(("synod", "rm", f"{path}/{SERVED_MARK}")),
+            ]
+        ],
+        _TAB,
+    )
+
+
 def _processes(instances: Sequence[Document]) -> str:
     return _listed([one["process"] or one["name"] for one in instances])
 
@@ -241,7 +258,9 @@ def _of_service(service: Document, now_ms: int) -> Iterator[Finding]:
         yield _routes_overloaded(name, overloaded)
     if overloads := service.get("overloads"):
         yield _overloaded(name, overloads)
-    if service["is_down"]:
+    if service.get("has_died"):
+        yield _died(name, service["path"])
+    elif service["is_down"]:
         remove = shlex.join(("synod", "rm", "-r", service["path"]))
         yield Finding(
             "warning",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ._application import APPLICATION_VARIABLE, ApplicationPhase, ApplicationState
 from ._drain import DrainRequest
-from ._instance import CopyState, Instance, decode_suspects, encode_suspects, process_of
+from ._instance import SERVED_MARK, CopyState, Instance, decode_suspects, encode_suspects, process_of
 from ._load import LOAD_PREFIX, Load
 from ._registry import RegistryEntry
 from ._reports import REFUSALS_PATH, REQUESTS_MAX, BusyKey, CallerReport, InstanceReport, Refusal, ReportRequest
@@ -55,6 +55,7 @@ __all__ = [
     "RESTARTS",
     "ROUTES_MAX",
     "SECONDS",
+    "SERVED_MARK",
     "ApplicationPhase",
     "ApplicationState",
     "Bottleneck",

@@ -14,6 +14,9 @@ from synod.formats import compact_json, list_of, number_of, read_object, text_of
 
 from ._traffic import Overload, RouteOverload
 
+SERVED_MARK: Final = "served"
+"""The name of an empty znode that exists from the start of a service until it is stopped on purpose."""
+
 _NAME: Final = re.compile(r"(.+)-([0-9]{1,10})-[0-9a-f]{8}")
 """The name of an instance of `Service`: its host, its process id, and a random part."""
 

@@ -49,6 +49,8 @@ class ServiceLifespan:
             instance = await self._lifecycle.start(scope.get("state"))
             if instance.is_standby and instance.loop is not None:  # the server runs inside `async with app`
                 instance.loop.call_soon_threadsafe(instance.end_standby)
+            if instance.loop is asyncio.get_running_loop():
+                instance.mark_served()
             startup.end()
 
         async def close() -> None:

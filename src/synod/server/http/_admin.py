@@ -32,6 +32,7 @@ from synod.server.page import (
     DashboardState,
     LogEvents,
     calls_list,
+    instance_samples,
     latest_findings,
     page_routes,
     refusal_list,
@@ -155,7 +156,8 @@ async def _route_metrics(view: AuthorizedView, shared: DashboardState, scrapers:
     reporting = [one for one in services if any(instance["can_report"] for instance in one["instances"])]
     scrapers.looked(service for service in reporting if not service["is_scraped"])
     lines = []
-    for name, samples in (await route_samples(view, reporting, refusals)).items():
+    families = await route_samples(view, reporting, refusals) | {"synod_service_instances": instance_samples(services)}
+    for name, samples in families.items():
         kind, text = FAMILIES[name]
         full_name = f"{name}_total" if kind == "counter" else name
         lines += [f"# HELP {full_name} {text}\n# TYPE {full_name} {kind}\n", *samples]

@@ -25,7 +25,7 @@ from ._routes import (
     state_list,
 )
 from ._state import location_of
-from ._traffic import route_samples
+from ._traffic import instance_samples, route_samples
 
 __all__ = [
     "CALLERS",
@@ -42,6 +42,7 @@ __all__ = [
     "entries_of",
     "guard_of",
     "holder_named",
+    "instance_samples",
     "job_document",
     "job_named",
     "latest_findings",

@@ -1,19 +1,32 @@
-"""Lists the machines on which `synod run` serves no requests, from the reports of their supervisors."""
+"""Lists the machines on which `synod run` serves no requests, and the background loops that keep failing."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
+from synod.formats import FailingLoop
 from synod.formats.services import REFUSALS_PATH, Refusal
 
 from ._authorized_view import AuthorizedView, Document, text
 
 
 def refusals(view: AuthorizedView, chroots: Iterable[bytes]) -> list[Document]:
+    """Return the reports of supervisors."""
+    return _reports(view, chroots, Refusal.decode)
+
+
+def failing_loops(view: AuthorizedView, chroots: Iterable[bytes]) -> list[Document]:
+    """Return the reports of loops."""
+    return _reports(view, chroots, FailingLoop.decode)
+
+
+def _reports(
+    view: AuthorizedView, chroots: Iterable[bytes], decode: Callable[[bytes], Refusal | FailingLoop]
+) -> list[Document]:
     """Return the reports in the view's chroot and in `chroots`. A row's `chroot` is relative to that of the view."""
     return [
-        refusal._asdict() | {"chroot": text(chroot.removeprefix(view.chroot))}
+        report._asdict() | {"chroot": text(chroot.removeprefix(view.chroot))}
         for chroot in sorted({view.chroot, *chroots})
         if chroot == view.chroot or view.may_find(chroot) or view.is_above_rights(chroot)
-        for _, refusal in view.limited_to(text(chroot)).inside().records(REFUSALS_PATH.encode(), Refusal.decode)
+        for _, report in view.limited_to(text(chroot)).inside().records(REFUSALS_PATH.encode(), decode)
     ]

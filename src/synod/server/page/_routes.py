@@ -46,7 +46,7 @@ from ._lock_troubles import deadlocks, long_waits
 from ._locks import LockScan, LockScanner, Queue, VisibleLocks, described, queue_at
 from ._losses import Losses
 from ._models import model_misfits
-from ._refusals import refusals
+from ._refusals import failing_loops, refusals
 from ._replicas import own_probe, replica_rows, site_rows
 from ._result_cache import KEPT_S, ResultCache
 from ._state import databases, models_of, state_of, state_usage
@@ -424,6 +424,7 @@ async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> 
             waits=[*long_waits(view, visible)],
             services=services,
             refusals=refusing,
+            failing_loops=failing_loops(view, chroots.by_list["services"]),
             jobs=jobs,
             state=lists["state"]["state"],
             calls=calls["calls"],

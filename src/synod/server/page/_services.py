@@ -27,6 +27,7 @@ from synod.formats import TEXT_CHARS_MAX, number_of
 from synod.formats.services import (
     LOAD_PREFIX,
     REQUESTS_MAX,
+    SERVED_MARK,
     Instance,
     InstanceReport,
     Load,
@@ -86,6 +87,8 @@ def _service(view: AuthorizedView, name: bytes) -> Document:
     # An ACL may hide the instances. Only the numbers of children, which `exists` tells any client, show that none is up.
     directories = (view.tree.nodes.get(view.chroot + path) for path in (registry, SHARDS + b"/" + name + b"/instances"))
     service["is_down"] = not any(node is not None and node.children for node in directories)
+    mark = view.chroot + b"/".join((SHARDS, name, SERVED_MARK.encode()))
+    service["has_died"] = service["is_down"] and mark in view.tree.nodes
     service["path"] = text(
         (SHARDS if view.chroot + SHARDS + b"/" + name in view.tree.nodes else SERVICES) + b"/" + name
     )

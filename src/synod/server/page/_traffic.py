@@ -6,6 +6,7 @@ They are formatted here, because prometheus_client would block the replica while
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import accumulate
 from typing import Final
@@ -123,6 +124,18 @@ async def route_samples(
     }
 
 
+def instance_samples(services: Iterable[Document]) -> list[str]:
+    """Return the lines that count the instances of each service. A service that is down has 0 serving instances."""
+    lines = []
+    for service in services:
+        counts = Counter(serving=0)
+        counts.update(instance["health"] for instance in service["instances"])
+        for health, count in counts.items():
+            labels = _label_text({"service": service["name"], "chroot": service.get("chroot", ""), "health": health})
+            lines.append(f"synod_service_instances{{{labels}}} {count}\n")
+    return lines
+
+
 def _refusal_samples(refusals: Iterable[Document]) -> list[str]:
     """Count the 503s of supervisors, which know no routes. A supervisor has two reports until its old session expires."""
     counts: dict[str, int] = {}
@@ -142,4 +155,8 @@ def _labels(service: Document, instance: Document, route: str) -> str:
         "method": method,
         "route": template,
     }
+    return _label_text(values)
+
+
+def _label_text(values: dict[str, str]) -> str:
     return ",".join(f'{label}="{value.translate(_ESCAPES)}"' for label, value in values.items())

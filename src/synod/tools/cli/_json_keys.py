@@ -116,7 +116,7 @@ JSON_KEYS: Final = {
         "`public_address`, `version`, `synod`, `started_ms`, `health` (`serving`, `draining`, `unreachable` "
         "or `stalled`), `rate` per second, `request_share` and `waiting` (all three null without reports), "
         "`route_overloads` (each with `route` and `bottleneck`), "
-        "and `drained`: null, or `by`, `why` and `at_ms`. Each service also has `is_down`, `busy_keys`, and "
+        "and `drained`: null, or `by`, `why` and `at_ms`. Each service also has `is_down`, `has_died`, `busy_keys`, and "
         "its oldest `requests`: `key`, `path` if the key is generated, "
         "`method`, `since_ms`, `age_ms` (when the instance reported it), "
         "`running`, `waiting`, `process`. Its `routes` have `method`, `route`, the recent `rate`, `error_rate`, "

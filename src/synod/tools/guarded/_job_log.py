@@ -7,6 +7,7 @@ import logging
 import traceback
 from collections.abc import Iterator
 
+from synod.system import background
 from synod.tools.common import Message, Report
 
 from ._job_names import shown
@@ -25,22 +26,24 @@ class _Log(logging.Handler):
         error = record.exc_info[1] if record.exc_info else None
         if error is not None:
             text += f": {type(error).__name__}: {error}"
-            if record.levelno >= logging.CRITICAL:
+            if record.name == background.log.name:
                 text += "\n" + "".join(traceback.format_exception(error))
         self._warn(Message(shown(text), record.levelno))
 
 
 @contextlib.contextmanager
 def report_job_log(warn: Report) -> Iterator[None]:
-    """Report the log of `synod.jobs` while the body runs."""
+    """Report the log of `synod.jobs`, and failures of background work, while the body runs."""
     logger, handler = logging.getLogger("synod.jobs"), _Log(warn)
     level, propagate = logger.level, logger.propagate
     logger.setLevel(logging.INFO)
     logger.propagate = False
     logger.addHandler(handler)
+    background.log.addHandler(handler)
     try:
         yield
     finally:
         logger.removeHandler(handler)
+        background.log.removeHandler(handler)
         logger.setLevel(level)
         logger.propagate = propagate

@@ -14,6 +14,7 @@ from typing import Final
 from synod.base import SynodError
 from synod.client import connect
 from synod.formats.services import REFUSALS_PATH, Refusal
+from synod.system.background import reported
 
 from ._logging import log
 
@@ -52,7 +53,7 @@ class RefusalReport:
         self._withdrawal, self._lingers_s = None, lingers_s
         self._refusal = self._refusal._replace(reason=reason)
         if self._task is None:
-            self._task = asyncio.create_task(self._repeat())
+            self._task = reported("the report of this machine's failure", asyncio.create_task(self._repeat()))
 
     def withdraw(self) -> None:
         """Remove the report, if there is one."""

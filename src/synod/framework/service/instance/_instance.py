@@ -34,7 +34,7 @@ from synod.framework.service.hosting import probe, report_sibling_workers, serve
 from synod.framework.service.peers import LINK_VERSION, Links, PeerClient, caller_hash
 from synod.framework.service.saving import Saver, Storage, TableSaver
 from synod.framework.service.tasks import Outbox, ReleaseCheck
-from synod.framework.shards import ContendedKeys, Instance, Ownership, Stalls
+from synod.framework.shards import ContendedKeys, Instance, Ownership, Stalls, keep_served_mark, remove_served_mark
 from synod.framework.state.admin import StateAdmin
 from synod.framework.state.changes import Watchers
 from synod.framework.state.commit import Store
@@ -131,6 +131,7 @@ class LocalInstance:
         self._ownership: Ownership | None = None
         self._named_cell = find_credentials(settings.hosts).named
         self._has_started = False
+        self._marking: asyncio.Task[None] | None = None
         self.is_discarded = False
         self.is_standby = settings.starts_as_standby
         """A standby delivers no calls, because functions may need what the lifespan sets up."""
@@ -307,6 +308,20 @@ class LocalInstance:
         self.is_standby = False
         self.ownership.end_standby()
         self._start_deliveries()
+
+    def mark_served(self) -> None:
+        """Record that a server runs this instance, so that a crash of all instances counts as an outage."""
+        if self._marking is None and self.edge is None:
+            keep = partial(keep_served_mark, self.cell, self.ownership.directory.path)
+            self._marking = self._start_loop("the watch on the running state", keep)
+            self._work.callback(self._marking.cancel)
+
+    async def unmark_served(self) -> None:
+        """Record that this instance stops on purpose. Do so early, because a slow shutdown may end with a kill."""
+        marking, self._marking = self._marking, None
+        if marking is not None:
+            marking.cancel()
+            await remove_served_mark(self.ownership.directory.cell, self.ownership.directory.path)
 
     def _start_deliveries(self) -> None:
         if self.storage is not None and self._settings.receivers and not self.is_standby:
@@ -631,6 +646,7 @@ class LocalInstance:
             drain_s: maximum seconds for all runs in flight, including calls from this process. Then they are cancelled.
         """
         self.end_watches()
+        await self.unmark_served()
         if self._port is not None and self._ownership is not None:
             loop = asyncio.get_running_loop()
             until = loop.time() + drain_s
