@@ -4,7 +4,7 @@
     value   {"to":"expire/s1","arguments":{...}}, and after a failure also "failures" and "error"
 
 DUE has 13 digits, in milliseconds since 1970, so names sort by time. ID has 32 hex digits, of which the first two are the
-bucket of the sender's key. A call keeps its ID for life, and is stored under one name at a time. This format must never change.
+bucket whose owner delivers it. A call keeps its ID for life, and is stored under one name at a time. This format must never change.
 
 "used" and "unfinished" (`AttemptCounts`) may precede "failures". 0.4.0 ignores them, and exports omit them. A call that is set
 aside has failed and is due in the year 2286, so 0.4.0 also leaves it alone, and can list, retry and drop it.
@@ -117,7 +117,7 @@ class StoredCall(NamedTuple):
 
     @property
     def bucket(self) -> str:
-        """The bucket of the sender's key."""
+        """The bucket in which the call is filed."""
         return self.name[14:16]
 
     def fields(self) -> CallFields | None:

@@ -11,7 +11,7 @@ from typing import Any
 
 from synod.base import OutcomeUnknown, UserError
 from synod.formats.state import StoredCall
-from synod.framework.shards import KeyBusy
+from synod.framework.shards import KeyBusy, is_creation_key
 from synod.framework.state.commit import Delivery
 from synod.framework.tables import Catalog
 
@@ -23,7 +23,7 @@ from .kinds import SENT_PREFIX, Write, received
 from .peers import FUNCTIONS_PREFIX, Broken, own_chain, require_write_access
 from .routes import Keyed
 from .steps import FAILURES, keyed_write, respond_to_failure, stored_call_write
-from .tasks import CallResult
+from .tasks import CallResult, OwnerUnreachable
 
 _serving: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
 
@@ -124,6 +124,7 @@ async def deliver(
 
     Raises:
         KeyBusy: the key did not become free.
+        OwnerUnreachable: the call is a task, and must be left to its owner.
         SynodError: the attempt has failed, or its outcome is unknown.
     """
     if (fields := call.fields()) is None:
@@ -137,6 +138,8 @@ async def deliver(
         await serve(instance, write, outcome.send)
     except Broken as broken:
         raise OutcomeUnknown(f"{fields.function} may have run, but its response was lost: {broken}") from broken
+    if write.unreachable_owner and is_creation_key(write.key):
+        raise OwnerUnreachable(fields.function, owner=write.unreachable_owner)
     if outcome.status == 423:
         raise KeyBusy(f"the task {fields.to} has to wait for other calls or writes", None)
     if outcome.status != 200:

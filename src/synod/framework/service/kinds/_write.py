@@ -104,6 +104,8 @@ class Write:
     has_failed_before = False
     error: BaseException | None = None
     """What the function of a stored call has raised."""
+    unreachable_owner = ""
+    """The name of the instance at which forwarding gave up, because there was no connection, or it broke."""
 
     # -- a loan
     loan: LoanRequest | None = None

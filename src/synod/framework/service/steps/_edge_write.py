@@ -107,9 +107,7 @@ async def _forward_while_online(link: EdgeLink, forwarder: Forwarder, directory:
 async def _owner_of(key: str, directory: Directory, forwarder: Forwarder) -> Instance:
     while (owner := directory.owner_of(key)) is None:
         if not await forwarder.pause():
-            what = (
-                f"no instance in the cell owns {key}. The request was not applied. Check that the service runs there."
-            )
+            what = f"no instance in the cell owns {forwarder.shown_key}. The request was not applied. Check that the service runs there."
             raise Problem(503, what, retry_after_s=1)
     return owner
 

@@ -59,7 +59,15 @@ from synod.framework.service.peers import (
     peer_of,
     prove_write_access,
 )
-from synod.framework.shards import AUTOMATIC_KEY_PREFIX, EXTENSION_S, Elsewhere, Instance, RunElsewhere
+from synod.framework.shards import (
+    AUTOMATIC_KEY_PREFIX,
+    EXTENSION_S,
+    Elsewhere,
+    Instance,
+    RunElsewhere,
+    is_creation_key,
+    shown_key,
+)
 
 from ._wait import KeyWait
 
@@ -125,7 +133,7 @@ class Forwarder:
         if isinstance(elsewhere, RunElsewhere):  # only the owner knows of that run, so it always forwards
             self.follows_run = False
         elif not write.may_forward:
-            raise Problem(421, str(Elsewhere(write.key, owner)))
+            raise Problem(421, str(Elsewhere(self.shown_key, owner)))
         if elsewhere is not None:
             self._wait.extend()
         if self._lost:
@@ -154,6 +162,11 @@ class Forwarder:
         if self._refusal:
             raise Problem.of(self._refusal)
         return True
+
+    @property
+    def shown_key(self) -> str:
+        """What messages call the key of the write."""
+        return shown_key(self._write.key, what=f"{self._write.method} {self._write.path}")
 
     def check_survivor(self, name: str) -> None:
         """Raise `Problem` if the next attempt must not run at an instance, which may be this one."""
@@ -289,7 +302,7 @@ class Forwarder:
             _log.info(
                 "%s: the response to a write to %s was cut short: %s. The log of the instance that ran it gives the reason.",
                 instance.service,
-                self._write.key,
+                self._write.path if is_creation_key(self._write.key) else self._write.key,
                 broken,
             )
             raise expected(broken) from None  # the owner logs the cause
@@ -301,6 +314,7 @@ class Forwarder:
             attempts_max = 1
         is_repeatable = instance.ownership.settings.fenced and self._has_id
         if not is_repeatable or len(self._lost) >= attempts_max:
+            self._write.unreachable_owner = owner.name
             raise Problem(502, f"the instance that ran the request was lost: {broken}", applied=True) from None
         self._write.is_resent = True
         self._wait.restart()  # the lost attempt may have used it up
@@ -310,10 +324,12 @@ class Forwarder:
             what = "this instance has shut down, and cannot forward the request. The request was not applied."
             raise Problem(503, what, retry_after_s=1) from None
         if self._wait.is_over:
+            if not isinstance(failure, Misdirected):
+                self._write.unreachable_owner = owner.name
             if (edge := self._instance.edge) is not None and isinstance(failure.__cause__, OSError):
                 edge.warn_of_closed_port(owner.address, failure.__cause__)
             why = unreachable(owner, failure, is_cell_connected=self._instance.cell.state == "connected")
-            what = f"the owner of {self._write.key} could not be reached in time: {why}. The request was not applied."
+            what = f"the owner of {self.shown_key} could not be reached in time: {why}. The request was not applied."
             raise Problem(503, what, retry_after_s=1) from None
 
     async def pause(self) -> float:

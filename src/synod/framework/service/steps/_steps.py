@@ -91,7 +91,7 @@ class Steps:
         """
         write, upload = self._write, self._write.upload
         if (chain := write.chain) and self._instance.service + write.key in chain and write.keyed.busy != "share":
-            raise _waits_for_itself(write.key)
+            raise _waits_for_itself(f"of {write.method} {write.path}" if is_creation_key(write.key) else write.key)
         await upload.read(UPLOAD_S, write.app, write.scope, write.max_body_bytes)
         if chain or write.is_local or b"idempotency-key" in upload.headers:
             write.ids = ids_of(write)

@@ -10,6 +10,7 @@ from ._registry import Functions
 from ._release_check import Receiver, ReleaseCheck
 from ._run_calls import run_calls
 from ._stored_function import TASK_KEY, FunctionHost, RandomTargets, StoredFunction
+from ._task_owners import OwnerUnreachable
 
 __all__ = [
     "TASK_KEY",
@@ -20,6 +21,7 @@ __all__ = [
     "FunctionHost",
     "Functions",
     "Outbox",
+    "OwnerUnreachable",
     "RandomTargets",
     "Receiver",
     "ReleaseCheck",

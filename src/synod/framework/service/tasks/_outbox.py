@@ -1,6 +1,7 @@
 """Delivers stored calls when they are due. Safety does not depend on this module: any process may deliver any call twice.
 
-A call is filed under its sender's shard. So an instance learns of a call when it saves the call, or when it acquires that shard.
+A task is filed under the shard of its own key (`_task_owners`), and the call of a keyed function under its sender's shard.
+An instance learns of a call when it saves the call, or when it acquires that shard.
 A periodic scan finds the rest: distant timers, saves with an unknown outcome, and late saves of a former owner.
 No store therefore needs to send notifications.
 
@@ -26,14 +27,15 @@ from synod.client import clock_here, rng_here, set_when_clock_moves
 from synod.formats.state import UNFINISHED_ERROR, CallFields, StoredCall
 from synod.framework.service.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import KeyTable
-from synod.framework.shards import KeyBusy, KeyTooLong, Ownership, shard_of
+from synod.framework.shards import KeyBusy, KeyTooLong, Ownership, is_creation_key, shard_of
 from synod.framework.state.commit import Store
 
-from ._attempts import Attempts
+from ._attempts import UNFINISHED_MAX, Attempts
 from ._call_queue import PER_KEY, PER_PIPELINED_KEY, QUEUED_MAX, CallQueue, Queued
 from ._failure_log import FailureLog, for_log
 from ._limits import CallLimits
 from ._release_check import Receiver
+from ._task_owners import OwnerUnreachable, TaskOwners
 
 _log = logging.getLogger("synod.state")
 
@@ -46,6 +48,9 @@ _SCAN_PAUSE_S: Final = 0.1
 
 _RETRY_S: Final = 1.0
 """The pause after a failed scan, and before another attempt to get a busy key."""
+
+_POLL_S: Final = 1.0
+"""The pause between two scans while other instances cannot forward their tasks to this one."""
 
 PAGE_CALLS: Final = 96
 
@@ -88,6 +93,10 @@ class Outbox:
         self._loop = asyncio.get_running_loop()
         self.attempts = Attempts(self._service, ownership.directory.cell, self.calls, limits, functions)
         self._queue = CallQueue(self.attempts.limits_of, PER_PIPELINED_KEY if is_pipelined else PER_KEY)
+        self._owners = TaskOwners(ownership, table)
+        self._poll: asyncio.TimerHandle | None = None
+        self._strays_at = math.inf
+        self._foreign: set[str] = set()  # the names of calls in other buckets that are not for this instance
         self._failure_log = FailureLog()
         self._deliveries: dict[str, asyncio.Task[None]] = {}
         self._scanner: asyncio.Task[None] | None = None
@@ -98,6 +107,7 @@ class Outbox:
 
     def _note_new_keys(self) -> None:
         self.attempts.note_new_keys()
+        self._foreign.clear()
         self._must_scan.set()
 
     def scan_soon(self) -> None:
@@ -152,7 +162,8 @@ class Outbox:
             raise UserError(f"the call of {fields.function} was not sent, because of its arguments: {error}") from None
         if found is None or not found[1]:
             raise UserError(f"the call of {fields.function} was not sent, because its arguments do not fit its key")
-        call_id = f"{shard_of(key, len(STATE_BUCKETS)):02x}{self._rng.getrandbits(120):030x}"
+        filed_under = found[1] if is_creation_key(found[1]) else key
+        call_id = f"{shard_of(filed_under, len(STATE_BUCKETS)):02x}{self._rng.getrandbits(120):030x}"
         delay_ms = math.ceil(delay_s * 1000) + 1 if delay_s > 0 else 0  # the clock rounds down
         return StoredCall(StoredCall.name_of(self.clock.wall_ms() + delay_ms, call_id), value)
 
@@ -192,10 +203,39 @@ class Outbox:
         buckets = [bucket for bucket in STATE_BUCKETS if self._owns(bucket)]
         if not buckets:
             return
-        names = await self.calls.names(buckets, before_ms=self.clock.wall_ms() + _AHEAD_MS, limit=QUEUED_MAX)
-        names = [name for name in names if name not in self._queue]
+        names = await self._unknown_names(buckets)
         for first in range(0, len(names), PAGE_CALLS):
             self.add(await self.calls.read(names[first : first + PAGE_CALLS]))
+        if self._ownership.is_suspected:
+            await self._scan_while_unreachable()
+        else:
+            self._strays_at = math.inf
+            self._foreign.clear()
+
+    async def _scan_while_unreachable(self) -> None:
+        """Plan an early scan. Look for strays only if the problem lasts, because an overloaded instance is suspected too."""
+        self._strays_at = min(self._strays_at, self._loop.time() + SCAN_S)
+        if self._loop.time() >= self._strays_at:
+            await self._scan_for_strays()
+            self._strays_at = self._loop.time() + SCAN_S
+        if self._poll is not None:
+            self._poll.cancel()
+        self._poll = self._loop.call_later(_POLL_S, self.scan_soon)
+
+    async def _scan_for_strays(self) -> None:
+        names = await self._unknown_names([bucket for bucket in STATE_BUCKETS if not self._owns(bucket)])
+        self._foreign.intersection_update(names)
+        names = [name for name in names if name not in self._foreign]
+        for first in range(0, len(names), PAGE_CALLS):
+            for call in await self.calls.read(names[first : first + PAGE_CALLS]):
+                if (fields := call.fields()) and self._owners.is_own(fields.to):
+                    self.add([call])
+                else:
+                    self._foreign.add(call.name)
+
+    async def _unknown_names(self, buckets: Sequence[str]) -> list[str]:
+        names = await self.calls.names(buckets, before_ms=self.clock.wall_ms() + _AHEAD_MS, limit=QUEUED_MAX)
+        return [name for name in names if name not in self._queue]
 
     def _owns(self, bucket: str) -> bool:
         shards = self._ownership.shards
@@ -221,7 +261,9 @@ class Outbox:
         retries: list[StoredCall] = []
         try:
             # A backlog moves with its shard. A recent call may be unknown to the new owner.
-            if self._owns(call.bucket) or self.clock.wall_ms() - call.due_ms < 1000 * SCAN_S:
+            is_recent = self.clock.wall_ms() - call.due_ms < 1000 * SCAN_S
+            is_wanted = self._owns(call.bucket) or is_recent or self._owners.is_own(queued.to)
+            if is_wanted and not self._owners.is_unreachable(queued.to):
                 for whole in [call] if call.value else await self.calls.read([call.name]):
                     retries += await self._deliver(whole)
         except SynodError:
@@ -234,15 +276,28 @@ class Outbox:
 
     async def _deliver(self, call: StoredCall) -> list[StoredCall]:
         """Make one attempt. Return the call if it is still to be scheduled."""
+        if pause_s := self._pause_after_crash_s(call):
+            await asyncio.sleep(pause_s)
+            if not self.is_running:
+                return []
         try:
             await self.deliver(call)
         except KeyBusy:  # no failure of the function
             await asyncio.sleep(_RETRY_S)
             return [call]
+        except OwnerUnreachable as error:
+            self._owners.note_unreachable(error)
         except Exception as error:  # noqa: BLE001 -- whatever it is, operators must see it in the record
             if self.is_running:
                 await self.postpone(call, error)
         return []
+
+    def _pause_after_crash_s(self, call: StoredCall) -> float:
+        """A task's deliverer dies with it, and cannot postpone it. Without a pause, the task would end all instances at once."""
+        if b'"unfinished"' not in call.value or (fields := call.fields()) is None:  # most calls need no decoding
+            return 0.0
+        unfinished = call.counts().unfinished
+        return 2.0**unfinished if 0 < unfinished < UNFINISHED_MAX and self._owners.is_own(fields.to) else 0.0
 
     async def postpone(self, call: StoredCall, error: Exception) -> None:
         """Record a failed attempt, and schedule the next one, unless the call has been applied or set aside."""

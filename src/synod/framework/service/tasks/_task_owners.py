@@ -1,0 +1,82 @@
+"""Where tasks run, and how they get there while the ports between the instances are closed.
+
+A task runs only at the owner of its random key, which keeps two attempts apart. It is filed in that key's bucket, so the owner
+finds it without help. The sender forwards a task only to save it the wait for a scan.
+
+    while an owner cannot be reached   what happens
+    ---------------------------------  --------------------------------------------------------------------------------
+    at the other instances             they leave its tasks alone. Postponing one would make a running attempt fail
+    at that owner                      it scans more often, and also searches the other buckets for *strays*
+
+A stray is a task of 0.6.0 or 0.7.0, which chose the bucket at random. It cannot be moved, because the bucket is part of its
+idempotency key. An owner learns that it cannot be reached from the probes of up to three other instances. If only further
+instances are cut off from it, their strays wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
+
+from synod.base import SynodError
+from synod.framework.service.peers import FUNCTIONS_PREFIX
+from synod.framework.service.routes import KeyTable
+from synod.framework.shards import KeyTooLong, Ownership, is_creation_key, shard_of
+
+from ._failure_log import FailureLog
+
+_log = logging.getLogger("synod.state")
+
+_AVOID_S: Final = 10.0
+"""For so long, no task is forwarded to an unreachable owner. Each attempt takes seconds, and delays this instance's own tasks."""
+
+
+class OwnerUnreachable(SynodError):
+    """There is no connection to the instance named `owner`, which may be running the task nevertheless."""
+
+    def __init__(self, function: str, *, owner: str) -> None:
+        super().__init__(f"the instance {owner}, which runs the task {function}, cannot be reached")
+        self.owner = owner
+
+
+class TaskOwners:
+    """What one instance knows about the owners of tasks. The call of a keyed function is not a task here."""
+
+    def __init__(self, ownership: Ownership, table: KeyTable) -> None:
+        self._ownership = ownership
+        self._table = table
+        self._unreachable: set[str] = set()
+        self._failure_log = FailureLog()
+
+    def is_own(self, to: str) -> bool:
+        """Return whether the target of a call is a task that runs in this instance."""
+        key, shards = self._key_of(to), self._ownership.shards
+        return key is not None and shards[shard_of(key, len(shards))].queue.is_open
+
+    def is_unreachable(self, to: str) -> bool:
+        """Return whether the target of a call is a task whose owner could not be reached just now."""
+        if not self._unreachable or (key := self._key_of(to)) is None:
+            return False
+        owner = self._ownership.directory.owner_of(key)
+        return owner is not None and owner.name in self._unreachable
+
+    def note_unreachable(self, error: OwnerUnreachable) -> None:
+        """Avoid an owner for a while."""
+        if error.owner not in self._unreachable:
+            self._unreachable.add(error.owner)
+            asyncio.get_running_loop().call_later(_AVOID_S, self._unreachable.discard, error.owner)
+        if self._failure_log.allows("", error):
+            _log.warning(
+                "%s: %s. That instance or its successor finds its tasks in the store, so they may start later. If it "
+                "is still running, open the internal ports in the firewall between the instances.",
+                self._ownership.directory.service,
+                error,
+            )
+
+    def _key_of(self, to: str) -> str | None:
+        try:
+            found = self._table.find("POST", FUNCTIONS_PREFIX + to, "")
+        except (KeyTooLong, ValueError):  # the owner of its bucket reports that
+            return None
+        return found[1] if found is not None and is_creation_key(found[1]) else None
