@@ -26,6 +26,7 @@ import os
 import signal
 import socket
 from collections.abc import Iterable, Iterator
+from functools import partial
 from types import FrameType
 from typing import Any, Final
 
@@ -327,11 +328,19 @@ def config_for(app: Any) -> uvicorn.Config:  # noqa: ANN401 -- any ASGI applicat
     )
 
 
+def _ask_for_restart(supervisor_pid: int) -> None:
+    if os.getppid() == supervisor_pid and not supervisor.is_leaving:  # an orphan has another parent
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(supervisor_pid, signal.SIGHUP)
+
+
 def run_instance(options: InstanceOptions, *, socket_fd: int) -> int:
     """Run one instance on a listening socket until a signal ends it; return the exit code."""
     configure_instance(options.log_level, access_log=bool(options.access_log))
     supervisor.root_path = options.root_path or ""
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # it is meant for the supervisor
+    if supervisor.is_there:
+        supervisor.restart_instances = partial(_ask_for_restart, os.getppid())
     heartbeat = HeartbeatSender()
     heartbeat.start()
     handover = handover_pipe()

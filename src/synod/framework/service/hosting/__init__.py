@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from synod.framework._loops import on_loop
 
+from ._address_watch import AddressWatch
 from ._exits import contain_exits, exit_as_error, is_in_request, unkeyed_request
 from ._expected_errors import expected
 from ._finalizer import FINALIZER_IN_SCOPE, ResponseFinalizer, served_directly, with_true_end
@@ -26,6 +27,7 @@ __all__ = [
     "READY_PATH",
     "RETRY_AFTER_S",
     "THREAD_WAIT_S",
+    "AddressWatch",
     "FirstIterationHook",
     "Lifespan",
     "MiddlewareDeadline",

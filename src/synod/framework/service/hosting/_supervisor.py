@@ -13,6 +13,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+from collections.abc import Callable
 from typing import Final, Literal
 
 from synod.client import Cell, State
@@ -42,6 +43,8 @@ class Supervisor:
         """The address of the public port that the supervisor has opened."""
         self.root_path = ""
         """The value of `synod run --root-path`."""
+        self.restart_instances: Callable[[], None] | None = None
+        """Asks `synod run` for a rolling restart of this machine's instances."""
 
     @classmethod
     def of_environment(cls) -> Supervisor:
