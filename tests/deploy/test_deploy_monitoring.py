@@ -68,6 +68,7 @@ def test_the_dashboard_counts_once_what_every_replica_exports(tmp_path):
     }
     ready = gauges | {
         ("synod_ready", ""): "1x10",
+        ("synod_service_instances", 'service="shop", health="serving"'): "2x10",
         ("synod_leader_changes_total", ""): "0 1 2 3x7",
         ("synod_route_requests_total", 'process="p", outcome="ok"'): "0+60x10",
         ("synod_route_requests_total", 'process="p", outcome="error"'): "0+60x10",
@@ -80,7 +81,7 @@ def test_the_dashboard_counts_once_what_every_replica_exports(tmp_path):
         "Requests by route": [3],
         "Errors by route": [1],
         "Restarts by route": [1],
-        "Instances with requests": [2],
+        "Instances": [2],
         "Requests by instance": [3],
         "Findings": [1],
         "Pending tasks": [7],
@@ -131,10 +132,13 @@ def test_a_replica_exports_every_metric_that_is_used(tmp_path):
     samples = {sample.name: sample.value for family in families for sample in family.samples}
     without_samples = {family.name for family in families if family.type == "gauge"}  # they need peers or TLS
     without_samples |= {  # they need a service
+        "synod_service_instances",
         *(f"synod_route_{name}_total" for name in ("requests", "restarts")),
         *(f"synod_route_seconds_{part}" for part in ("bucket", "count")),
     }
-    assert {"synod_route_requests", "synod_route_restarts", "synod_route_seconds"} <= {one.name for one in families}
+    assert {"synod_service_instances", "synod_route_requests", "synod_route_restarts", "synod_route_seconds"} <= {
+        one.name for one in families
+    }
     used = set(re.findall(r"\b(?:synod|process)_\w+", " ".join([*QUERIES, *(rule["expr"] for rule in RULES)])))
     assert "synod_backup_last_timestamp_seconds" in used
     assert used <= {*samples, *without_samples}

@@ -22,6 +22,7 @@ from functools import partial
 from typing import Any, Final
 
 from ._run import Run
+from ._shown_names import shown_run
 from ._threads import call_after, discard_results, shielded_tasks
 
 LOOK_S: Final = 0.05
@@ -103,9 +104,9 @@ class Cancellation:
         if now >= self._overdue_at:
             self._overdue_at = now + OVERDUE_AGAIN_S
             _log.warning(
-                "the request for %s should have stopped %.0f s ago (%s), but is still running. The key stays busy "
+                "%s should have stopped %.0f s ago (%s), but is still running. The key stays busy "
                 "until it finishes: %s",
-                self._run.key,
+                shown_run(self._run.key, what=self._what),
                 now - self._since,
                 self._why,
                 self._what,

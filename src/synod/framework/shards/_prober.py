@@ -89,6 +89,11 @@ class Prober:
         if self._entry is not None:
             await self._entry.stop()
 
+    @property
+    def is_suspected(self) -> bool:
+        """Whether the probes of another instance fail to reach this one."""
+        return any(self._name in suspects for suspects in _decode(self._suspicions.view).values())
+
     async def wait_changed(self, lost: frozenset[str]) -> None:
         """Wait until other instances count as lost than these."""
         while self.lost == lost:

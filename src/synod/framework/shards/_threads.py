@@ -31,6 +31,7 @@ from synod.base import LockLost
 from synod.system.libraries import unsupported
 
 from ._run import Run, run_if_any
+from ._shown_names import shown_key
 
 _ANYIO: Final = "anyio._backends._asyncio"
 
@@ -149,7 +150,8 @@ def discard_results(run: Run) -> None:
     """
 
     def fail(work: Future[Any], _result: object) -> None:
-        why = f"this request lost {run.key} while its thread was working: {run.loss}; the thread's result was discarded"
+        key = shown_key(run.key, what="" if run.turn is None else run.turn.what)
+        why = f"this request lost {key} while its thread was working: {run.loss}; the thread's result was discarded"
         work.set_exception(LockLost(why))
 
     for work in tuple(run.works):

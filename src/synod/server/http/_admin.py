@@ -131,7 +131,7 @@ class _Collector(Collector):
             "synod_backup_last_timestamp_seconds": status["last_backup"] or 0,
         }
         for name, (kind, text) in FAMILIES.items():
-            if name.startswith("synod_route_"):  # see `_route_metrics`
+            if name.startswith(("synod_route_", "synod_service_")):  # see `_route_metrics`
                 continue
             if kind == "histogram":
                 histogram: Histogram = getattr(measures, name.removeprefix("synod_"))

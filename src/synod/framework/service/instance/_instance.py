@@ -30,7 +30,7 @@ from synod.client._internal import (
 )
 from synod.formats.services import CopyState
 from synod.framework._job_context import current_job
-from synod.framework.service.hosting import probe, report_sibling_workers, server_of_worker, supervisor
+from synod.framework.service.hosting import AddressWatch, probe, report_sibling_workers, server_of_worker, supervisor
 from synod.framework.service.peers import LINK_VERSION, Links, PeerClient, caller_hash
 from synod.framework.service.saving import Saver, Storage, TableSaver
 from synod.framework.service.tasks import Outbox, ReleaseCheck
@@ -242,6 +242,10 @@ class LocalInstance:
                 partial(probe, self.peer_client),
                 expects_others=self._expects_others(host),
             )
+            if not (is_simulated() or means_loopback(host)):
+                find_host = partial(_own_address, cell, self._settings.host or host_variable())
+                watch = AddressWatch(ownership.directory, own._replace(address=peer.address), find_host)
+                self._work.callback(self._start_loop("the check of the address", watch.run).cancel)
             self._publish_copy()  # it may have changed since the entry was made
             await self._start_reports()
             with contextlib.suppress(TimeoutError):

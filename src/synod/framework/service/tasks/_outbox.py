@@ -24,11 +24,13 @@ from typing import Any, Final
 
 from synod.base import STATE_BUCKETS, SynodError, UserError
 from synod.client import clock_here, rng_here, set_when_clock_moves
+from synod.client._internal import start_loop
 from synod.formats.state import UNFINISHED_ERROR, CallFields, StoredCall
 from synod.framework.service.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import KeyTable
 from synod.framework.shards import KeyBusy, KeyTooLong, Ownership, is_creation_key, shard_of
 from synod.framework.state.commit import Store
+from synod.system.background import log_failure
 
 from ._attempts import UNFINISHED_MAX, Attempts
 from ._call_queue import PER_KEY, PER_PIPELINED_KEY, QUEUED_MAX, CallQueue, Queued
@@ -119,7 +121,9 @@ class Outbox:
         if self._scanner is None:
             self.is_running = True
             set_when_clock_moves(self._must_scan)
-            self._scanner = Context().run(self._ownership.directory.cell.run_in_background, self._scan_forever())
+            self._scanner = start_loop(
+                self._ownership.directory.cell, f"the scan for tasks of {self._service}", self._scan_forever
+            )
 
     def stop(self) -> None:
         """Start no more deliveries."""
@@ -268,6 +272,8 @@ class Outbox:
                     retries += await self._deliver(whole)
         except SynodError:
             pass  # the store did not respond, and a later scan finds the call
+        except Exception as error:  # noqa: BLE001 -- nobody awaits this task
+            log_failure(f"the delivery of a task of {self._service}", error)
         finally:
             del self._deliveries[queued.name]
             self._queue.finish(queued)

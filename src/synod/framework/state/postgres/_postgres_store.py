@@ -14,6 +14,7 @@ from synod.client import Cell, Unavailable
 from synod.client._internal import start_loop
 from synod.formats.state import Layout
 from synod.framework._pace import map_keys
+from synod.framework.shards import is_creation_key
 from synod.framework.state import UNCHANGED, unsaved
 from synod.framework.state.bulk import KEYS
 from synod.framework.state.models import EMPTY
@@ -177,5 +178,6 @@ async def _explained(what: str, read: Awaitable[T]) -> T:
     except UserError:
         raise
     except NotApplied as error:
+        what = "this request or task" if is_creation_key(what) else what
         cause = f"the data of {what} could not be read"
         raise unsaved(Unavailable, cause, f"Try again later. ({error})", outcome=UNCHANGED) from None
