@@ -1,7 +1,7 @@
 """The rules of the inventory: what a write does to an item.
 
-An item is a small dict, however many writes it has had. In place of a list of its writes, which would outgrow the 64 KiB of
-a state, the item has a hash chain over them. The audit computes the same chain from the responses that the clients received.
+An item is a small dict, however many writes it has had. In place of a list of its writes, which would outgrow the size limit
+of a state, the item has a hash chain over them. The audit computes the same chain from the responses that the clients received.
 The two chains are equal only if exactly those writes were applied, in that order.
 """
 
