@@ -2,6 +2,9 @@
 
 import subprocess
 import sys
+from types import ModuleType
+
+import pytest
 
 from _cells import clean_environment
 from _docs import example, page
@@ -61,3 +64,40 @@ def test_members_are_imported_and_listed_and_their_loans_deleted(synod_cell, tmp
         assert "See line 212 of members.csv." in said
     for result in import_members([*rows, rows[-1]]), run(CHECK):
         assert result.returncode == 0, result.stderr
+
+
+@pytest.fixture
+def import_file(synod_cell, tmp_path, monkeypatch):
+    """A function that runs the script on a file's text, and returns the stored addresses."""
+    library = ModuleType("library")
+    monkeypatch.setitem(sys.modules, "library", library)
+    monkeypatch.chdir(tmp_path)
+    exec(example(TABLES, "library"), vars(library))
+
+    def run(text):
+        (tmp_path / "members.csv").write_bytes(text.encode())
+        exec(example(TABLES, "library-import"), vars(library))
+        return {member.name: member.email for member in library.members.blocking.find()}
+
+    return run
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Name,Email\nann,a@x\nann,b@x\n",
+        '\ufeff"EMAIL";"Name";"City, state"\r\na@x;ann;a,b\r\nb@x;ann;\r\n',
+        "name , email\nann, a@x\nann, b@x\n\n",
+        "name\temail\nann\ta@x\nann\tb@x",
+    ],
+    ids=["capitals", "semicolons-and-bom", "spaces", "tabs"],
+)
+def test_the_import_reads_exports_of_spreadsheets_and_prints_what_it_skips(import_file, capsys, text):
+    assert import_file(text) == {"ann": "a@x"}
+    assert capsys.readouterr().out == "Skipped line 3: ann exists.\n"
+
+
+@pytest.mark.parametrize(("text", "column"), [("name,mail\nann,a", "email"), ("", "name"), ("name,Name,email", "name")])
+def test_the_import_names_a_missing_or_repeated_column(import_file, text, column):
+    with pytest.raises(ValueError, match=f"needs one column '{column}'"):
+        import_file(text)

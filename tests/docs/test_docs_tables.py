@@ -31,7 +31,7 @@ LIBRARY = "\n".join(
         for name in ("library-transaction", "library-task", "library-timer", "library-postpone")
     ]
     + [example(page("guide/changes"), name) for name in ("sse", "websocket")]
-    + [example(FRAMEWORKS, "cors")]
+    + [example(page("guide/middleware"), "cors")]
 )
 FLASK_TEST = """# test_library.py
 from library import api, members
@@ -114,6 +114,25 @@ MIDDLEWARE = ["library.middleware.count_requests"]
 WITH_MIDDLEWARE = [PROJECTS["django"][0] + NOTES, PROJECTS["django"][1], PROJECTS["django"][2] + SETTINGS, MIDDLEWARE]
 PROJECTS["middleware-after-a-script"] = [*WITH_MIDDLEWARE, MIDDLEWARE_TEST.replace("FIRST", "notes.count()")]
 PROJECTS["middleware-in-a-request"] = [*WITH_MIDDLEWARE, MIDDLEWARE_TEST.replace("FIRST", "Client().get('/')")]
+STATIC_SETTINGS = """
+DEBUG = True
+STATIC_URL = "static/"
+INSTALLED_APPS = [f"django.contrib.{name}" for name in ("admin", "auth", "contenttypes", "staticfiles")]
+"""
+STATIC_TEST = """# test_library.py
+from starlette.testclient import TestClient
+from library.service import app
+
+def test_the_admin_has_its_css(synod_cell):
+    with TestClient(app) as client:
+        assert client.get("/static/admin/css/base.css").status_code == 200
+"""
+PROJECTS["static-files"] = [
+    example(FRAMEWORKS, "django-service"),
+    example(FRAMEWORKS, "django-urls") + example(FRAMEWORKS, "django-static"),
+    DJANGO_SETTINGS + STATIC_SETTINGS,
+    STATIC_TEST,
+]
 
 
 @pytest.fixture
@@ -271,6 +290,40 @@ def test_a_session_expires_by_the_clock_of_the_fixture(synod_cell, client, libra
     assert sessions.get("secret").member == "ann"
     synod_cell.clock.advance(days=2)
     assert (sessions.get("secret"), sessions.count()) == (None, 0)
+
+
+def test_a_migration_restarts_the_lifetimes_of_the_changed_records(synod_cell, client, library):
+    sessions = library.sessions.blocking
+
+    @library.app.transaction
+    def log_in():
+        for name in ("Ann", "bob"):
+            sessions.add(library.Session(token=name, member=name))
+
+    log_in()
+    synod_cell.clock.advance(days=13)
+    sessions.migrate(lambda data: data.update(member=data["member"].lower()))
+    synod_cell.clock.advance(days=2)
+    assert [session.member for session in sessions.find()] == ["ann"]
+
+
+def test_a_class_of_sqlmodel_is_a_model(synod_cell, library):
+    sqlmodel = pytest.importorskip("sqlmodel")
+
+    class Fine(sqlmodel.SQLModel, table=True):
+        id: int = sqlmodel.Field(primary_key=True)
+        due: date
+
+    fines = library.app.table("/fines/{id}", Fine).blocking
+
+    @library.app.transaction
+    def postpone():
+        fine = fines.get(1) or fines.add(Fine(id=1, due=date(2030, 1, 1)))
+        fine.due += timedelta(days=1)
+
+    postpone()
+    postpone()
+    assert fines.get(1).due == date(2030, 1, 3)
 
 
 @pytest.mark.slow
