@@ -127,14 +127,14 @@ async def test_a_loop_that_keeps_failing_is_a_finding_without_the_text_of_its_er
         raise KeyError("a private value")
 
     async def findings():
-        return [one for one in (await running.page("now"))["troubles"] if one["id"] == "background-work-failing"]
+        return [one for one in (await running.page("now"))["troubles"] if one["id"] == "service-background-failing"]
 
     async with replica(tmp_path) as running, synod.connect(running.hosts + chroot) as cell:
         _background.start_loop(cell, "the scan", scan)
         [finding] = await wait_until(findings)
         assert english(finding["details"][-1]) == "KeyError keeps interrupting the scan."
         assert "private" not in str(finding)
-        await until_findings(running)  # the report is not taken for that of a supervisor
+        await until_findings(running, f"warning {finding['id']} {finding['subject']}")
 
 
 @contextlib.asynccontextmanager

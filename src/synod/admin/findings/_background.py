@@ -20,7 +20,7 @@ def failing_loop_findings(loops: Sequence[Document]) -> Iterator[Finding]:
     for (chroot, process), failures in by_process.items():
         finding = Finding(
             "warning",
-            "background-work-failing",
+            "service-background-failing",
             process,
             ["Background work keeps failing in the process {0}", process],
             [["{1} keeps interrupting {0}.", what, error] for what, error in sorted(failures)],

@@ -154,7 +154,7 @@ KINDS: Final[dict[str, dict[str, Kind]]] = {
             ("warning", "critical"),
             "The service has no running instance. It is critical if its last instance has ended without a shutdown.",
         ),
-        "background-work-failing": Kind(
+        "service-background-failing": Kind(
             ("warning",),
             "One of synod's background loops has failed at least three times in a process, and has not run for a minute "
             "since. The subject is `HOST:PID`.",
