@@ -5,29 +5,36 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from bench._overload_load import PATIENCE_S
 from bench._report import two_digits
 
 from ._cell import SYSTEMS
 from ._chart import Panel, chart
+from ._overload import LOADS, OURS, WAITING
 from ._results import Part
 
 CHART: Final = "docs/images/performance.svg"
 PARAGRAPH: Final = """\
-With everything on {cores} cores, three instances and three compiled replicas serve {transfers} transfers like the one above per second. On one
+These figures are for the [compiled build](docs/start/quickstart.md#choose-a-build), which `pip install .` does not give you.
+With everything on {cores} cores, three instances and three replicas serve {transfers} transfers like the one above per second. On one
 PostgreSQL server, the same route serves {orm} with SQLAlchemy, and {sql} with plain SQL. synod stores three copies of the data, and that server stores one.
 
 synod is slower than plain SQL in every test of tables. It is also slower than SQLAlchemy for sign-ups with a unique address ({sign_ups} per second
 against {orm_sign_ups}), and for transactions that contain a query.
 
 With TLS, the replicas alone commit {writes} durable writes per second from 64 clients, where ZooKeeper commits {zookeeper}. Writes resume {killed} s after the
-leader is killed, or {frozen} s after it freezes. With default timeouts, a dead holder's lock is free after {lock} s.
-See [performance](docs/reference/performance.md).
+leader is killed, or {frozen} s after it freezes. With default timeouts, a dead holder's lock is free after {lock} s. That wait protects the holder's
+requests that are still in flight.
+
+Under an overload of {load} times what its threads can handle, a FastAPI route still serves {in_time} requests per second within {patience} s. Under plain
+uvicorn, it serves {uvicorn_in_time}. See [performance](docs/reference/performance.md).
 
 ![Throughput, failover time and memory of synod and its peers]({chart})"""
 
 
 def headline(parts: Mapping[str, Part]) -> dict[str, str]:
     """Return the fields of `PARAGRAPH`."""
+    overload, fastapi = parts["overload"], WAITING[0]
     figures = {
         "transfers": parts["tables"].median("Transfer among 1,000 records: Tables in the cell"),
         "sql": parts["tables"].median("Transfer among 1,000 records: SQL"),
@@ -39,9 +46,12 @@ def headline(parts: Mapping[str, Part]) -> dict[str, str]:
         "killed": parts["leader"].median("killed: synod", "seconds"),
         "frozen": parts["leader"].median("frozen: synod", "seconds"),
         "lock": parts["lock"].median("holder", "seconds"),
+        "in_time": overload.median(fastapi.case(OURS, max(LOADS))),
+        "uvicorn_in_time": overload.median(fastapi.case(fastapi.peer, max(LOADS))),
     }
     cores = str(parts["cell"].conditions["machine"]["cores"])
-    return {"chart": CHART, "cores": cores} | {name: two_digits(value) for name, value in figures.items()}
+    conditions = {"chart": CHART, "cores": cores, "load": f"{max(LOADS):g}", "patience": f"{PATIENCE_S:g}"}
+    return conditions | {name: two_digits(value) for name, value in figures.items()}
 
 
 def readme_chart(parts: Mapping[str, Part]) -> str:

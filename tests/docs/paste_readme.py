@@ -1,4 +1,4 @@
-"""Paste the README's commands in order, from a new virtual environment to a deployment that another host calls.
+"""Paste the README's commands in order, from a new virtual environment to a deployment that loses a machine.
 
 `make readme` runs this. It is a script and not a test, because pip needs the package index, and because it enters network
 namespaces, as root. Each machine has a temporary home directory, and all share one virtual environment.
@@ -19,7 +19,7 @@ from bench._join_machines import LAPTOP, Machine, cluster_of, until
 from _docs import README, ROOT, blocks, example, without_variation
 from synod.tools.torment import why_no_namespaces
 
-STEPS = ("install", "nodes", "serve", "call", "secret", "deploy", "call-remote")
+STEPS = ("install", "nodes", "serve", "call", "secret", "deploy", "proxy", "call-proxy", "call-after-kill")
 """The names of the README's blocks that this script runs. It fails unless it has taken all of them, in this order."""
 
 BASH = ("bash", "-e", "-c")
@@ -91,8 +91,8 @@ async def main(home: Path) -> None:
             await until(lambda: process.poll() is not None, f"the end of {commands}")
             return None if process.returncode else output.read_text()
 
-        async def ready(host: str) -> None:
-            probe = f"curl -fs http://{host}:8000/.synod/ready && echo ready"
+        async def ready(host: str, port: int = 8000) -> None:
+            probe = f"curl -fs http://{host}:{port}/.synod/ready && echo ready"
             await until(lambda: on_laptop(probe), f"a response from {host}", every_s=0.5)
 
         async def call(commands: str) -> None:
@@ -111,11 +111,13 @@ async def main(home: Path) -> None:
             start(cluster[name], deploy)
         for name in "abc":
             await ready(name)
-        await call(step("call-remote"))
+        start(laptop, step("proxy"))
+        await ready("127.0.0.1", 8080)
+        await call(step("call-proxy"))
 
-        cluster["a"].kill()
-        retrying = "curl -f --retry 60 --retry-delay 1 -H 'Idempotency-Key: third'"
-        await call(retrying + """ -X POST 'c:8000/transfers?sender=ann&to=bob&amount=10'  # {"bob":130,"ann":70}""")
+        with cluster.cable_cut("a"):  # a machine without power closes no connections
+            cluster["a"].kill()
+            await call(step("call-after-kill"))
     assert tuple(taken) == STEPS
     print("The README's commands work, and the balances have survived the loss of a machine.")
 

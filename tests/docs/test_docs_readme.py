@@ -83,9 +83,11 @@ def test_ci_runs_every_command_of_the_readme() -> None:
         assert re.search(rf"python {name}\.py|synod run {name}:", "".join(shown)), name
 
     prose = re.sub("<!--.*?-->", "", fence.sub("", README))
-    [apt] = [span for span in re.findall("`([^`]+)`", prose) if len(span.split()) > 1]
-    [installed] = re.findall(r"^first=\((.*)\)", ci, re.MULTILINE)
-    assert set(apt.removeprefix("apt-get install ").split()) <= set(installed.split())
+    *installs, pip = [span for span in re.findall("`([^`]+)`", prose) if len(span.split()) > 1]
+    assert pip in example(README, "install")
+    for apt, group in zip(installs, ("first", "others"), strict=True):
+        [installed] = re.findall(rf"^{group}=\((.*)\)", ci, re.MULTILINE)
+        assert set(apt.removeprefix("apt-get install ").split()) <= set(installed.split())
 
 
 def test_the_home_page_has_the_programs_of_the_readme() -> None:
