@@ -11,6 +11,7 @@ from .markup import code, document
 _LISTED = tomllib.loads(Path(__file__).with_suffix(".toml").read_text(encoding="utf-8"))
 PAGES = _LISTED["pages"]
 WITHOUT_CONSTRUCTOR = _LISTED["without_constructor"]
+WITH_ARGUMENTS = _LISTED["with_arguments"]
 
 
 def members() -> dict[str, list[str]]:

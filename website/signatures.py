@@ -13,7 +13,7 @@ from pathlib import Path
 import griffe
 
 from . import api
-from .markup import document, prose
+from .markup import document, entries, prose
 
 SOURCE = Path(__file__).resolve().parent.parent / "src"
 LINE_MAX = 100
@@ -45,12 +45,16 @@ def _entry(path: str, members: list[str], heading: str) -> Iterator[str]:
     yield f"{heading} `{path}`"
     yield _python(_declaration(found, path.rpartition(".")[2], constructor=path not in api.WITHOUT_CONSTRUCTOR))
     yield f"{_summary(found)} [Source](../../../{source})".lstrip()
-    attributes = _attributes(found)
+    if path in api.WITH_ARGUMENTS:
+        yield _arguments(found)
+    attributes = _described(found, griffe.DocstringSectionKind.attributes)
     for name in members:
         member = found.all_members[name]
         yield f"{heading}# `{found.name}.{name}`"
         yield _python(_declaration(member, name))
         yield _summary(member) or prose(attributes.get(name, ""))
+        if path in api.WITH_ARGUMENTS:
+            yield _arguments(member)
 
 
 def _python(code: str) -> str:
@@ -62,11 +66,17 @@ def _summary(found: griffe.Object) -> str:
     return prose(found.docstring.value.partition("\n\n")[0]) if found.docstring else ""
 
 
-def _attributes(owner: griffe.Object) -> dict[str, str]:
-    """The descriptions under `Attributes:` in a docstring."""
+def _arguments(found: griffe.Object) -> str:
+    """The list of the arguments, which a dataclass describes as its attributes."""
+    kinds = griffe.DocstringSectionKind
+    described = _described(found, kinds.parameters) or _described(found, kinds.attributes)
+    return entries((f"`{name}`", text) for name, text in described.items())
+
+
+def _described(owner: griffe.Object, kind: griffe.DocstringSectionKind) -> dict[str, str]:
+    """The descriptions in a section of a docstring, such as `Args:`, by name."""
     sections = owner.docstring.parsed if owner.docstring else []
-    listed = [section.value for section in sections if section.kind is griffe.DocstringSectionKind.attributes]
-    return {attribute.name: attribute.description for attributes in listed for attribute in attributes}
+    return {item.name: item.description for section in sections if section.kind is kind for item in section.value}
 
 
 def _declaration(found: griffe.Object, name: str, *, constructor: bool = True) -> str:

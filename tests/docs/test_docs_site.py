@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from website import __main__ as command
-from website import api
+from website import api, signatures
 from website.pages import reference, site_files, stage
 
 import synod
@@ -50,6 +50,15 @@ def test_the_reference_in_the_repository_is_current() -> None:
     pages = sorted({*texts, *DOCS.glob("reference/api/*.md")})
     stale = [page.name for page in pages if not page.exists() or page.read_text() != texts.get(page)]
     assert not stale, "run `make reference` (or `python -m website reference`), and commit the result"
+
+
+@pytest.mark.slow
+def test_the_api_page_explains_each_argument_of_a_distributed_system() -> None:
+    """Readers without the site need no `help()` for them, or to learn that `None` deletes a key."""
+    text = signatures.page("distributed-system")
+    for name in inspect.signature(synod.DistributedSystem).parameters:
+        assert f"\n- `{name}`: " in text
+    assert "`None` to delete the key" in text
 
 
 def test_the_site_has_the_reference_the_examples_and_the_linked_files(tmp_path: Path) -> None:
