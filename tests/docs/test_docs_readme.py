@@ -9,6 +9,7 @@ import re
 import subprocess
 import sys
 import threading
+import tomllib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -18,9 +19,11 @@ import yaml
 from fastapi.testclient import TestClient
 from paste_readme import STEPS
 
+import synod
 from _docs import README, ROOT, blocks, example, page, paste, printed, without_variation
 from _waiting import PATIENCE_S, wait_for
 from synod.testing import CellFixture
+from synod.tools.cli._app import app
 
 HOME = page("index")
 QUICKSTART = page("start/quickstart")
@@ -60,6 +63,15 @@ def test_the_readme_begins_with_two_commands() -> None:
     assert "apt-get install python3 " in first
     assert len(first.splitlines()) < 12
     assert [line.split("#")[0].strip() for line in blocks("sh")[0].splitlines()] == ["make demo", "make test"]
+
+
+def test_every_summary_is_the_first_line_of_the_readme() -> None:
+    summary = README.split("**")[1].removesuffix(".")
+    package, site = (
+        tomllib.loads((ROOT / name).read_text())["project"] for name in ("pyproject.toml", "zensical.toml")
+    )
+    for text in (package["description"], site["site_description"], synod.__doc__, app.help, HOME):
+        assert summary in text
 
 
 def test_the_github_workflow_runs_the_first_commands_of_the_readme() -> None:
@@ -164,11 +176,12 @@ def test_the_lock_of_the_home_page_has_a_token(
 
 
 @pytest.mark.usefixtures("synod_cell")
-def test_the_tour_sends_one_write_to_each_server(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_guide_sends_one_write_to_each_server(capsys: pytest.CaptureFixture[str]) -> None:
+    guide = page("guide/functions-and-urls")
     names = {}
-    exec(example(TOUR, "system-node"), names)
-    code = example(TOUR, "system-urls")
-    [expected] = blocks("text", TOUR)[-1:]
+    exec(example(guide, "system-node"), names)
+    code = example(guide, "system-urls")
+    [expected] = blocks("text", guide)
     with contextlib.ExitStack() as stack:
         for documented in re.findall(r":(800\d)", code):
             server = uvicorn.Server(uvicorn.Config(names["app"], port=0, log_config=None, ws="none", lifespan="off"))
@@ -181,3 +194,26 @@ def test_the_tour_sends_one_write_to_each_server(capsys: pytest.CaptureFixture[s
             code, expected = code.replace(f":{documented}", f":{port}"), expected.replace(f" {documented}", f" {port}")
         exec(code, {})
     assert sorted(capsys.readouterr().out.splitlines()) == sorted(expected.splitlines())
+
+
+def test_the_fixture_of_the_tour_ignores_a_configured_cell(synod_cell: CellFixture) -> None:
+    """Each test starts empty, and neither reads nor changes the cell in `SYNOD_CELL`."""
+    assert os.environ["SYNOD_CELL"] == synod_cell.hosts
+    names = {"contextlib": contextlib}
+    exec(example(TOUR, "system-test").replace("pytest.fixture", "contextlib.contextmanager"), names)
+    with synod.DistributedSystem(["node1"]) as configured:
+        configured.write("visits", 70)
+        for _ in range(2):
+            with names["system"]() as system:
+                names["test_the_first_visit"](system)
+        assert configured.read("visits") == 70
+
+
+@pytest.mark.usefixtures("synod_cell")
+def test_get_lock_locks_the_path_that_the_guide_names() -> None:
+    path = re.search("The path of the key above is `(.+?)`", page("guide/locks"))[1]
+    with synod.DistributedSystem(["node1"]) as system, synod.BlockingCell() as cell:
+        with system.get_lock("report"):
+            assert not cell.lock(path).acquire(timeout=0)
+        with cell.lock(path):
+            assert system.get_lock("report", timeout=0) is None
