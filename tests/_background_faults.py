@@ -58,7 +58,7 @@ def _is_resting(task):
 async def break_loop(name, failures, count=1):
     """Raise an error in a loop. Wait until that is logged, and `count` such loops run again."""
     text = f"injected into {name}."
-    first = await wait_until(lambda: next(filter(_is_resting, running_loops()[name]), None), f"a pause of {name}")
+    first, *_ = await wait_until(lambda: list(filter(_is_resting, running_loops()[name])), f"a pause of {name}")
     place = list(_calls(first))
 
     def inject():

@@ -127,14 +127,14 @@ async def test_a_loop_that_keeps_failing_is_a_finding_without_the_text_of_its_er
         raise KeyError("a private value")
 
     async def findings():
-        return [one for one in (await running.page("now"))["troubles"] if one["id"] == "service-background-failing"]
+        return [one for one in (await running.page("now"))["troubles"] if one["id"].startswith("service")]
 
     async with replica(tmp_path) as running, synod.connect(running.hosts + chroot) as cell:
         _background.start_loop(cell, "the scan", scan)
         [finding] = await wait_until(findings)
-        assert english(finding["details"][-1]) == "KeyError keeps interrupting the scan."
+        assert english(finding["why"][-1]) == "KeyError keeps interrupting the scan."
         assert "private" not in str(finding)
-        await until_findings(running, f"warning {finding['id']} {finding['subject']}")
+        await until_findings(running, f"warning service-background-failing {Finding.of(finding).subject}")
 
 
 @contextlib.asynccontextmanager
@@ -166,6 +166,6 @@ async def test_a_service_without_instances_is_critical_unless_the_last_one_was_s
         await wait_until(lambda: instances_are(0))
         if crashes:
             await until_findings(running, "critical service-down shop")
-            [finding] = (one for one in (await running.page("now"))["troubles"] if one["id"] == "service-down")
+            [finding] = (one for one in (await running.page("now"))["troubles"] if one["id"] == "service-down:shop")
             await cell.delete(finding["advice"][0][1].removeprefix("synod rm "))
         await until_findings(running, "warning service-down shop")

@@ -73,7 +73,7 @@ async def test_every_loop_of_an_instance_is_logged_and_resumes(options, backgrou
     shop = Shop(**options)
     async with shop.app:
         await shop.add_and_await_timer("ann")
-        async with contextlib.aclosing(shop.users.watch("ann")) as changes:
+        async with contextlib.aclosing(shop.app.watch("/users/ann")) as changes:
             await anext(changes)
             await wait_until(lambda: ENDING.isdisjoint(running_loops()))
             broken = await break_all_loops(shop.add_and_await_timer("eve"), background_failures)
