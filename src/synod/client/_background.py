@@ -19,6 +19,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
 from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakKeyDictionary
 
 from synod.base import SynodError
 from synod.system.background import log, log_failure, reported
@@ -37,6 +38,9 @@ RECOVERED_S: Final = 60.0
 
 FAILURES_PUBLISHED: Final = 3
 """Failures without a recovery, from which `synod doctor` shows a loop."""
+
+_failed_steps: Final[WeakKeyDictionary[Cell, dict[str, tuple[int, float]]]] = WeakKeyDictionary()
+"""For each kind of step, its failures without a recovery, and the time of the last one."""
 
 Run = Callable[[], Awaitable[None]]
 
@@ -66,6 +70,17 @@ def keep_running(
 ) -> Awaitable[None]:
     """Like `start_own_loop`, in the current task."""
     return _restarting(cell, what, run, is_taken)
+
+
+def report_failed_step(cell: Cell, what: str, error: Exception) -> None:
+    """Treat the unexpected error of a step like that of a loop. This is for a task that its loop will start again."""
+    now, steps = asyncio.get_running_loop().time(), _failed_steps.setdefault(cell, {})
+    failures, failed_at = steps.get(what, (0, now))
+    failures = failures + 1 if now - failed_at < RECOVERED_S else 1
+    steps[what] = failures, now
+    log.error("%s has failed unexpectedly, and will be repeated", what, exc_info=error)
+    if failures >= FAILURES_PUBLISHED:
+        publish_failure(cell, what, type(error), seconds=RECOVERED_S)
 
 
 async def _restarting(cell: Cell, what: str, run: Run, is_taken: Callable[[BaseException], bool] | None = None) -> None:

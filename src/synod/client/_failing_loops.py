@@ -33,7 +33,7 @@ _shown_until: Final[WeakKeyDictionary[Cell, dict[str, float]]] = WeakKeyDictiona
 
 def publish_failure(cell: Cell, what: str, kind: type[BaseException], *, seconds: float) -> None:
     """Keep a report in the cell for some seconds from now. A read-only client cannot."""
-    if cell.read_only:
+    if cell.read_only or cell.is_closed:
         return
     shown_until = _shown_until.setdefault(cell, {})
     is_new = what not in shown_until

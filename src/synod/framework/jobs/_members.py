@@ -139,7 +139,7 @@ class Membership(EphemeralNode):
 
     async def follow(self) -> None:
         """Follow the list of members until this is cancelled."""
-        while True:
+        while not self._cell.is_closed:
             try:
                 async for change in self._cell.watch(self._directory, children=True):
                     self._all = [member for name in change.children or () if (member := member_of(name)) is not None]
@@ -149,7 +149,7 @@ class Membership(EphemeralNode):
 
     async def follow_operators(self, changed: Callable[[], None]) -> None:
         """Call `changed` whenever an operator has paused, resumed or started a job, until this is cancelled."""
-        while True:
+        while not self._cell.is_closed:
             try:
                 async for change in self._cell.watch(self._directory):
                     if change.stat is not None and change.stat.version:

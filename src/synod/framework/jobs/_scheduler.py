@@ -22,7 +22,7 @@ import xxhash
 
 from synod.base import BadVersion, LockLost, NoNode, SynodError, measure
 from synod.client import DEATHS_MAX, JobRecord, claims, clock_here, set_when_clock_moves, waiting
-from synod.client._internal import start_own_loop
+from synod.client._internal import report_failed_step, start_own_loop
 from synod.formats.jobs import SCHEDULER
 from synod.system.background import reported
 
@@ -48,6 +48,9 @@ SLEEP_MAX_S: Final = 10.0
 CONCURRENCY_MAX: Final = 200
 """Maximum number of records that are read or claimed at a time. Thousands of jobs may be due in one second, and the
 client must still answer its session's pings."""
+
+FAILED_S: Final = 10.0
+"""Pause before the record of a job is read after an unexpected error."""
 
 REFUSED_S: Final = 0.2
 """Pause before the record of a job is read after its tick went to another process."""
@@ -240,9 +243,9 @@ class Scheduler:
             if not self._stopping.is_set():
                 self._spawn(self._tasks, self._look_after(error, job))  # `stop` waits for runs, but not for the cell
             return
-        except Exception:  # the planner would wait for this action forever
-            self._observe(job, None, pause=REFUSED_S)
-            raise
+        except Exception as error:  # noqa: BLE001 -- the planner would wait for this action forever
+            report_failed_step(self._cell, "a step of the job scheduler", error)
+            known, has_ended, pause = None, False, FAILED_S
         self._observe(job, known, has_ended=has_ended, pause=pause)
 
     async def _look_after(self, error: SynodError, job: Job) -> None:

@@ -197,7 +197,7 @@ class Shard:
         if self._unreleased is not None:  # `_give_back` has failed, and a new lock would queue behind this one
             self.queue.lose_all("another instance may own its key")
             await self._give_back(self._unreleased)
-        said = ""
+        said: type[SynodError] | None = None  # the text can differ in each attempt
         while self.is_wanted and self._cell.state != "closed":
             lock = self._unreleased = Lock(self._cell, self._lock_path, identifier=self._instance)
             lock.is_always_released = True  # by `_give_back`, when the runs have ended or have their entries
@@ -216,8 +216,8 @@ class Shard:
                 raise
             await self._give_back(lock)
             if failure is not None:
-                if said != str(failure):
-                    said = str(failure)
+                if said is not type(failure):
+                    said = type(failure)
                     _log.warning("%s: %s; trying again", self._lock_path, failure)
                 await self._wait_after(failure)
         self.queue.move()

@@ -15,9 +15,11 @@ from _background_faults import break_all_loops, fail_once, running_loops
 from _waiting import wait_until
 from framework.state.state_databases import server, url
 from synod.client import _background
+from synod.framework.jobs import _scheduler
 from synod.framework.service.instance._editor import Editor
 from synod.framework.service.instance._instance_tables import InstanceTables
 from synod.framework.service.tasks import _outbox
+from synod.framework.state.commit._committer import Committer
 from synod.service import Registration
 from synod.settings import Settings
 
@@ -161,3 +163,40 @@ async def test_a_new_table_never_had_another_lifetime(options, monkeypatch, capl
     assert "had the lifetime" not in caplog.text
     async with Shop(ttl_s=90, **options).app:
         await wait_until(lambda: "had the lifetime 60 s, and now have 90 s" in caplog.text)
+
+
+@synod.every(1, name="idle")
+async def idle():
+    pass
+
+
+async def test_jobs_whose_client_is_closed_do_not_block_the_event_loop():
+    async with synod.connect() as cell, synod.Jobs("shop", idle, cell=cell):
+        await wait_until(lambda: "Membership.follow" in running_loops())
+        await cell.close()
+        await wait_until(lambda: not {"Membership.follow", "Membership.follow_operators"} & running_loops().keys())
+
+
+@pytest.mark.fails_in_background
+@pytest.mark.parametrize(("owner", "step"), [(_scheduler.Scheduler, "_claim"), (_outbox.Outbox, "_deliver")])
+async def test_a_step_that_keeps_failing_is_repeated_and_published(owner, step, monkeypatch):
+    monkeypatch.setattr(_background, "FAILURES_PUBLISHED", 3)
+    monkeypatch.setattr(_scheduler, "FAILED_S", 0.01)
+    monkeypatch.setattr(_outbox, "SCAN_S", 0.01)
+    shop = Shop()
+    async with shop.app, synod.Jobs("shop", idle):
+        with monkeypatch.context() as patch:
+            patch.setattr(owner, step, lambda *_: 1 / 0)
+            timer = asyncio.create_task(shop.add_and_await_timer("ann"))
+            await wait_until(lambda: shop.app.cell.exists("/refusals"))
+        await timer
+
+
+@pytest.mark.fails_in_background
+async def test_an_unexpected_error_of_a_commit_is_logged_and_not_sent(monkeypatch, background_failures):
+    async with Shop().app as app, httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop") as http:
+        fail_once(monkeypatch, Committer, "_apply")
+        response = await http.post("/users/ann")
+    assert response.status_code == 502
+    assert "injected" not in response.text
+    assert "injected" in background_failures[0]

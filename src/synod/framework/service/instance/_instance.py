@@ -30,6 +30,7 @@ from synod.client._internal import (
 )
 from synod.formats.services import CopyState
 from synod.framework._job_context import current_job
+from synod.framework._task_group import run_together
 from synod.framework.service.hosting import AddressWatch, probe, report_sibling_workers, server_of_worker, supervisor
 from synod.framework.service.peers import LINK_VERSION, Links, PeerClient, caller_hash
 from synod.framework.service.saving import Saver, Storage, TableSaver
@@ -320,12 +321,15 @@ class LocalInstance:
             self._marking = self._start_loop("the watch on the running state", keep)
             self._work.callback(self._marking.cancel)
 
-    async def unmark_served(self) -> None:
-        """Record that this instance stops on purpose. Do so early, because a slow shutdown may end with a kill."""
+    async def drain(self) -> None:
+        """Hand the keys off, and record that this stop is intended. A slow shutdown may still end with a kill."""
         marking, self._marking = self._marking, None
-        if marking is not None:
-            marking.cancel()
-            await remove_served_mark(self.ownership.directory.cell, self.ownership.directory.path)
+        if marking is None:
+            await self.ownership.drain()
+            return
+        marking.cancel()
+        directory = self.ownership.directory
+        await run_together(self.ownership.drain(), remove_served_mark(directory.cell, directory.path))
 
     def _start_deliveries(self) -> None:
         if self.storage is not None and self._settings.receivers and not self.is_standby:
@@ -650,7 +654,6 @@ class LocalInstance:
             drain_s: maximum seconds for all runs in flight, including calls from this process. Then they are cancelled.
         """
         self.end_watches()
-        await self.unmark_served()
         if self._port is not None and self._ownership is not None:
             loop = asyncio.get_running_loop()
             until = loop.time() + drain_s
@@ -658,7 +661,7 @@ class LocalInstance:
                 await self._editor.close(min(drain_s, ANSWER_S))
             if self.storage is not None and not self._ownership.has_heirs:
                 self.storage.outbox.stop()
-            await self._ownership.drain()
+            await self.drain()
             await self._ownership.end_runs(drain_s)
             if self.storage is not None:
                 await self.storage.outbox.close(ANSWER_S)

@@ -152,7 +152,7 @@ class InstanceLifecycle:
         self.is_leaving, self._closed_on = True, asyncio.get_running_loop()
         if self.instance is not None:
             self.instance.end_watches()
-            await asyncio.gather(self.instance.ownership.drain(), self.instance.unmark_served())
+            await self.instance.drain()
 
     async def close(self) -> None:
         """Hand the keys off, wait for the runs in flight, and leave. If this is interrupted, the next call resumes it."""

@@ -24,13 +24,12 @@ from typing import Any, Final
 
 from synod.base import STATE_BUCKETS, SynodError, UserError
 from synod.client import clock_here, rng_here, set_when_clock_moves
-from synod.client._internal import start_loop
+from synod.client._internal import report_failed_step, start_loop
 from synod.formats.state import UNFINISHED_ERROR, CallFields, StoredCall
 from synod.framework.service.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import KeyTable
 from synod.framework.shards import KeyBusy, KeyTooLong, Ownership, is_creation_key, shard_of
 from synod.framework.state.commit import Store
-from synod.system.background import log_failure
 
 from ._attempts import UNFINISHED_MAX, Attempts
 from ._call_queue import PER_KEY, PER_PIPELINED_KEY, QUEUED_MAX, CallQueue, Queued
@@ -273,7 +272,7 @@ class Outbox:
         except SynodError:
             pass  # the store did not respond, and a later scan finds the call
         except Exception as error:  # noqa: BLE001 -- nobody awaits this task
-            log_failure(f"the delivery of a task of {self._service}", error)
+            report_failed_step(self._ownership.directory.cell, f"the delivery of a task of {self._service}", error)
         finally:
             del self._deliveries[queued.name]
             self._queue.finish(queued)

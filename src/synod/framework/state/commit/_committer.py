@@ -41,6 +41,7 @@ from synod.base import LockLost, NotApplied, OutcomeUnknown, SynodError, state_z
 from synod.client import Unavailable
 from synod.formats.state import StoredCall
 from synod.framework.state import Conflict, TooLarge, unsaved
+from synod.system.background import log_failure
 
 from ._plan import Backend, Fence, Plan, Versioned, guard_of, is_same_state
 from ._proofs import QueriesChanged, Search
@@ -264,7 +265,11 @@ class Committer:
         try:
             await self._apply(group, outcomes)
         except Exception as error:  # noqa: BLE001 -- nobody may wait forever
-            failure = error if isinstance(error, SynodError) else OutcomeUnknown(f"the commit has failed: {error!r}")
+            if isinstance(error, SynodError):
+                failure = error
+            else:  # its text may quote the record of another caller
+                log_failure("a commit", error)
+                failure = OutcomeUnknown(f"the commit has failed with {type(error).__name__}. The log has the details.")
             rest = [commit for commit in group if commit not in outcomes]
             if len(group) > 1 and isinstance(failure, NotApplied) and not isinstance(failure, Unavailable):
                 for commit in rest:  # none may fail because of another
