@@ -92,6 +92,10 @@ async def _restarting(cell: Cell, what: str, run: Run, is_taken: Callable[[BaseE
         try:
             return await run()
         except (Exception, asyncio.CancelledError) as error:
+            if (
+                asyncio.current_task(task.get_loop()) is not task
+            ):  # its event loop has ended, and so its cleanup has failed
+                raise
             # A `CancelledError` is a failure too if it only comes from something that the loop has awaited.
             if (isinstance(error, asyncio.CancelledError) and task.cancelling()) or (is_taken and is_taken(error)):
                 raise

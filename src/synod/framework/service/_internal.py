@@ -16,11 +16,12 @@ from ._service import (
 )
 from ._state_reads import SLASH_HINT, StateReads
 from .admission import ThreadPools
-from .hosting import PORT_SERVED, READY_PATH, served_directly
+from .hosting import HAS_REPLICA, PORT_SERVED, READY_PATH, served_directly
 from .instance import CHANGE_ADVICE, RENAME_ADVICE, Model, recorded_spellings
 
 __all__ = [
     "CHANGE_ADVICE",
+    "HAS_REPLICA",
     "PORT_SERVED",
     "READY_PATH",
     "RENAME_ADVICE",

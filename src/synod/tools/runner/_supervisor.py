@@ -46,7 +46,7 @@ from typing import Any, Final
 from synod.base import Address, UserError, counted
 from synod.client._internal import split_chroot
 from synod.formats.services import ApplicationPhase
-from synod.framework.service._internal import PORT_SERVED
+from synod.framework.service._internal import HAS_REPLICA, PORT_SERVED
 from synod.tools.common import Report
 
 from ._application_file import ApplicationFile
@@ -293,6 +293,7 @@ class Supervisor:
         self._answer_health_checks()
         release = self._releases.current()
         variables = {**release.variables, PORT_SERVED: "1" if self._serving() else "0"}
+        variables[HAS_REPLICA] = "1" if self._options.has_replica else "0"
         process = InstanceProcess([release.python, *self._arguments], self.public, release.directory, variables)
         self._running.append(process)
         try:

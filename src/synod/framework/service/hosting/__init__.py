@@ -15,13 +15,14 @@ from ._middleware_deadline import DEADLINE_IN_SCOPE, MiddlewareDeadline
 from ._probe import READY_PATH, probe, unreachable
 from ._request_watches import RequestWatches, release_with_request
 from ._site_calls import RETRY_AFTER_S, SiteCalls
-from ._supervisor import PIPE, PORT_SERVED, supervisor
+from ._supervisor import HAS_REPLICA, PIPE, PORT_SERVED, supervisor
 from ._workers import report_sibling_workers, server_of_worker
 from ._wsgi import THREAD_WAIT_S, WsgiAdapter, as_asgi
 
 __all__ = [
     "DEADLINE_IN_SCOPE",
     "FINALIZER_IN_SCOPE",
+    "HAS_REPLICA",
     "PIPE",
     "PORT_SERVED",
     "READY_PATH",

@@ -24,6 +24,9 @@ PIPE: Final = "SYNOD_SUPERVISOR_PIPE"
 PORT_SERVED: Final = "SYNOD_SUPERVISOR_PORT_SERVED"
 """The environment variable that is `1` if another instance serves the public port when this one is started, else `0`."""
 
+HAS_REPLICA: Final = "SYNOD_SUPERVISOR_HAS_REPLICA"
+"""The environment variable that is `1` if the supervisor also runs a replica of the cell."""
+
 
 class Supervisor:
     """The supervisor of this process, if there is one.
@@ -32,9 +35,11 @@ class Supervisor:
         pipe: the file descriptor; None if no supervisor has started this process.
         is_port_served: whether another instance served the public port when this one was started, as in a rolling
             restart. None if the supervisor does not tell, as up to version 0.6.0.
+        has_replica: whether the supervisor also runs a replica.
     """
 
-    def __init__(self, pipe: int | None, *, is_port_served: bool | None = None) -> None:
+    def __init__(self, pipe: int | None, *, is_port_served: bool | None = None, has_replica: bool = False) -> None:
+        self.has_replica = has_replica
         self._pipe = pipe
         self.is_port_served = is_port_served
         self._has_ended = False
@@ -50,11 +55,12 @@ class Supervisor:
     def of_environment(cls) -> Supervisor:
         """Find the supervisor. Processes that this one starts do not find it."""
         pipe, served = os.environ.pop(PIPE, ""), os.environ.pop(PORT_SERVED, "")
+        has_replica = os.environ.pop(HAS_REPLICA, "") == "1"
         if sys.platform == "win32" or not pipe.isdecimal():
             return cls(None)
         os.set_inheritable(int(pipe), False)
         os.set_blocking(int(pipe), False)  # a supervisor that is paused must not stop the event loop
-        return cls(int(pipe), is_port_served=served == "1" if served else None)
+        return cls(int(pipe), is_port_served=served == "1" if served else None, has_replica=has_replica)
 
     @property
     def is_there(self) -> bool:

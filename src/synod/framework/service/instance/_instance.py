@@ -315,8 +315,12 @@ class LocalInstance:
         self._start_deliveries()
 
     def mark_served(self) -> None:
-        """Record that a server runs this instance, so that a crash of all instances counts as an outage."""
-        if self._marking is None and self.edge is None:
+        """Record that a server runs this instance, so that a crash of all instances counts as an outage.
+
+        A supervisor with a replica reports such a crash itself. The last of those machines stops without a majority, so it could
+        not remove the mark.
+        """
+        if self._marking is None and self.edge is None and not supervisor.has_replica:
             keep = partial(keep_served_mark, self.cell, self.ownership.directory.path)
             self._marking = self._start_loop("the watch on the running state", keep)
             self._work.callback(self._marking.cancel)
