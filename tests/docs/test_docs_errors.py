@@ -33,7 +33,7 @@ def test_every_error_is_explained() -> None:
     name = re.compile(r"^- `[\w.]+\.(\w+)`: \w", flags=re.MULTILINE)
     known = {error.__name__: error for error in errors_below(synod.SynodError) if error.__name__[0] != "_"}
     # A service handles these, or callers catch their base class.
-    internal = {"UnreadableTable", "LenderLost", "OwnKey", "BadKeyArgument"}
+    internal = {"UnreadableTable", "LenderLost", "OwnKey", "BadKeyArgument", "OwnerUnreachable"}
     assert set(known) - set(name.findall(tables.errors())) == internal
     assert set(name.findall(unknown)) == {
         key for key, error in known.items() if issubclass(error, synod.OutcomeUnknown)

@@ -371,15 +371,19 @@ def test_without_haproxy_it_names_the_package(monkeypatch, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("part", "raised"), [((_proxy.Discovery, "update"), RuntimeError), ((_proxy.Cache, "_show"), Unavailable)]
+    ("part", "error", "raised"),
+    [
+        ((_proxy.Discovery, "update"), RuntimeError, RuntimeError),
+        ((_proxy.Cache, "_show"), synod.UserError, Unavailable),
+    ],
 )
-async def test_a_bug_ends_the_proxy(site, monkeypatch, part, raised):
-    """It must not keep serving with a list that nothing updates."""
+async def test_a_bug_ends_the_proxy(site, monkeypatch, part, error, raised):
+    """It must not keep serving with a list that nothing updates. After other errors, the cache starts again."""
     ports = []
 
     def on_ready(url: str) -> None:
         ports.append(int(url.rpartition(":")[2]))
-        monkeypatch.setattr(*part, Mock(side_effect=RuntimeError))
+        monkeypatch.setattr(*part, Mock(side_effect=error))
         site.machine()
 
     async with synod.connect(site.hosts) as cell, asyncio.timeout(PATIENCE_S):

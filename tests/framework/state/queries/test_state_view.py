@@ -420,9 +420,10 @@ async def test_a_query_does_not_wait_forever_for_a_copy_that_is_loading(monkeypa
         assert await shop.keys() == ["a"]
 
 
-async def test_a_copy_that_fails_costs_no_write_and_is_rebuilt(monkeypatch, caplog):
-    monkeypatch.setattr(_view_sqlite, "_RETRY_S_MIN", 0.05)
-    monkeypatch.setattr(_view_sqlite, "_RETRY_S_MAX", 0.05)
+@pytest.mark.fails_in_background
+async def test_a_copy_that_fails_costs_no_write_and_is_rebuilt(monkeypatch, background_failures):
+    monkeypatch.setattr("synod.client._background.PAUSE_S_MIN", 0.05)
+    monkeypatch.setattr("synod.client._background.PAUSE_S_MAX", 0.05)
     shop = Shop()
     async with serving(shop.app) as client:
         await shop.put("a", {"stock": 1})
@@ -433,7 +434,7 @@ async def test_a_copy_that_fails_costs_no_write_and_is_rebuilt(monkeypatch, capl
             await shop.put("b", {"stock": 1})
             with pytest.raises(synod.Unavailable):
                 await shop.keys()
-            await wait_until(lambda: "Writes are not affected" in caplog.text, "the warning")
+            await wait_until(lambda: background_failures, "the traceback")
             await shop.put("c", {"stock": 1})
             assert (await client.get(READY_PATH)).status_code == 200
         assert await shop.keys() == ["b", "c"]

@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Iterable, Sequence
+from json import JSONDecodeError
 from typing import Any, Final
 
 from synod.base import SynodError, measure
@@ -122,7 +123,7 @@ class SqliteViews:
             self._has_run = True
             try:
                 await self._follow()
-            except SynodError as error:
+            except (SynodError, JSONDecodeError) as error:  # another client may have overwritten a record
                 retry_s = min(2 * retry_s, _RETRY_S_MAX) if self._failure else _RETRY_S_MIN
                 self._failure = type(error).__name__
                 _log.warning(
