@@ -83,6 +83,10 @@ def test_the_last_serving_machine_waits_until_another_serves(machines: Machines)
     wait_for(is_held_for_one_voter, "a refusal that omits the machine in maintenance mode", PATIENCE_S)
     gate.unlink()
     assert exit_code(machines, 0, "--reserve", "--wait=100") == 0
+    # The last machine would stop without a majority, and its mark would then look like a crash.
+    assert {"instances", "served"} & set(machines.command("ls", "/shards/shop").replace("/", " ").split()) == {
+        "instances"
+    }
 
 
 @pytest.mark.slow
