@@ -204,13 +204,13 @@ async def left_in(cell: Cell, path: str) -> list[str]:
 
 
 async def wait_for_children(cell: Cell, path: str, count: int) -> list[str]:
-    """Wait until there are `count` znodes below `path`; return their names."""
+    """Wait until there are `count` znodes below `path`; return their names. A missing directory has none."""
 
     async def there() -> bool:
-        return await cell.exists(path) is not None and len(await cell.children(path)) == count
+        return len(await left_in(cell, path)) == count
 
     await wait_until(there, f"{count} children of {path}")
-    return await cell.children(path)
+    return await left_in(cell, path)
 
 
 async def expire(cell: Cell, hosts: str) -> None:
