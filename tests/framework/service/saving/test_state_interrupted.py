@@ -15,6 +15,7 @@ from client.client_systems import PATIENCE_S, wait_until
 from framework.service_kinds import WithTables, both_kinds
 from framework.state.state_stores import few_shards
 from framework.state.state_world import intercept_next_commit, once, problem, serving
+from synod.base import QuotaExceeded
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 
@@ -110,7 +111,7 @@ async def test_a_stream_whose_save_fails_does_not_claim_success(kind, failing):
     credit = items.declare_credit()
 
     async def refuse(_commit):
-        raise synod.QuotaExceeded("the cell is full")
+        raise QuotaExceeded("the cell is full")
 
     async def parts():
         yield "first"
