@@ -72,7 +72,7 @@ async def test_members_enter_together_and_leave_together_round_after_round(hosts
 
     await asyncio.wait_for(asyncio.gather(*map(work, range(3))), 30)
     assert sorted(left) == [turn for turn in range(4) for _ in range(3)]
-    assert await (await client(hosts)).children(root) == []
+    assert await left_in(await client(hosts), root) == []
 
 
 async def test_no_member_enters_before_the_last_one_has_arrived(local_hosts, client, root):
