@@ -16,6 +16,7 @@ from synod.base import (
     BadArguments,
     LocalProtocolError,
     LockLost,
+    NoNode,
     NotReadOnly,
     OperationTimeout,
     QuotaExceeded,
@@ -321,7 +322,8 @@ async def test_consume_succeeds_after_a_lost_reply(local_hosts, relay, client, r
     await wait_for_children(direct, f"{root}/entries", 0)
     relay.cut()
     if is_name_given_again:
-        await direct.delete(f"{root}/entries")
+        with contextlib.suppress(NoNode):  # the cell may have deleted it already
+            await direct.delete(f"{root}/entries")
         assert await queue.put(b"b") == item.name
     relay.mend()
     await task
