@@ -206,7 +206,7 @@ def test_an_earlier_restart_is_not_reported_as_the_success_of_a_failed_one(run):
     try:
         running.process.send_signal(signal.SIGHUP)
         running.wait_said("the new instances are serving")
-        (running.directory / "shop.py").write_text("def broken(:\n")
+        (running.directory / "shop.py").write_text("raise RuntimeError('a broken release')\n")
         running.process.send_signal(signal.SIGHUP)
         running.wait_said("the restart failed")
     finally:
