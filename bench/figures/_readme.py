@@ -20,7 +20,7 @@ With everything on {cores} cores, three instances and three replicas serve {tran
 PostgreSQL server, the same route serves {orm} with SQLAlchemy, and {sql} with plain SQL. synod stores three copies of the data, and that server stores one.
 
 synod is slower than plain SQL in every test of tables. It is also slower than SQLAlchemy for sign-ups with a unique address ({sign_ups} per second
-against {orm_sign_ups}), and for transactions that contain a query.
+against {orm_sign_ups}), and for some transactions that contain a query.
 
 With TLS, the replicas alone commit {writes} durable writes per second from 64 clients, where ZooKeeper commits {zookeeper}. Writes resume {killed} s after the
 leader is killed, or {frozen} s after it freezes. With default timeouts, a dead holder's lock is free after {lock} s. That wait protects the holder's

@@ -43,8 +43,8 @@ def assert_safe(planned: float, measured: float) -> None:
 
 
 def test_a_plan_names_the_processor_of_the_results() -> None:
-    assert results("cell").conditions["machine"]["cpu"] == "AMD EPYC"
-    assert "AMD EPYC" in as_text(make_plan(Requirements()))
+    assert results("cell").conditions["machine"]["cpu"] == "Intel(R) Xeon(R) Processor @ 2.00GHz"
+    assert "Intel Xeon at 2.0 GHz" in as_text(make_plan(Requirements()))
 
 
 def test_the_cost_of_a_slot(published_us: Callable[[str], float]) -> None:

@@ -21,15 +21,15 @@ from synod.core.paxos import PaxosOptions, slots_for
 
 from ._requirements import ContendedLock, Requirements
 
-PROCESSOR: Final = "AMD EPYC"
+PROCESSOR: Final = "Intel Xeon at 2.0 GHz"
 """The processor on which the CPU times were measured."""
 
-SLOT_US: Final = 400.0
-WRITE_US: Final = 30.0
+SLOT_US: Final = 650.0
+WRITE_US: Final = 50.0
 READ_US: Final = 60.0
 """CPU time of the leader for a slot, for a write, and for a read by one of its own clients."""
 
-BYTE_US: Final = 0.009
+BYTE_US: Final = 0.011
 MEASURED_VALUE_BYTES: Final = 100
 """CPU time of the leader for each byte of a written value beyond the size with which `WRITE_US` was measured."""
 
