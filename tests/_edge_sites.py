@@ -187,12 +187,17 @@ class Place:
         """The kernel then ends its children. Wait for them, because a replica would rescue its data if that were deleted."""
         if self.process is None or self.process.poll() is not None:
             return
-        lists = Path(f"/proc/{self.process.pid}/task").glob("*/children")
-        children = [pid for path in lists for pid in _read(path).split()]
+        children = children_of(self.process.pid)
         self.process.kill()
         self.process.wait()
         for pid in children:
             wait_for(lambda pid=pid: not _read(Path(f"/proc/{pid}/cmdline")), f"the end of {pid}", PATIENCE_S)
+
+
+def children_of(parent: int) -> list[int]:
+    """Return the processes that any thread of a process has started."""
+    lists = Path(f"/proc/{parent}/task").glob("*/children")
+    return [int(pid) for path in lists for pid in _read(path).split()]
 
 
 def _read(path: Path) -> str:

@@ -217,6 +217,19 @@ def test_a_broken_installation_is_no_removal(path: Path, monkeypatch: pytest.Mon
         machine.stop()
 
 
+@pytest.mark.parametrize(("script", "is_suspect"), [("exit 0", False), ("kill -9 $$", False), ("exit 3", True)])
+def test_a_signal_to_the_replica_is_not_blamed_on_its_data(path, monkeypatch, caplog, script, is_suspect):
+    monkeypatch.setattr(_edge, "SYNOD", ("sh", "-c", script))
+    listen = dict.fromkeys(["client", "http"], f"127.0.0.1:{free_ports(1)[0]}")
+    machine = EdgeMachine(path, listen=listen, data_dir=path.parent)
+    machine.start()
+    try:
+        wait_for(lambda: "restarting it" in caplog.text, "a restart")
+    finally:
+        machine.stop()
+    assert ("corrupted" in caplog.text) is is_suspect
+
+
 async def test_the_instances_end_with_the_site() -> None:
     machine = Mock(wait_ready=Mock(side_effect=SiteEnded("it was removed")))
     with pytest.raises(SiteEnded):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import random
 import re
 import shutil
@@ -14,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from _cells import contents, http, sentence, synod
+from _edge_sites import children_of
 from _waiting import wait_for
 from machine.machine_processes import APP, PATIENCE_S, Machines, new_secret
 from machine.machine_processes import machines as machines
@@ -63,6 +65,20 @@ def test_a_service_runs_beside_its_replica(machines: Machines) -> None:
     assert (machines.path / "0.log").read_text().count("serves clients at") == 1
     machines.stop(0)
     assert Surveyor(Keyring((machines.secret,))).is_stoppable(machines.entries[0].address("http")) is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("stop", [signal.SIGTERM, signal.SIGKILL])
+def test_a_signal_to_the_replica_is_not_blamed_on_its_disk(machines: Machines, stop: signal.Signals) -> None:
+    """An operator who followed that advice would move intact data aside."""
+    machines.start(0, listed="0")
+    machines.ready(0)
+    [replica] = children_of(machines.running[0].pid)
+    os.kill(replica, stop)
+    log = machines.path / "0.log"
+    wait_for(lambda: log.read_text().count("serves clients at") == 2, "the restart of the replica", PATIENCE_S)
+    assert "A signal stopped it" in log.read_text()
+    assert "damaged" not in log.read_text()
 
 
 @pytest.mark.parametrize(

@@ -448,7 +448,10 @@ class Machine:
     def _check_replica(self) -> None:
         """Notice that the replica has exited, and read what a stopped replica has left on the disk."""
         if self._replica is not None and not self._replica.is_running:
-            logger.warning("the replica exited with code %s. %s", self._replica.poll(), self._cure())
+            code = self._replica.poll()
+            was_stopped = code is not None and code <= 0  # it exits with 0 after SIGTERM
+            advice = "A signal stopped it. It restarts unless this machine is stopping too."
+            logger.warning("the replica exited with code %s. %s", code, advice if was_stopped else self._cure())
             self._replica, self._is_loaded = None, False
             self._start_at = time.monotonic() + self._back_off()
         if not self._is_loaded:
