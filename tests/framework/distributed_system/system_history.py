@@ -186,6 +186,20 @@ class History:
         finally:
             await system.release_lock(key)
 
+    async def write_after_a_freeze(self, system, key, freeze):
+        """Read under a lock, await `freeze()`, and write. Returns whether the write was refused for its lost lock."""
+        is_refused = False
+        with contextlib.suppress(synod.NotApplied, synod.OutcomeUnknown, synod.LockLost):
+            async with system.lock(key):
+                old = await self.read(system, key)
+                await freeze()
+                try:
+                    with self._writing(key, value := next(self._values), [old]):
+                        await system.write(key, value)
+                except synod.LockLost:
+                    is_refused = True
+        return is_refused
+
 
 async def pause(system, seconds):
     """Stand in for the work of a holder."""

@@ -47,7 +47,7 @@ def test_the_checker_finds_anomalies(later, verdict):
     "seeds", [range(3), *(pytest.param(range(n, n + 10), marks=pytest.mark.thorough) for n in range(3, 60, 10))]
 )
 def test_tasks_through_crashes_partitions_and_lost_sessions(seeds):
-    results = set()
+    """Random faults seldom hit a holder, so each run also freezes one until it has lost its lock."""
 
     def scenario(world):
         history = History(lambda: world.now, trusts_leases=True)
@@ -57,6 +57,17 @@ def test_tasks_through_crashes_partitions_and_lost_sessions(seeds):
                 await history.call_or_cancel(system, rng)
                 await asyncio.sleep(rng.choice([0, 0, 0, 0.5]))
 
+        async def freeze():
+            processes[0].pause(4)
+            await asyncio.sleep(4)
+
+        async def lose_a_lock(system):
+            """The simulator fails the run if this does not finish."""
+            while True:
+                await asyncio.sleep(world.rng.uniform(0, 2))
+                if await history.write_after_a_freeze(system, world.rng.choice(KEYS), freeze):
+                    return
+
         async def process(number):
             async with contextlib.AsyncExitStack() as stack:
                 while True:
@@ -64,16 +75,37 @@ def test_tasks_through_crashes_partitions_and_lost_sessions(seeds):
                         cell = await stack.enter_async_context(synod.connect(world.hosts, session_timeout_ms=2_000))
                         system = await stack.enter_async_context(synod.AsyncDistributedSystem(NODES, cell))
                         break
-                await asyncio.gather(*(caller(system, random.Random(f"{world.seed} {number} {n}")) for n in range(4)))
-                results.update(history.results)
+                work = [caller(system, random.Random(f"{world.seed} {number} {n}")) for n in range(4)]
+                if number == 0:
+                    work.append(lose_a_lock(system))
+                await asyncio.gather(*work)
 
-        for number in range(2):
-            world.process(process, number)
+        processes = [world.process(process, number) for number in range(2)]
         world.at_end(history.verify)
 
     plan = replace(Plan.calm(), client_cuts=True, client_pauses=True, resets=True, crashes=True, partitions=True)
     check(scenario, seeds=seeds, plan=plan, seconds=20)
-    assert "LockLost" in results
+
+
+def test_a_seed_repeats_the_run_of_a_system(monkeypatch):
+    """Neither the numbers of tasks nor the real clock affect the run."""
+    # The random IDs of writes change no event, since they have a fixed length. But the trace includes all bytes.
+    monkeypatch.setattr("secrets.token_hex", lambda size: "01" * size)
+
+    def scenario(world):
+        async def main():
+            async with synod.connect(world.hosts) as cell, synod.AsyncDistributedSystem(NODES, cell) as system:
+                async with system.lock("a"):
+                    await system.write("a", 1)
+                process.cut(3)
+                for _ in range(20):
+                    with pytest.raises(synod.NotApplied):
+                        await system.process_request(synod.Request("read", "a"), timeout=0.1)
+
+        process = world.process(main)
+
+    first, second = check(scenario, seeds=[1, 1], plan=Plan.calm(), seconds=5)
+    assert first.trace == second.trace
 
 
 @contextlib.contextmanager

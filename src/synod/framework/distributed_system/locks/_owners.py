@@ -7,7 +7,7 @@ import contextlib
 import os
 import socket
 
-from synod.client import threads
+from synod.client import is_simulated, threads
 
 from ._notebook import notebook_of
 
@@ -22,5 +22,7 @@ def this_owner() -> object:
 
 def holder_name(owner: object) -> str:
     """Describe an owner to the readers of `system.locks`, in any process."""
+    if is_simulated():  # the name is stored, so even the length of a pid or of a task's number would change the run
+        return "simulated"
     name = owner.get_name() if isinstance(owner, asyncio.Task) else getattr(owner, "name", "unknown")
     return f"{name[:100]} (pid {os.getpid()} on {socket.gethostname()})"
