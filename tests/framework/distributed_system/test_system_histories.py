@@ -108,6 +108,19 @@ def test_a_seed_repeats_the_run_of_a_system(monkeypatch):
     assert first.trace == second.trace
 
 
+def test_a_simulated_holder_keeps_the_name_of_its_task():
+    async def main(hosts):
+        asyncio.current_task().set_name("billing")
+        async with (
+            synod.connect(hosts) as cell,
+            synod.AsyncDistributedSystem(NODES, cell) as system,
+            system.lock("a") as lock,
+        ):
+            assert "held by billing" in repr(lock)
+
+    check(lambda world: world.process(main, world.hosts), seeds=[1], plan=Plan.calm(), seconds=1)
+
+
 @contextlib.contextmanager
 def callers(history, system, hosts, seed):
     """Run threads on a system, and tasks on an asyncio system of the same cell. Yields a wait for some more calls."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import socket
 
 from synod.client import is_simulated, threads
@@ -22,7 +23,8 @@ def this_owner() -> object:
 
 def holder_name(owner: object) -> str:
     """Describe an owner to the readers of `system.locks`, in any process."""
-    if is_simulated():  # the name is stored, so even the length of a pid or of a task's number would change the run
-        return "simulated"
     name = owner.get_name() if isinstance(owner, asyncio.Task) else getattr(owner, "name", "unknown")
+    if is_simulated():  # the name is stored, so even the length of a pid or of a task's number would change the run
+        is_users_name = isinstance(owner, asyncio.Task) and not re.fullmatch(r"Task-\d+", name)
+        return f"{name[:100]} (simulated)" if is_users_name else "simulated"
     return f"{name[:100]} (pid {os.getpid()} on {socket.gethostname()})"
