@@ -12,7 +12,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeou
 SERVICE = Path(__file__).with_name("service_0_3_0.py")
 
 
-@pytest.mark.parametrize("old", [thorough("0.3.0"), thorough("0.4.0"), thorough("0.5.0"), thorough("0.6.0"), "0.7.0"])
+@pytest.mark.parametrize(
+    "old", [thorough("0.3.0"), thorough("0.4.0"), thorough("0.5.0"), thorough("0.6.0"), thorough("0.7.0"), "0.8.0"]
+)
 def test_the_cell_and_the_backup_of_a_release_are_read(old, tmp_path):
     document = config_document(tmp_path)
     config, state = write_config(tmp_path / "replica.toml", document), [*SYNOD, "state", "shop"]
