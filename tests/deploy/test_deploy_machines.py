@@ -163,8 +163,8 @@ app can no longer log in; open connections of app stay until they are closed
 class Guide:
     """Follows procedures of docs/operations: runs each command on the machine of its prompt, and compares the output.
 
-    Numbers may differ, and so may the leader, times and connections. A command with the comment `# likewise on db2 and
-    db3` also runs there, and a last line `...` stands for the rest of the output.
+    Numbers may differ, and so may the leader, times and connections. If the line before a block lists machines, as in
+    "`db1`, `db2` and `db3`", the commands of the first run on all of them. A last line `...` stands for the rest of the output.
     """
 
     def __init__(self, machines: Machines, laptop: Path, domain: str = ".example.com") -> None:
@@ -180,19 +180,21 @@ class Guide:
     def follow(self, name: str, section: str, cell: str = "web1,web2,web3") -> None:
         """Run the commands in the `console` blocks of a page's section, with these addresses for the cell."""
         text = page(f"operations/{name}").partition(f"\n## {section}\n")[2].partition("\n## ")[0]
-        blocks = re.findall(r"^ *```console\n(.*?)^ *```", text, flags=re.DOTALL | re.MULTILINE)
+        blocks = re.findall(r"^([^\n]*)\n+ *```console\n(.*?)^ *```", text, flags=re.DOTALL | re.MULTILINE)
         assert blocks, f"{name}.md has no commands in a section {section!r}"
-        self.run("".join(map(textwrap.dedent, blocks)).replace("web1,web2,web3", cell))
+        for introduction, block in blocks:
+            listed = re.search(r"`(\w+\d)`, `(\w+\d)` and `(\w+\d)`", introduction)
+            self.run(textwrap.dedent(block).replace("web1,web2,web3", cell), listed.groups() if listed else ())
 
-    def run(self, console: str) -> None:
-        """Run the commands of a console session."""
+    def run(self, console: str, group: tuple[str, ...] = ()) -> None:
+        """Run the commands of a console session. A command for a machine in `group` runs on the whole group."""
         steps = re.findall(r"^(\w+)\$ (.*)\n((?:(?!\w+\$ ).*\n)*)", console, flags=re.MULTILINE)
         assert steps, console
         for where, command, expected in steps:
             if command.startswith("export "):
                 self._exports.setdefault(where, []).append(command)
                 continue
-            for machine in (where, *re.findall(r"\w+\d", command.partition("# likewise on ")[2])):
+            for machine in group if where in group else (where,):
                 self._do(machine, command, expected)
 
     def _do(self, where: str, command: str, expected: str) -> None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import re
 import shutil
 import subprocess
 import tempfile
@@ -35,9 +34,9 @@ def step(name: str) -> str:
     return commands
 
 
-def promised(commands: str) -> str:
-    """The output that the comments show."""
-    return "".join(re.findall(r"  # (.*)", commands))
+def promised(name: str) -> str:
+    """The output that the README shows for a block. It has one response on each line, but curl prints no line breaks."""
+    return example(README, f"{name}-output").replace("\n", "")
 
 
 class Terminal:
@@ -95,16 +94,16 @@ async def main(home: Path) -> None:
             probe = f"curl -fs http://{host}:{port}/.synod/ready && echo ready"
             await until(lambda: on_laptop(probe), f"a response from {host}", every_s=0.5)
 
-        async def call(commands: str) -> None:
-            output = await on_laptop(commands)
-            assert output == promised(commands), output
+        async def call(name: str) -> None:
+            output = await on_laptop(step(name))
+            assert output == promised(name), output
 
         start(laptop, step("serve"))
         await ready("127.0.0.1")
-        await call(step("call"))
+        await call("call")
         laptop.kill()
 
-        await call(step("secret"))
+        assert await on_laptop(step("secret")) == ""
         deploy = step("deploy")
         for name in "abc":
             shutil.copy(laptop.directory / "synod-secret", cluster[name].directory)
@@ -113,11 +112,11 @@ async def main(home: Path) -> None:
             await ready(name)
         start(laptop, step("proxy"))
         await ready("127.0.0.1", 8080)
-        await call(step("call-proxy"))
+        await call("call-proxy")
 
         with cluster.cable_cut("a"):  # a machine without power closes no connections
             cluster["a"].kill()
-            await call(step("call-after-kill"))
+            await call("call-after-kill")
     assert tuple(taken) == STEPS
     print("The README's commands work, and the balances have survived the loss of a machine.")
 

@@ -17,7 +17,7 @@ def test_the_command_of_the_settings_changes_the_price(synod_cell: CellFixture) 
     """The first example serves, and takes the value of the command below it."""
     names: dict[str, Any] = {}
     exec(example(page("guide/dynamic-configuration"), "settings-shop"), names)
-    command = shlex.split(example(page("guide/dynamic-configuration"), "settings-set").splitlines()[0], comments=True)
+    command = shlex.split(example(page("guide/dynamic-configuration"), "settings-set").splitlines()[0])
     with TestClient(names["app"]) as client:
         assert client.get("/price").json() == 100
         assert not app([*command[1:], "--cell", synod_cell.hosts], standalone_mode=False)

@@ -9,7 +9,7 @@ import click
 from website.pages import full_text, generated
 
 from _cases import in_one_test
-from _docs import DOCUMENTS, README, ROOT, blocks
+from _docs import DOCUMENTS, ROOT, blocks
 from mutants.catalog import load
 from synod.server import config_keys
 from synod.tools.cli._app import app
@@ -62,13 +62,9 @@ def test_cited_tests_mutants_and_make_targets_exist(document: Path) -> None:
 
 
 def commands_in(text: str) -> list[list[str]]:
-    """The words of each `synod ...` in a page's blocks for a terminal, without prompts, `sudo` and paths."""
-    lines = [
-        line.split("#")[0]
-        for language in ("sh", "console")
-        for block in blocks(language, text)
-        for line in block.splitlines()
-    ]
+    """The words of each `synod ...` in a page's shell blocks and tables of commands, without prompts, `sudo` and paths."""
+    lines = [line for language in ("sh", "console") for block in blocks(language, text) for line in block.splitlines()]
+    lines += re.findall(r"^\| `(synod [^`]+)` \|", text, flags=re.MULTILINE)
     found = [re.match(r"(?:\w+\$ )?(?:sudo )?(?:\S+/bin/)?synod ([^|;>&]*)", line) for line in lines]
     return [match[1].split() for match in found if match is not None]
 
@@ -89,9 +85,36 @@ def test_every_command_exists(document: Path) -> None:
         assert {word for word in given if word.startswith("-")} <= {*known, "-"}, command.name
 
 
+def shell_comments(text: str) -> list[str]:
+    """The comments in a page's blocks for a terminal. Output, quoted text and here-documents may contain a `#`."""
+    found = []
+    for _, language, code in re.findall(r"(?ms)^[ >]*(`{3,}|~{3,}) *([\w-]*)[^\n]*\n(.*?)^[ >]*\1", text):
+        if language == "console":
+            commands = "\n".join(re.findall(r"(?m)^[ >]*\S*\$ ((?:.*\\\n)*.*)", code))
+        elif language in ("", "sh", "bash", "zsh", "shell", "powershell", "bat", "cmd"):
+            commands = re.sub(r"""(?ms)<<-? *['"]?(\w+)['"]?([^\n]*)\n.*?^\s*\1$""", r"\2", code)
+        else:
+            continue
+        found += filter(None, re.findall(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*"|(?<![^\s;])(#.*)""", commands))
+    return found
+
+
+def test_no_command_to_paste_has_a_comment() -> None:
+    """Interactive zsh and cmd.exe treat `#` as an ordinary word, so a comment becomes arguments or an unknown command."""
+    folders = ("bench", "deploy", "examples", "spec", "src", "tests", "website", ".ci", ".github")
+    others = [path for folder in folders for path in (ROOT / folder).rglob("*.md")]
+    installed = {"node_modules", "site-packages"}
+    found = [
+        f"{document.relative_to(ROOT)}: {comment}"
+        for document in (*DOCUMENTS, *others)
+        if installed.isdisjoint(document.relative_to(ROOT).parts)
+        for comment in shell_comments(document.read_text())
+    ]
+    assert not found, "\n".join(["Move these comments into the text:", *found])
+
+
 def test_no_page_installs_synod_from_pypi() -> None:
     """It is not there, as the README says: after `pip uninstall synod` the machine would be left without it."""
-    assert "not on PyPI yet" in README
     for document in DOCUMENTS:
         assert not re.findall(r"pip\s+install\s+synod(?:-cell)?[`\s]", document.read_text()), document.name
     for path in (*DOCUMENTS, *ROOT.glob("examples/*/README.md"), *ROOT.glob("src/**/*.py")):

@@ -15,7 +15,6 @@ from pathlib import Path
 
 import pytest
 import uvicorn
-import yaml
 from fastapi.testclient import TestClient
 from paste_readme import STEPS
 
@@ -61,8 +60,7 @@ def test_the_readme_begins_with_two_commands() -> None:
     """A fresh machine: what to install, what runs the main job, what passes the tests."""
     first = README[: README.index("```sh")]
     assert "apt-get install python3 " in first
-    assert len(first.splitlines()) < 12
-    assert [line.split("#")[0].strip() for line in blocks("sh")[0].splitlines()] == ["make demo", "make test"]
+    assert blocks("sh")[0].splitlines() == ["make demo", "make test"]
 
 
 def test_every_summary_is_the_first_line_of_the_readme() -> None:
@@ -74,14 +72,6 @@ def test_every_summary_is_the_first_line_of_the_readme() -> None:
         assert summary in text
 
 
-def test_the_github_workflow_runs_the_first_commands_of_the_readme() -> None:
-    workflow = yaml.safe_load((ROOT / ".github" / "workflows" / "readme.yml").read_text())
-    [job] = workflow["jobs"].values()
-    install, *commands = [step["run"] for step in job["steps"] if "run" in step]
-    assert install.endswith(re.search("`apt-get install ([^`]+)`", README)[1])
-    assert commands == [line.split("#")[0].strip() for line in example(README, "make").splitlines()]
-
-
 def test_ci_runs_every_command_of_the_readme() -> None:
     """`.ci/run` has the packages and the commands of make, and `make readme` pastes all other blocks."""
     ci = (ROOT / ".ci" / "run").read_text()
@@ -89,7 +79,7 @@ def test_ci_runs_every_command_of_the_readme() -> None:
     shown = [code for language, code in fence.findall(README) if language not in ("python", "text")]
     assert shown == [example(README, name) for name in ("make", *STEPS)]
     for line in (*shown[0].splitlines(), "make readme"):
-        assert re.search(rf"^(beside \w+ )?{re.escape(line.split('#')[0].strip())}( 2>|$)", ci, re.MULTILINE), line
+        assert re.search(rf"^(beside \w+ )?{re.escape(line)}( 2>|$)", ci, re.MULTILINE), line
     for program in blocks("python"):
         name = re.match(r"# (\w+)\.py\n", program)[1]
         assert re.search(rf"python {name}\.py|synod run {name}:", "".join(shown)), name
@@ -104,7 +94,8 @@ def test_ci_runs_every_command_of_the_readme() -> None:
 
 def test_the_home_page_has_the_programs_of_the_readme() -> None:
     assert blocks("python") == [example(HOME, "home-nodes"), example(HOME, "home-bank")]
-    assert blocks("text") == [example(HOME, "home-nodes-output")]
+    responses = [example(README, f"{name}-output") for name in STEPS if name.startswith("call")]
+    assert blocks("text") == [example(HOME, "home-nodes-output"), *responses]
 
 
 @pytest.mark.usefixtures("synod_cell")

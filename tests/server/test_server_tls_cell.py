@@ -110,7 +110,7 @@ def test_the_java_client_connects(cell, user, tmp_path) -> None:
     """The commands of the guide for `zkCli` work as they stand, with the files of `synod certs user`."""
     (tmp_path / "ca.pem").write_bytes(user.ca.read_bytes())
     (tmp_path / "app.pem").write_bytes(user.key.read_bytes() + user.cert.read_bytes())
-    guide = (Path(__file__).parents[2] / "docs" / "guide" / "zookeeper-clients.md").read_text()
+    guide = (Path(__file__).parents[2] / "docs" / "guide" / "zookeeper.md").read_text()
     [commands] = re.findall(r"^```sh\n([^`]*zkCli.sh -server [^`]*)\n```", guide, flags=re.MULTILINE)
     commands = re.sub(r"(?<=-server )\S+", cell.hosts, commands)
     done = subprocess.run(
