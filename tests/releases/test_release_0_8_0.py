@@ -1,0 +1,101 @@
+"""What 0.8.0 was the first to store means the same in this version and back: failing loops, `served` and `application.json`.
+
+The buckets of its tasks are in `test_release_tasks`.
+"""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import synod
+from _cells import config_document, write_config
+from _waiting import wait_for
+from releases.processes import NEW, PATIENCE_S, SYNOD, Site
+
+OLD = "0.8.0"
+SERVICE = Path(__file__).with_name("service_with_tasks.py")
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.requires("pure"),
+    pytest.mark.timeout(600),
+    pytest.mark.parametrize(("writer", "reader"), [(OLD, NEW), (NEW, OLD)], ids=["upgrade", "rollback"]),
+]
+
+FAILING_LOOP = """
+import asyncio, synod
+from synod.client._failing_loops import publish_failure
+
+async def main():
+    async with synod.connect() as cell:
+        publish_failure(cell, "the scan", KeyError, seconds=600)
+        await asyncio.Event().wait()
+
+asyncio.run(main())
+"""
+
+APPLICATION_FILE = """
+import json, pathlib
+from synod.formats.services import ApplicationPhase
+from synod.server._machine_status import application_state
+from synod.tools.runner._application_file import ApplicationFile
+
+file = ApplicationFile(pathlib.Path.cwd(), "shop:app")
+"""
+
+
+@pytest.fixture
+def site(reader, tmp_path):
+    """A cell of the reader's version, because a replica derives the findings."""
+    document = config_document(tmp_path)
+    config = write_config(tmp_path / "replica.toml", document)
+    site = Site(tmp_path, SYNOD_CELL=document["listen"]["client"])
+    site.run(reader, *SYNOD, "format", config)
+    with site.process(reader, *SYNOD, "serve", config):
+        site.run(reader, *SYNOD, "ls", "/", "--timeout", str(PATIENCE_S))
+        yield site
+
+
+def wait_for_finding(site, version, level, name):
+    def finding():
+        command = [sys.executable, *SYNOD, "doctor", "--json"]
+        done = subprocess.run(command, capture_output=True, check=False, **site.options(version))
+        findings = json.loads(done.stdout)["findings"]
+        return next((found for found in findings if (found["level"], found["id"]) == (level, name)), None)
+
+    return wait_for(finding, f"the finding {name}")
+
+
+def test_a_failing_loop_is_reported(site, writer, reader):
+    with site.process(writer, "-c", FAILING_LOOP) as process:
+        finding = wait_for_finding(site, reader, "warning", "service-background-failing")
+    assert finding["subject"].endswith(f":{process.pid}")
+    assert "KeyError keeps interrupting the scan." in finding["details"]
+
+
+def test_a_crashed_service_is_critical_until_it_is_stopped_on_purpose(site, writer, reader):
+    def is_marked():
+        return cell.exists("/shards/bank/served")
+
+    words = ["-m", "uvicorn", f"{SERVICE.stem}:app", f"--app-dir={SERVICE.parent}", "--port=0"]
+    with (
+        synod.BlockingCell(site.variables["SYNOD_CELL"]) as cell,
+        site.process(writer, *words, SYNOD_SESSION_TIMEOUT_MS="4000") as process,
+    ):
+        wait_for(is_marked, "the start of the service", PATIENCE_S)
+        process.kill()
+    wait_for_finding(site, reader, "critical", "service-down")
+    with site.instance(reader, SERVICE):
+        pass
+    wait_for_finding(site, reader, "warning", "service-down")
+
+
+def test_the_application_file_is_read_by_the_replica_and_by_the_next_run(tmp_path, writer, reader):
+    site = Site(tmp_path)
+    write = "file.write(ApplicationPhase.SERVING, chroot='/team', service='商店'); print(json.dumps(file.variables))"
+    [variables] = site.lines(writer, "-c", APPLICATION_FILE + write)
+    read = "state = application_state(); print(json.dumps([state.phase, state.chroot, file.last_service]))"
+    assert json.loads(site.run(reader, "-c", APPLICATION_FILE + read, **variables)) == ["serving", "/team", "商店"]
