@@ -522,7 +522,7 @@ def test_a_generator_that_the_clients_thread_closes_releases_what_it_holds(local
 
 
 def test_a_blocking_client_whose_loop_cannot_run_raises(local_hosts, monkeypatch):
-    """This is the second client where gevent has replaced the threads: it must not wait without end."""
+    """This is the second client where an unknown library has replaced the threads: it must not wait without end."""
     loop = asyncio.new_event_loop()
 
     def refuse():
