@@ -30,6 +30,7 @@ from synod.base import ConfigError, SynodError, UserError
 from synod.base._internal import MACHINE_VARIABLE
 from synod.certs import Keyring, is_superseded, write_file
 from synod.processes import ChildProcess, stop_all
+from synod.system.paths import path_exists
 
 from ._directory import DATA_DIR, SYNOD, Directory, child_environment, local_http, port_obstacle
 from ._list import Entry, find_self, parse_list
@@ -267,7 +268,7 @@ class Machine:
             return
         path, contents = self._login
         with contextlib.suppress(OSError, SynodError):  # this is retried, and an instance reports the missing file
-            if not path.exists():
+            if not path_exists(path):
                 self._directory.renew_lock(self._lock)
                 write_file(path, contents)
 

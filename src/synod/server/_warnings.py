@@ -14,6 +14,7 @@ from typing import Final
 from synod.base import SECOND, Member, Micros
 from synod.certs import expires_soon
 from synod.core.replica import Replica
+from synod.system.paths import path_exists
 
 from ._config import Config
 from ._security import Security
@@ -72,7 +73,7 @@ def why_unreachable(failure: OSError) -> str:
 
 def has_directory(config: Config) -> bool:
     """Whether a replica's data directory exists and has been formatted."""
-    return Path(config.data_dir, "identity.json").exists()
+    return path_exists(Path(config.data_dir, "identity.json"))
 
 
 def member_warnings(config: Config, replica: Replica, now: Micros) -> Iterator[str]:

@@ -2,8 +2,10 @@
 
 - `platform` has everything that differs between Linux, macOS and Windows.
 - `files`, `compression` and `http_protocol` read input from outside, with limits.
+- `paths` tells a missing file from one that cannot be reached.
 - `journal` gives log lines their priority in systemd's journal.
 - `libraries` and `uvicorn_internals` check the undocumented parts of other libraries that synod uses.
+- `annotations` reads signatures and annotations, which Python 3.14 evaluates late.
 - `background` logs the failures of tasks that nobody awaits.
 - `listeners` lets a port close without losing a connection that it has just accepted.
 - `own_address` decides which addresses belong to this machine.

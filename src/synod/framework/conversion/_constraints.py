@@ -10,6 +10,8 @@ import functools
 import typing
 from typing import Annotated, Any
 
+from synod.system.annotations import aliased_types
+
 from ._dump import is_model
 from ._warnings import warn_once
 
@@ -59,7 +61,7 @@ def _has_constraints(kind: Any, outer: tuple[object, ...]) -> bool:
     for item in getattr(kind, "__metadata__", ()):
         if any(base.__module__.startswith(("pydantic", "annotated_types")) for base in type(item).__mro__):
             return True
-    parts = [*typing.get_args(kind), *(getattr(kind, name, None) for name in ("__supertype__", "__value__"))]
+    parts = [*typing.get_args(kind), *aliased_types(kind)]
     if isinstance(kind, type) and hasattr(kind, "__total__"):
         with contextlib.suppress(NameError):
             parts += typing.get_type_hints(kind, include_extras=True).values()

@@ -8,6 +8,8 @@ import typing
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from synod.system.annotations import aliased_types, annotated_names
+
 
 class ClassField(NamedTuple):
     """A field of a class.
@@ -43,7 +45,7 @@ def class_fields(kind: object) -> tuple[ClassField, ...]:
         return tuple(_of_dataclass(one, hints.get(one.name, Any)) for one in dataclasses.fields(kind) if one.init)
     if issubclass(kind, dict) and hasattr(kind, "__total__"):
         hints = _hints(kind)
-        return tuple(ClassField(name, (name,), hints.get(name, Any)) for name in kind.__annotations__)
+        return tuple(ClassField(name, (name,), hints.get(name, Any)) for name in annotated_names(kind))
     return ()
 
 
@@ -62,9 +64,8 @@ def alternatives(kind: object) -> tuple[Any, ...]:
         return tuple(one for option in inner for one in alternatives(option))
     if origin is typing.Annotated:
         return alternatives(inner[0])
-    for attribute in ("__supertype__", "__value__"):
-        if hasattr(kind, attribute):
-            return alternatives(getattr(kind, attribute))
+    if aliased := aliased_types(kind):
+        return alternatives(aliased[0])
     return (kind,)
 
 

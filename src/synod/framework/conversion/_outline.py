@@ -17,6 +17,8 @@ import types
 import typing
 from typing import Any
 
+from synod.system.annotations import aliased_types
+
 from ._fields import class_fields
 
 
@@ -56,7 +58,7 @@ class Outline:
 
     def _add_definition(self, kind: Any, path: str, names: tuple[str, ...]) -> bool:
         """Add an alias, or a class with fields. Return False for another type."""
-        alias, fields = getattr(kind, "__supertype__", None) or getattr(kind, "__value__", None), class_fields(kind)
+        alias, fields = next(iter(aliased_types(kind)), None), class_fields(kind)
         if not (alias or fields):
             return False
         is_wrapper = alias or getattr(kind, "__pydantic_root_model__", False)  # its secrets have the outer names

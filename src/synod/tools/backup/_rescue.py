@@ -20,6 +20,7 @@ from synod.base import Corruption, DataDirError, UserError, counted
 from synod.core.rescue import Survivor, replay
 from synod.core.storage import IDENTITY, BackupHeader, RealFileSystem, Stored, find_rescued, read_directory
 from synod.core.tree import Tree, UnknownCommand
+from synod.system.paths import is_directory
 from synod.tools.common import replicas_in
 
 from ._file import Damaged, open_backup
@@ -100,7 +101,7 @@ def rescue(directory: str, *, target: str | None = None) -> Rescued:
 def _without_supervisor(root: Path) -> Iterator[None]:
     """Hold the lock of the directory. With `--join`, its supervisor could otherwise start or replace the replica."""
     try:
-        if not root.is_dir():
+        if not is_directory(root):
             raise UserError(f"{root} is not a directory. Specify the data directory of a stopped replica.")
         next(root.iterdir(), None)
         with contextlib.closing(RealFileSystem(read_only=True).lock(str(root / "lock"))):

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from synod.base import UserError
+from synod.system.paths import is_directory
 from synod.tools.common import Report, raise_on_signals
 
 from ._file import STREAM
@@ -16,7 +17,7 @@ from ._file import STREAM
 @contextlib.contextmanager
 def as_backup_file(source: str, report: Report) -> Iterator[str]:
     """Yield the path of a backup file. For a data directory, that is a temporary file, and `report` learns what it may lack."""
-    if source == STREAM or not Path(source).is_dir():
+    if source == STREAM or not is_directory(Path(source)):
         yield source
         return
     from ._rescue import rescue

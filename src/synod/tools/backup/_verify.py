@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from synod.base import UserError, counted, read_json
 from synod.system.files import read_file
+from synod.system.paths import is_directory, path_exists
 from synod.tools.common import nodes_in, replica_in, replicas_in
 
 from ._file import STREAM, Damaged, facts_of, name_of, open_backup, taken_at
@@ -34,7 +35,7 @@ def verify(path: str) -> Verdict:
     Raises:
         UserError: it is neither of them, or is in use.
     """
-    if path != STREAM and Path(path).is_dir():
+    if path != STREAM and is_directory(Path(path)):
         return _verify_directory(path)
     damage: list[str] = []
     facts: dict[str, object] = {"file": path}
@@ -105,7 +106,7 @@ def _verify_replica(path: str) -> Verdict:
 def _seat_damage(root: Path) -> list[str]:
     """Check the one file outside the replica's own directory that a machine with `--join` cannot write again."""
     seat = root / "replica" / "seat.json"
-    if seat.parent.is_dir() and (root / "lock").exists():
+    if is_directory(seat.parent) and path_exists(root / "lock"):
         try:
             read_json(read_file(seat))
         except (OSError, ValueError):

@@ -43,6 +43,7 @@ from synod.certs import (
     write_file,
 )
 from synod.system.files import read_file
+from synod.system.paths import is_directory, path_exists
 from synod.tools.common import raise_on_signals
 
 from ._certs import MANUAL_INSTALL_HINT
@@ -166,7 +167,7 @@ def install(file: Path, root: Path, *, service: bool) -> None:
         raise UserError(
             f"install needs root to write to {ETC} and create a user. Nothing was changed. Run it with sudo."
         )
-    if service and is_system and not SYSTEMD_RUNS.exists():
+    if service and is_system and not path_exists(SYSTEMD_RUNS):
         raise UserError("systemd is not running on this machine. Nothing was changed. Use --no-service.")
     if service and is_system:
         _check_readable()
@@ -185,7 +186,7 @@ def install(file: Path, root: Path, *, service: bool) -> None:
     has_moved = moves and _has_moved(known, files.get(CONFIG, ""), etc)
     is_new = not known or starts_from_backup or has_moved or _is_readmitted(known, files.get(CONFIG, ""))
     unit = _in_root(root, UNIT)
-    stop = f"sudo systemctl stop {unit.stem} && " if unit.exists() else ""
+    stop = f"sudo systemctl stop {unit.stem} && " if path_exists(unit) else ""
     source = file if is_new else etc / CONFIG
     config = _load_checked(file, files if is_new else {**files, CONFIG: known}, stop, source=source)
     if not is_new or has_moved:
@@ -235,7 +236,7 @@ def install(file: Path, root: Path, *, service: bool) -> None:
     unfinished = etc / UNFINISHED
     if is_new:
         _write(unfinished, "", owner)
-    is_begun = unfinished.exists()
+    is_begun = path_exists(unfinished)
     if starts_from_backup or has_moved:
         _write(etc / f"{CONFIG}.old", known, owner)
     for name in sorted(files, key=lambda name: name == CONFIG):  # the config last: it marks a complete installation
@@ -243,7 +244,7 @@ def install(file: Path, root: Path, *, service: bool) -> None:
             _write(etc / name, files[name], owner)
     if moves and CONFIG in files:
         _write(etc / MOVES, _digest(files[CONFIG]), owner)
-    if service and (is_begun or not unit.exists()):
+    if service and (is_begun or not path_exists(unit)):
         _install_unit(root, config, is_system=is_system, is_new=is_begun)
     unfinished.unlink(missing_ok=True)
     if has_moved:
@@ -258,7 +259,7 @@ def _config_in(path: Path) -> str:
         UserError: it cannot be read.
     """
     try:
-        return text_of(read_file(path)) if path.exists() else ""
+        return text_of(read_file(path)) if path_exists(path) else ""
     except (OSError, ValueError) as wrong:
         raise UserError(f"{path} cannot be read: {wrong}. Nothing was changed.") from wrong
 
@@ -294,19 +295,19 @@ def _check_installed(config: Config, unit: Path, data: Path, *, service: bool, i
     reason = ""
     if service and _is_by_hand(unit):
         reason = f"{unit} was not written by this command"
-    elif is_system and data.exists() and (uid := data.stat().st_uid) not in {0, _service_uid()}:
+    elif is_system and path_exists(data) and (uid := data.stat().st_uid) not in {0, _service_uid()}:
         reason = f"{data} belongs to the user {uid}, not to {USER}"
     if reason:
         raise UserError(
             f"replica {config.id} was set up by hand here: {reason}. Nothing was changed. To renew its certificate, "
             f"{MANUAL_INSTALL_HINT}."
         )
-    if service and is_system and not unit.exists():
+    if service and is_system and not path_exists(unit):
         _check_unused(config)
 
 
 def _is_by_hand(unit: Path) -> bool:
-    return unit.exists() and MARK not in read_file(unit).decode(errors="replace")
+    return path_exists(unit) and MARK not in read_file(unit).decode(errors="replace")
 
 
 def _service_uid() -> int | None:
@@ -347,7 +348,7 @@ def _has_moved(known: str, given: str, etc: Path) -> bool:
     except ValueError:
         return False
     is_same = bool(known) and all(before.get(key) == after.get(key) for key in ("cell_id", "id"))
-    is_known = (etc / MOVES).exists() and read_file(etc / MOVES).decode() == _digest(given)
+    is_known = path_exists(etc / MOVES) and read_file(etc / MOVES).decode() == _digest(given)
     addresses = ("listen", "advertise")
     return is_same and not is_known and any(before.get(key) != after.get(key) for key in addresses)
 
@@ -447,7 +448,7 @@ def _is_installed(known: str, given: str, etc: Path) -> bool:
     except ValueError:
         return False
     is_same = all(before.get(key) == after.get(key) for key in ("cell_id", "id", "incarnation"))
-    return is_same and (etc / "replica.pem").exists()
+    return is_same and path_exists(etc / "replica.pem")
 
 
 def _has_own_data(config: Config, data: Path, stop: str, *, had_data: bool) -> bool:
@@ -458,7 +459,7 @@ def _has_own_data(config: Config, data: Path, stop: str, *, had_data: bool) -> b
     """
     from synod.core.storage import IDENTITY, RealFileSystem, load_identity
 
-    if (data / IDENTITY).exists():
+    if path_exists(data / IDENTITY):
         found = load_identity(RealFileSystem(), str(data))
         if (found.cell_id, found.replica_id, found.incarnation) == (config.cell_id, config.id, config.incarnation):
             return True
@@ -519,7 +520,7 @@ def _closed(path: Path) -> Path | None:
     """
     for part in (*reversed(path.parents), path):
         status = part.stat()
-        if status.st_gid == 0 and not status.st_mode & (0o001 if part.is_dir() else 0o004):
+        if status.st_gid == 0 and not status.st_mode & (0o001 if is_directory(part) else 0o004):
             return part
     return None
 

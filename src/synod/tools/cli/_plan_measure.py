@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from synod.base import UserError
+from synod.system.paths import is_directory
 
 MEASURE_S: Final = 5.0
 
@@ -21,7 +22,7 @@ def write_ms(below: str) -> float:
     """Return the median time of a lone write, in milliseconds, with the cell's data on the disk of this directory."""
     from synod.tools.demo import Replicas
 
-    if not Path(below).is_dir():
+    if not is_directory(Path(below)):
         raise UserError(f"{below} is not a directory. Specify a directory on the disk that the replicas will use.")
     with tempfile.TemporaryDirectory(prefix="synod-plan-", dir=below) as directory:
         cell = Replicas(Path(directory))

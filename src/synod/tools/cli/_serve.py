@@ -12,6 +12,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NoReturn
 
+from synod.system.paths import is_directory
+
 
 def plain(words: Sequence[str]) -> tuple[str, list[str], bool] | None:
     """Return CONFIG, settings and `--format` of `serve CONFIG`; None for any other command line."""
@@ -61,4 +63,4 @@ def serve(config: str, settings: Sequence[str], formats: bool = False) -> NoRetu
 def _is_empty(data_dir: str) -> bool:
     """Whether a directory is unused. A new volume may contain `lost+found`, where fsck puts what it recovers."""
     path = Path(data_dir)
-    return not path.is_dir() or all(entry.name == "lost+found" for entry in path.iterdir())
+    return not is_directory(path) or all(entry.name == "lost+found" for entry in path.iterdir())

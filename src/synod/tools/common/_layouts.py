@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from synod.base import UserError
+from synod.system.paths import is_regular_file, path_exists
 
 _DATA: Final = (".", "data", "replica/data", "replica-*/data")
 """Where a replica's own directory is: in that of `synod serve`, next to its config, with `--join`, and with `synod up`."""
@@ -20,7 +21,7 @@ def replicas_in(root: Path) -> list[Path]:
 
     for layout in _DATA:
         directories = {path.parent for path in _first_matches(root, str(Path(layout, "*")))}
-        if found := sorted(data for data in directories if (data / IDENTITY).exists() or find_rescued(data)):
+        if found := sorted(data for data in directories if path_exists(data / IDENTITY) or find_rescued(data)):
             return found
     return []
 
@@ -32,7 +33,7 @@ def nodes_in(root: Path) -> list[Path]:
     """
     from synod.core.storage import IDENTITY
 
-    if any(path.is_file() for path in _first_matches(root, IDENTITY, "replica.toml", "synod.toml", "lock")):
+    if any(is_regular_file(path) for path in _first_matches(root, IDENTITY, "replica.toml", "synod.toml", "lock")):
         return []  # the directory of one replica, or of a machine
     return [identity.parent for identity in _first_matches(root, f"*/{IDENTITY}")]
 
@@ -53,7 +54,7 @@ def config_at(path: str) -> str:
     Raises:
         UserError: the directory is unreadable, or has no replica or several.
     """
-    if not os.path.isdir(path):  # noqa: PTH112 -- `Path.is_dir` raises if a parent is unreadable
+    if not os.path.isdir(path):  # noqa: PTH112 -- `is_directory` raises if a parent is unreadable
         return path
     if found := _first_matches(Path(path), *_CONFIGS):
         return _only(found, path)

@@ -10,6 +10,7 @@ import secrets
 from pathlib import Path
 
 from synod.formats.services import APPLICATION_VARIABLE, ApplicationPhase, ApplicationState
+from synod.system.paths import path_exists
 
 from ._logging import log
 
@@ -38,7 +39,7 @@ class ApplicationFile:
         """Update the file if it is outdated or lost. There is no fsync, which could block the supervisor."""
         state = ApplicationState(phase, self._run, self._target, chroot, service)
         try:
-            if state != self._written or not self._path.exists():
+            if state != self._written or not path_exists(self._path):
                 draft = self._path.with_suffix(".new")
                 draft.touch(0o600)
                 draft.write_bytes(state.encode())

@@ -34,6 +34,7 @@ from pathlib import Path
 from typing import Final
 
 from synod.base import Corruption, UserError
+from synod.system.paths import is_directory, is_regular_file
 
 from ._database import DIGEST_VERSION, ROOT, Database, parent_of
 from ._fields import damaged, shown
@@ -130,7 +131,7 @@ def _start_without_snapshot(data_dir: Path, logs: list[tuple[int, Path]]) -> tup
 
 
 def _versioned(directory: Path) -> Path:
-    return directory / "version-2" if (directory / "version-2").is_dir() else directory
+    return directory / "version-2" if is_directory(directory / "version-2") else directory
 
 
 def _files_in(directories: list[Path]) -> dict[Path, tuple[int, int]]:
@@ -145,7 +146,7 @@ def _numbered(name: re.Pattern[str], files: dict[Path, tuple[int, int]]) -> list
     found = [(int(match[1], 16), path) for path in files if (match := name.fullmatch(path.name))]
     found.sort(key=lambda one: (one[0], one[1].suffix != ".snappy"))
     for _, path in found:
-        if not path.is_file():  # reading a pipe or a device would never end
+        if not is_regular_file(path):  # reading a pipe or a device would never end
             raise damaged(str(path), 0, "this is not a regular file")
     return found
 
@@ -153,7 +154,7 @@ def _numbered(name: re.Pattern[str], files: dict[Path, tuple[int, int]]) -> list
 def _epoch_in(directory: Path) -> int:
     """Read the epoch of a member of an ensemble. A standalone server has none."""
     path = directory / "currentEpoch"
-    if not path.is_file():
+    if not is_regular_file(path):
         return 0
     with path.open("rb") as file:
         text = file.read(20).strip()
