@@ -12,12 +12,12 @@ import contextlib
 import ctypes
 import json
 import os
-import select
 import shutil
 import signal
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
@@ -114,14 +114,12 @@ class Machine:
         """Kill the command and all of its descendants, and wait until they have ended."""
         if self.process is None or self.process.poll() is not None:
             return
-        handles = []
-        for pid in list(_family(self.process.pid)):
+        family = list(_family(self.process.pid))
+        for pid in family:
             with contextlib.suppress(ProcessLookupError):
-                handles.append(os.pidfd_open(pid))
-                signal.pidfd_send_signal(handles[-1], signal.SIGKILL)
-        for handle in handles:
-            select.select([handle], [], [])
-            os.close(handle)
+                os.kill(pid, signal.SIGKILL)
+        while not all(map(_has_ended, family)):
+            time.sleep(0.001)  # polls, because not every build of Python has `os.pidfd_open`
         self.process.wait()
 
     def wipe(self) -> None:
@@ -146,6 +144,15 @@ def _family(pid: int) -> Iterator[int]:
         for children in Path(f"/proc/{pid}/task").glob("*/children"):
             for child in children.read_text().split():
                 yield from _family(int(child))
+
+
+def _has_ended(pid: int) -> bool:
+    """A zombie keeps its files and ports until its other threads have ended too."""
+    try:
+        status = Path(f"/proc/{pid}/status").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+    return "State:\tZ" in status and "Threads:\t1\n" in status
 
 
 class Cluster:

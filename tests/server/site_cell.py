@@ -84,7 +84,7 @@ class Cell:
     async def greet(self, voter: int, tls: ssl.SSLContext, hello: bytes) -> tuple[bytes, asyncio.StreamReader]:
         """Open a bulk connection. Returns the voter's first message, and the rest of the stream."""
         reader, writer = await asyncio.open_connection("127.0.0.1", self.running[voter].config.peer.port, ssl=tls)
-        self.closing.callback(writer.transport.abort)
+        self.closing.callback(lambda: writer.transport.abort())  # keeps the writer, whose finalizer would close it
         writer.write(struct.pack(">I", len(hello) + 1) + BULK + hello)
         return await reader.readexactly(int.from_bytes(await reader.readexactly(4))), reader
 

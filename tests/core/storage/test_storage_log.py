@@ -591,6 +591,8 @@ def _is_cached(fd: int, offset: int) -> bool:
 
 def demand_a_cache(directory: Path) -> None:
     """Skip the test where files exist only in memory."""
+    if not hasattr(os, "RWF_NOWAIT"):
+        pytest.skip("this build of Python cannot ask whether a page is cached")
     scratch = directory / "scratch"
     scratch.write_bytes(bytes(BLOCK))
     with scratch.open("r+b") as opened:

@@ -54,6 +54,8 @@ def not_implemented(*_):
 
 
 remove(LINUX_ONLY)
+if hasattr(os, "process_cpu_count"):  # since Python 3.13; on Linux it needs `sched_getaffinity`
+    os.process_cpu_count = os.cpu_count
 ctypes.CDLL = Libc
 if os.environ["PRETEND"] == "macos":
     fcntl.F_FULLFSYNC, fcntl.fcntl = F_FULLFSYNC, with_full_sync
