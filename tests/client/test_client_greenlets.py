@@ -48,6 +48,8 @@ switches.clear()
 with synod.DistributedSystem(["a", "b", "c"]) as system, system.lock("stock"):
     system.write("stock", 5)
     assert (system.read("stock"), runs_event_loop()) == (5, False)
+with synod.local() as local, synod.BlockingCell("local") as shared:
+    assert (local.create("/a"), shared.create("/a"), runs_event_loop()) == ("/a", "/a", False)
 assert switches, "the application's own tracer still runs"
 assert greenlet.gettrace() is tracer, "a client for each request must not slow down each switch"
 """

@@ -21,6 +21,14 @@ class _Greenlet(Protocol):
     parent: _Greenlet | None
 
 
+def threads_are_greenlets() -> bool:
+    """Return whether gevent or eventlet has replaced Python's threads."""
+    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    if gevent is not None and gevent.is_module_patched("threading"):
+        return True
+    return eventlet is not None and bool(eventlet.is_monkey_patched("thread"))
+
+
 @contextlib.contextmanager
 def own_asyncio_state() -> Iterator[None]:
     """Let the calling thread run an event loop that no other thread sees. This does nothing in a real thread."""

@@ -17,7 +17,6 @@ from __future__ import annotations
 import contextlib
 import importlib
 import math
-import sys
 import threading
 import time
 from collections.abc import Callable
@@ -66,12 +65,6 @@ class _Shared:
     """The running cell and its users."""
 
     def __init__(self) -> None:
-        gevent = sys.modules.get("gevent.monkey")
-        if gevent is not None and gevent.is_module_patched("threading"):
-            raise UserError(
-                "an in-process cell cannot run, because gevent has replaced Python's threads. Run `synod up`, and "
-                "set SYNOD_CELL or the `cell` argument to its address."
-            )
         # Imported by name: a client depends on the server only if it asks for this cell.
         embedded = importlib.import_module("synod.server.embedded")
         self.replica: _Replica = embedded.local(session_timeout_ms_min=SESSION_TIMEOUT_MS)
