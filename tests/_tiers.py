@@ -1,6 +1,10 @@
-"""Divide the tests into the quick tier, which `quick.toml` lists, and the rest.
+"""Divide the tests into tiers, which `pytest --tier` selects.
 
-`pytest --tier quick` is `make test`. `pytest --tier rest` runs every other test, so CI runs a new test without an entry anywhere.
+    quick   what `quick.toml` lists                       `make test`, and `pytest` without a selection
+    rest    every other test                              `.ci/run --full`
+    gate    the part of the rest that `gate_of` chooses   `.ci/run`
+
+So CI runs a new test without an entry anywhere.
 """
 
 from __future__ import annotations
@@ -12,8 +16,20 @@ from pathlib import Path
 import hypothesis
 import pytest
 
+from mutants import catalog
+
 _NEVER_QUICK = ("thorough", "requires", "skipif")
 """Markers of tests that take long, or that depend on the machine."""
+
+_NEVER_IN_THE_GATE = ("thorough", "tooling", "needs_build", "needs_machines")
+"""Markers of tests that other targets run."""
+
+
+def chosen_tier(config: pytest.Config) -> str | None:
+    """Return the tier of a run. Without `--tier`, a path, `-k`, `-m` or `--last-failed` selects among all tests."""
+    has_path = config.args_source is not pytest.Config.ArgsSource.TESTPATHS
+    has_selection = has_path or any(config.getoption(name, None) for name in ("keyword", "markexpr", "lf"))
+    return config.getoption("tier") or (None if has_selection else "quick")
 
 
 def quick_entries(root: Path) -> dict[str, int]:
@@ -22,11 +38,40 @@ def quick_entries(root: Path) -> dict[str, int]:
     return {entry: number for number, table in enumerate(tables) for entries in table.values() for entry in entries}
 
 
+def guarantees(root: Path) -> list[list[str]]:
+    """Return the tests, files and folders of each entry of `evidence.toml`."""
+    kinds = tomllib.loads((root / "tests" / "evidence.toml").read_text()).values()
+    return [entry["tests"] for entries in kinds for entry in entries]
+
+
+def names_of(nodeid: str) -> tuple[str, str, str]:
+    """Return the names of a case, of its test and of its file."""
+    return nodeid, nodeid.partition("[")[0], nodeid.partition("::")[0]
+
+
+def gate_of(items: list[pytest.Item], named: set[str]) -> set[pytest.Item]:
+    """Return the cases that are not slow, the slow ones of the named tests, and the first case of each remaining file."""
+    candidates = [item for item in items if not any(map(item.get_closest_marker, _NEVER_IN_THE_GATE))]
+    gate = set()
+    for item in candidates:
+        case, test, _ = names_of(item.nodeid)
+        if item.get_closest_marker("slow") is None or case in named or test in named:
+            gate.add(item)
+    files = {item.path for item in gate}
+    for item in candidates:
+        if item.path not in files:
+            files.add(item.path)
+            gate.add(item)
+    return gate
+
+
 class Tier:
     """A pytest plugin that selects the tests of one tier."""
 
-    def __init__(self, root: Path, *, quick: bool) -> None:
-        self._quick = quick
+    def __init__(self, root: Path, name: str) -> None:
+        self._name = name
+        self._quick = name == "quick"
+        self._in_source_order: list[pytest.Item] = []
         self._entries = quick_entries(root)
         self._files = {root / entry.partition("::")[0] for entry in self._entries}
 
@@ -35,8 +80,7 @@ class Tier:
         return next(number for entry, number in self._entries.items() if entry.partition("::")[0] == path)
 
     def _entry_for(self, nodeid: str) -> str | None:
-        names = (nodeid, nodeid.partition("[")[0], nodeid.partition("::")[0])
-        return next((name for name in names if name in self._entries), None)
+        return next((name for name in names_of(nodeid) if name in self._entries), None)
 
     def _is_quick(self, item: pytest.Item) -> bool:
         entry = self._entry_for(item.nodeid)
@@ -50,6 +94,12 @@ class Tier:
             return True
         return None
 
+    def pytest_report_header(self) -> str:
+        return f"tier: {self._name} (without --tier, a path runs all of its tests)"
+
+    def pytest_itemcollected(self, item: pytest.Item) -> None:
+        self._in_source_order.append(item)
+
     @pytest.hookimpl(wrapper=True)
     def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> Iterator[None]:
         """Select before `-k` and `-m` do, and sort after all other plugins."""
@@ -61,6 +111,9 @@ class Tier:
             selected = [
                 item for item in items if not self._is_quick(item) or hypothesis.is_hypothesis_test(item.function)
             ]
+        if self._name == "gate":
+            gate = self._gate(config)
+            selected = [item for item in selected if item in gate]
         config.hook.pytest_deselected(items=list(set(items) - set(selected)))
         items[:] = selected
         result = yield
@@ -69,8 +122,28 @@ class Tier:
             items.sort(key=lambda item: positions[self._entry_for(item.nodeid)])
         return result
 
+    def _gate(self, config: pytest.Config) -> set[pytest.Item]:
+        named = {test for tests in guarantees(config.rootpath) for test in tests}
+        named |= {mutant.test for mutant in catalog.load(config.rootpath)}
+        gate = gate_of(self._in_source_order, named)
+        if config.args_source is pytest.Config.ArgsSource.TESTPATHS:
+            _report_untested_guarantees(config, gate)
+        return gate
+
     def _report_stale_entries(self, config: pytest.Config, selected: list[pytest.Item]) -> None:
-        """Report a collection error. An exception would crash a worker, and hide its message."""
         if stale := sorted(self._entries.keys() - {self._entry_for(item.nodeid) for item in selected}):
             message = f"These entries select no test. Check their names and markers: {', '.join(stale)}"
-            config.hook.pytest_collectreport(report=pytest.CollectReport("tests/quick.toml", "failed", message, []))
+            _report_error(config, "tests/quick.toml", message)
+
+
+def _report_untested_guarantees(config: pytest.Config, gate: set[pytest.Item]) -> None:
+    present = {name for item in gate for name in names_of(item.nodeid)}
+    present |= {name.rpartition("/")[0] for name in present if "::" not in name}  # an entry may name a folder
+    if untested := [tests[0] for tests in guarantees(config.rootpath) if present.isdisjoint(tests)]:
+        message = f"The gate runs no test of the entries with these tests. Add a quicker test: {', '.join(untested)}"
+        _report_error(config, "tests/evidence.toml", message)
+
+
+def _report_error(config: pytest.Config, path: str, message: str) -> None:
+    """Report a collection error. An exception would crash a worker, and hide its message."""
+    config.hook.pytest_collectreport(report=pytest.CollectReport(path, "failed", message, []))

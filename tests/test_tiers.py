@@ -1,4 +1,4 @@
-"""`make test` covers every package, and CI runs each test that `make test` leaves out."""
+"""`make test` covers every package, the gate covers every guarantee, and the full run has each test that both leave out."""
 
 from __future__ import annotations
 
@@ -100,6 +100,52 @@ def test_a_stale_entry_fails_a_parallel_run(tmp_path: Path) -> None:
     code, _, output = run_tier(tmp_path, "--tier=quick", "--numprocesses=1", named="test_renamed")
     assert code != 0
     assert re.search("select no test.*test_renamed", output)
+
+
+@pytest.mark.slow
+@pytest.mark.tooling
+def test_plain_pytest_runs_the_quick_tier_and_a_selection_runs_what_it_names(tmp_path):
+    assert run_tier(tmp_path)[:2] == (0, ["named", "plain", "property"])
+    assert run_tier(tmp_path, "--numprocesses=1")[:2] == (0, ["named", "plain", "property"])
+    assert run_tier(tmp_path, "tests/test_new.py")[:2] == (0, ["new"])
+    assert run_tier(tmp_path, "-m", "slow")[:2] == (0, ["slow", "named"])
+
+
+SLOW = """
+import pytest
+
+pytestmark = pytest.mark.slow
+
+@pytest.mark.thorough
+def test_long(): pass
+def test_first(): pass
+def test_guarantee(): pass
+def test_mutant(): pass
+"""
+
+
+def run_gate(root, evidence):
+    write_files(root, SLOW, names="ab")
+    (root / "tests" / "evidence.toml").write_text(f"[[failure]]\ntests = ['tests/test_a.py::{evidence}']")
+    (root / "tests" / "mutants").mkdir()
+    mutant = "bug = {reason = '', file = '', old = '', new = '', test = 'tests/test_a.py::test_mutant'}"
+    (root / "tests" / "mutants" / "core.toml").write_text(mutant)
+    return run_tier(root, "--tier=gate")
+
+
+@pytest.mark.slow
+@pytest.mark.tooling
+def test_the_gate_has_fast_tests_named_tests_and_a_case_of_each_file(tmp_path):
+    code, passed, output = run_gate(tmp_path, "test_guarantee")
+    assert (code, passed) == (0, ["guarantee", "mutant", "first", "requires", "property", "new"]), output
+
+
+@pytest.mark.slow
+@pytest.mark.tooling
+def test_a_guarantee_without_a_test_fails_the_gate(tmp_path):
+    code, _, output = run_gate(tmp_path, "test_long")
+    assert code != 0
+    assert re.search("runs no test.*test_long", output)
 
 
 def write_files(root: Path, text: str, names: str = "abcdefgh") -> None:

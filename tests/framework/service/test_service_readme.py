@@ -17,7 +17,7 @@ from _docs import ROOT, example, page
 
 needs_fastapi = pytest.mark.skipif(
     importlib.util.find_spec("fastapi") is None,
-    reason="`make test-lowest` and `make test-newest` do not install FastAPI",
+    reason="`make test-lowest` does not install FastAPI",
 )
 
 BALANCING = page("guide/load-balancing")

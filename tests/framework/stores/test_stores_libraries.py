@@ -113,6 +113,7 @@ async def test_a_block_has_the_transaction_settings_of_psycopg(store: Store) -> 
 
 
 @each(Kind("psycopg"), Kind("asyncpg"), Kind("async-asyncpg-session"), Kind("pg8000-session"))
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # pg8000 leaves a broken stream open
 async def test_the_idle_limit_can_be_set_and_is_named_in_the_error(
     store: Store, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
