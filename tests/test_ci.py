@@ -1,4 +1,4 @@
-"""`.ci/run` drops no check, and fails if any of them fails.
+"""`.ci/run` fails if any of its checks fails.
 
 The script runs in a copy, with stand-ins for `make`, `apt-get` and `synod` that only record their arguments.
 """
@@ -12,12 +12,9 @@ import sys
 from pathlib import Path
 
 import pytest
+import yaml
 
 ROOT = Path(__file__).parent.parent
-
-DEFAULT = {"demo", "lint", "types", "docs", "test", "test-builds", "test-rest"}
-RELEASE = DEFAULT | {"machines", "platforms", "bench-smoke", "readme", "mutants-sample"}
-RELEASE |= {"test-lowest", "test-newest", "test-latest"}
 
 STAND_IN = """#!/bin/sh
 call="${0##*/} $*"
@@ -62,32 +59,46 @@ def clone(tmp_path: Path) -> Clone:
     return Clone(tmp_path)
 
 
-def test_the_default_run_has_the_demo_the_suite_and_the_builds(clone):
-    assert clone.targets() == DEFAULT
-    assert "make test-rest WITHOUT=needs_build needs_machines tooling" in clone.calls
+def test_the_commands_of_the_readme_run_without_the_packages_of_later_steps(clone):
+    assert clone.run().returncode == 0
     assert clone.calls.index("make demo") < clone.calls.index("make .venv/.tests")
     assert clone.calls.index("make test") < clone.calls.index("make .venv/.browser")
 
 
-@pytest.mark.parametrize("options", ["--release", "--thorough", "--release --thorough", "--thorough --release"])
-def test_a_release_has_every_check(clone, options):
-    assert clone.targets(*options.split()) == RELEASE | ({"thorough"} if "--thorough" in options else set())
-    assert set(re.findall(r"^([\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)) >= RELEASE
-    assert clone.calls.index("make machines") < clone.calls.index("make test-rest WITHOUT=needs_build")
-    assert sum(call.startswith("synod torment") for call in clone.calls) == 2
-    assert any(call.startswith("apt-get install") and "podman" in call for call in clone.calls)
+def test_each_longer_run_includes_the_one_before(clone):
+    full, release, thorough = map(clone.targets, ("--full", "--release", "--thorough"))
+    assert full < release < thorough == clone.targets("--thorough", "--full")
+    defined = set(re.findall(r"^([\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
+    assert clone.targets() | thorough <= defined
 
 
 def test_an_unknown_option_runs_nothing(clone):
     assert (clone.run("--relaese").returncode, clone.calls) == (2, [])
 
 
-@pytest.mark.parametrize(
-    "failing",
-    ["demo", "docs", "test", "test-rest WITHOUT=needs_build", "test-builds", ".venv-compiled/.wheel", "bench-smoke"],
-)
-def test_a_failure_fails_the_run_also_in_a_pipe_or_in_the_background(clone, failing):
-    assert clone.run("--release", failing=f"make {failing}").returncode == 1
+@pytest.mark.parametrize("options", [(), ("--full",), ("--thorough",)], ids=str)
+def test_a_failure_fails_the_run_also_in_a_pipe_or_in_the_background(clone, options):
+    assert clone.run(*options).returncode == 0
+    steps = [call for call in clone.calls if call.startswith(("make ", "synod "))]
+    assert "make test" in steps
+    assert [step for step in steps if clone.run(*options, failing=step).returncode != 1] == []
+
+
+def test_a_newest_python_that_cannot_be_installed_is_an_error(clone):
+    clone.write("pyproject.toml", '  "Programming Language :: Python :: 3.99",\n')
+    clone.write("bin/micromamba", '#!/bin/sh\necho "cannot $*"; exit 1').chmod(0o755)
+    environment = {"PATH": f"{clone.root / 'bin'}:{os.environ['PATH']}"}
+    done = subprocess.run(ROOT / ".ci/newest", cwd=clone.root, env=environment, capture_output=True, check=False)
+    assert (done.returncode, done.stdout) == (1, b"")
+    assert b"python=3.99" in done.stderr
+
+
+def test_each_supported_python_is_tested_and_gets_a_wheel():
+    project = (ROOT / "pyproject.toml").read_text()
+    minors = re.findall(r"Python :: 3\.(\d+)", project)
+    jobs = yaml.safe_load((ROOT / ".github/workflows/tests.yml").read_text())["jobs"]
+    assert jobs["readme"]["strategy"]["matrix"]["python"] == [f"3.{minor}" for minor in minors]
+    assert f"cp3{{{','.join(minors)}}}-manylinux" in project
 
 
 def test_the_commit_determines_the_examples_and_not_the_order(clone):
@@ -114,13 +125,13 @@ def commands_of(*arguments: str) -> list[str]:
 def test_each_run_of_pytest_stops_early_and_names_its_slow_tests(clone):
     options = re.search(r"options (.+)", clone.run().stdout)[1]
     assert {"--maxfail=3", "--durations=100"} <= set(options.split())
-    for target in ("test", "test-builds", "test-rest"):
+    for target in ("test", "test-newest", "test-builds", "test-gate", "test-rest"):
         runs = [line for line in commands_of(target, f"TEST_OPTIONS={options}") if "--numprocesses" in line]
         assert {options in line for line in runs} == {True}
 
 
 def test_the_quick_tier_runs_on_a_compiled_wheel_of_the_whole_source():
     """A change outside the compiled modules must reach the wheel too."""
-    assert any(".venv-compiled/bin/python" in line and "--tier quick" in line for line in commands_of("test-builds"))
+    assert any(".venv-compiled/bin/python" in line and "--tier quick" in line for line in commands_of("test-compiled"))
     [rule] = [line for line in commands_of("--print-data-base") if line.startswith(".venv-compiled/.wheel:")]
     assert {str(path.relative_to(ROOT)) for path in ROOT.glob("src/**/*.py")} <= set(rule.split())

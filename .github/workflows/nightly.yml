@@ -1,0 +1,30 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  suite:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        # Only the thorough run installs the newest libraries, so only its result can change without a commit.
+        run: [full, thorough]
+    container:
+      image: debian:bookworm
+      # The tests make network namespaces and containers, and keep their files in memory.
+      options: --init --privileged --tmpfs /dev/shm:exec,size=6g --volume /var/lib/containers
+    steps:
+      - run: apt-get update && apt-get install --yes ca-certificates git procps
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$PWD"
+      - run: bash .ci/run --${{ matrix.run }}
