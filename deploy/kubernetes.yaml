@@ -2,9 +2,10 @@
 # Push synod's image to your registry, and set `image:` here and in kubernetes-admin.yaml. Then run this on your own machine:
 #
 #   synod init prod synod-0.synod synod-1.synod synod-2.synod
-#   synod certs replica 1 synod-0.synod --name '*.synod.NAMESPACE.svc.cluster.local'  # only for clients in other namespaces
+#   synod certs replica 1 synod-0.synod --name '*.synod.NAMESPACE.svc.cluster.local'
 #   synod certs shared && kubectl create secret generic synod-tls --from-file=prod/shared
 #
+# The second command is only for clients in other namespaces.
 # Then copy `cell_id` from prod/ca/cell.toml into the config below. If the cell is not named prod, change `auth` too.
 # All pods share the config: id = "hostname" makes synod-0 replica 1, and so on. See docs/operations/own-ca.md.
 # Apply this file and kubernetes-admin.yaml. `kubectl exec synod-admin -- synod status` should show a leader and two followers.
