@@ -17,8 +17,6 @@ import sys
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from synod.system.paths import path_exists
-
 from ._logging import log
 
 _PATH_VARIABLES: Final = ("PATH", "PYTHONPATH", "VIRTUAL_ENV")
@@ -61,7 +59,7 @@ class Releases:
         }
         directory = Path(self._moved(str(self._directory))).resolve()
         python = self._moved(sys.executable)
-        if not path_exists(Path(python)):  # failing instead would leave a crashed instance without a replacement
+        if not os.path.exists(python):  # noqa: PTH110 -- an error would leave a crashed instance without a replacement
             log.warning("the new release has no %s; its instances use the packages of %s", python, self._first_python)
             python = self._first_python
         return Release(directory, python, variables | {"PWD": str(directory)})
