@@ -299,8 +299,12 @@ async def test_calls_do_not_each_wait_for_a_cell_that_is_away(relay, client, roo
         assert [await take(timeout=0) for _ in range(20)] == [expected] * 20
         assert turn.done(), "a loop of calls lets other tasks run"
         if expected:
+            resumes_at = time.monotonic() + 0.1
             limit.pause(0.1)
-            assert await take(timeout=0) is False
+            while await take(timeout=0) is False:
+                pass
+            assert time.monotonic() >= resumes_at, "no permit is granted during the pause"
+            limit.pause(0.1)
             assert await take()
     finally:
         relay.mend()
@@ -343,7 +347,8 @@ def test_threads_share_one_queue(local_hosts, root):
             thread.join()
         assert taken == [True] * 20
         limit.pause(0.1)
-        assert not limit.take(timeout=0)
         assert limit.take()
+        limit.pause(3600)
+        assert not limit.take(timeout=0)
     with pytest.raises(UserError, match="closed"):
         limit.take()
