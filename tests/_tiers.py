@@ -16,8 +16,6 @@ from pathlib import Path
 import hypothesis
 import pytest
 
-from mutants import catalog
-
 _NEVER_QUICK = ("thorough", "requires", "skipif")
 """Markers of tests that take long, or that depend on the machine."""
 
@@ -50,17 +48,13 @@ def names_of(nodeid: str) -> tuple[str, str, str]:
 
 
 def gate_of(items: list[pytest.Item], named: set[str]) -> set[pytest.Item]:
-    """Return the cases that are not slow, the slow ones of the named tests, and the first case of each remaining file."""
+    """Return the cases that are not slow, and the first case of each named case, test or file that has only slow ones."""
     candidates = [item for item in items if not any(map(item.get_closest_marker, _NEVER_IN_THE_GATE))]
-    gate = set()
+    gate = {item for item in candidates if item.get_closest_marker("slow") is None}
+    missing = named - {name for item in gate for name in names_of(item.nodeid)}
     for item in candidates:
-        case, test, _ = names_of(item.nodeid)
-        if item.get_closest_marker("slow") is None or case in named or test in named:
-            gate.add(item)
-    files = {item.path for item in gate}
-    for item in candidates:
-        if item.path not in files:
-            files.add(item.path)
+        if not missing.isdisjoint(names_of(item.nodeid)):
+            missing -= set(names_of(item.nodeid))
             gate.add(item)
     return gate
 
@@ -124,7 +118,6 @@ class Tier:
 
     def _gate(self, config: pytest.Config) -> set[pytest.Item]:
         named = {test for tests in guarantees(config.rootpath) for test in tests}
-        named |= {mutant.test for mutant in catalog.load(config.rootpath)}
         gate = gate_of(self._in_source_order, named)
         if config.args_source is pytest.Config.ArgsSource.TESTPATHS:
             _report_untested_guarantees(config, gate)

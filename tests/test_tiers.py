@@ -119,25 +119,23 @@ pytestmark = pytest.mark.slow
 @pytest.mark.thorough
 def test_long(): pass
 def test_first(): pass
-def test_guarantee(): pass
-def test_mutant(): pass
+@pytest.mark.parametrize("case", [1, 2])
+def test_guarantee(case): assert case == 1
 """
 
 
 def run_gate(root, evidence):
-    write_files(root, SLOW, names="ab")
-    (root / "tests" / "evidence.toml").write_text(f"[[failure]]\ntests = ['tests/test_a.py::{evidence}']")
-    (root / "tests" / "mutants").mkdir()
-    mutant = "bug = {reason = '', file = '', old = '', new = '', test = 'tests/test_a.py::test_mutant'}"
-    (root / "tests" / "mutants" / "core.toml").write_text(mutant)
+    write_files(root, SLOW, names="abc")
+    entry = f"[[failure]]\ntests = ['tests/test_a.py::{evidence}']\n[[failure]]\ntests = ['tests/test_b.py']"
+    (root / "tests" / "evidence.toml").write_text(entry)
     return run_tier(root, "--tier=gate")
 
 
 @pytest.mark.slow
 @pytest.mark.tooling
-def test_the_gate_has_fast_tests_named_tests_and_a_case_of_each_file(tmp_path):
+def test_the_gate_has_fast_tests_and_a_case_of_each_named_test_or_file(tmp_path):
     code, passed, output = run_gate(tmp_path, "test_guarantee")
-    assert (code, passed) == (0, ["guarantee", "mutant", "first", "requires", "property", "new"]), output
+    assert (code, passed) == (0, ["guarantee", "first", "requires", "property", "new"]), output
 
 
 @pytest.mark.slow
