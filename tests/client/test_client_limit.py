@@ -349,6 +349,6 @@ def test_threads_share_one_queue(local_hosts, root):
         limit.pause(0.1)
         assert limit.take()
         limit.pause(3600)
-        assert not limit.take(timeout=0)
+        assert not limit.take(timeout=0.5), "without the pause, a permit comes every 10 ms"
     with pytest.raises(UserError, match="closed"):
         limit.take()
