@@ -14,10 +14,11 @@ import pytest
 from fastapi.testclient import TestClient
 
 import synod
-from _waiting import wait_for
+from _waiting import wait_for, wait_until
 from framework.state.state_stores import few_shards
 from synod.framework.service.instance import _background
 from synod.framework.service.tasks import _outbox
+from synod.framework.state.cell._cell_commits import CellCommits
 from synod.testing import CellFixture
 
 
@@ -183,3 +184,32 @@ def test_a_script_forks_and_ends(synod_cell, ending):
             [warning] = script.communicate()[1].splitlines()
             assert "that change was not saved" in warning
             assert cell.children("/state/bank/clients") == []
+
+
+async def test_the_first_transactions_of_a_script_share_one_preparation(synod_cell, monkeypatch):
+    """A canceled caller does not stop it, its failure reaches all callers at once, and later callers try again."""
+    app, repair, attempts = synod.Service("bank"), CellCommits.repair, []
+    accounts, may_fail = app.table("/accounts/{name}", Account), asyncio.Event()
+
+    async def fail_once(self):
+        attempts.append(self)
+        if len(attempts) == 1:
+            await may_fail.wait()
+            raise synod.Unavailable("an outage")
+        await repair(self)
+
+    @app.transaction
+    async def add(number: int):
+        await accounts.add(Account(str(number)))
+
+    monkeypatch.setattr(CellCommits, "repair", fail_once)
+    async with app.connect():
+        first = asyncio.create_task(add(0))
+        await wait_until(lambda: attempts)
+        others = asyncio.gather(*map(add, range(1, 9)), return_exceptions=True)
+        first.cancel()
+        await asyncio.wait([first])
+        may_fail.set()
+        assert [type(error) for error in await others] == [synod.Unavailable] * 8
+        await asyncio.gather(*map(add, range(50)))
+        assert (await accounts.count(), len(attempts)) == (50, 2)

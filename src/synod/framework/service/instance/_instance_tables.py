@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import Callable
 
 from synod.base import SynodError, UserError
-from synod.client import Cell
+from synod.client import Cell, Unavailable
 from synod.framework.service.tasks import Outbox
 from synod.framework.shards import ContendedKeys
+from synod.framework.state import unsaved
 from synod.framework.state.cell import CellStore
 from synod.framework.state.commit import Store
 from synod.framework.state.location import LocatedStore, StateReader, recorded_shapes
@@ -49,6 +51,7 @@ class InstanceTables:
         self._located, self._outbox, self._contended = located, outbox, contended
         self._context: CommitContext | None = None
         self._is_prepared, self._joining = False, 0
+        self._preparation: asyncio.Task[None] | None = None
         self._site: tuple[EdgeLink, Callable[[Cell], tuple[LocatedStore, Outbox]]] | None = None
         self._old_shapes: set[str] = set()
 
@@ -68,11 +71,25 @@ class InstanceTables:
         try:
             await self._located.join()
             if not self._is_prepared:  # a script may precede the first instance
-                await self._located.committer.backend.repair()
-                self._is_prepared = True
+                await self._prepare()
         finally:
             self._joining -= 1
         return self._writer_now()
+
+    async def _prepare(self) -> None:
+        """Concurrent callers share one attempt. Behind a lock, they would time out one after another in an outage."""
+        if self._preparation is None or self._preparation.done():
+            self._preparation = asyncio.create_task(self._located.committer.backend.repair())
+            self._preparation.add_done_callback(self._note_preparation)
+        preparation = self._preparation
+        await asyncio.wait([preparation])  # unlike `await`, this leaves the task running if the caller is canceled
+        if preparation.cancelled():
+            raise unsaved(Unavailable, "this instance is shutting down", "Try again.")
+        preparation.result()
+
+    def _note_preparation(self, preparation: asyncio.Task[None]) -> None:
+        if not preparation.cancelled() and preparation.exception() is None:
+            self._is_prepared = True
 
     def _writer_now(self) -> CommitContext:
         if self._context is None:
@@ -118,5 +135,7 @@ class InstanceTables:
     def close(self) -> None:
         """Stop the background work."""
         self.engine.unsaved.close()
+        if self._preparation is not None:
+            self._preparation.cancel()
         if self._context is not None:
             self._context.close()
