@@ -5,6 +5,7 @@ import contextlib
 import copy
 import itertools
 import random
+import weakref
 from contextvars import Context
 from dataclasses import dataclass
 from types import SimpleNamespace
@@ -83,11 +84,11 @@ async def run_randomly(rng, shop, holder, *, is_changed, is_shared, restarts):
         (await shop.table.get(1)).count = members(given)["count"]
 
     await shop.transact(shop.table.put, Order(id=1))
-    is_refused = is_changed and restarts and isinstance(holder, Options)
+    is_refused = is_changed and is_shared and restarts and isinstance(holder, Options)
     with pytest.raises(synod.UserError, match="cannot run again") if is_refused else contextlib.nullcontext():
         await shop.restarted(function, argument, restarts=restarts)
     assert (await shop.table.get(1)).count == (0 if is_refused else 1 + is_changed), argument
-    assert members(holder)["count"] == 1 + is_changed, argument
+    assert members(holder)["count"] == 1 + (is_changed and not is_refused), argument
     assert members(holder)["serial"] == 1 + len(attempts), argument
 
 
@@ -141,6 +142,63 @@ async def test_a_field_that_other_code_has_assigned_too_prevents_a_restart(synod
         with pytest.raises(synod.UserError, match="both it and other code"):
             await shop.restarted(function, order)
         assert (order.count, await shop.table.count()) == (2, 0)
+
+
+@dataclass(slots=True)
+class Booking:
+    confirmed: bool = False
+
+    @property
+    def status(self):
+        return "confirmed" if self.confirmed else "open"
+
+    @status.setter
+    def status(self, status):
+        self.confirmed = status == "confirmed"
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+async def test_only_the_winner_of_a_seat_is_confirmed(synod_cell, is_shared):
+    shop, bookings, barrier = Shop(Order), [Booking() for _ in range(3)], asyncio.Barrier(3)
+
+    async def book(given, number):
+        if await shop.table.get(1) is None:
+            await shop.table.add(Order(id=1, count=number))
+            given[number].status = "confirmed"
+            await barrier.wait()
+
+    async with shop.app.connect():
+        await asyncio.gather(*(shop.transact(book, bookings if is_shared else {n: bookings[n]}, n) for n in range(3)))
+        assert [n for n in range(3) if bookings[n].confirmed] == [(await shop.table.get(1)).count]
+
+
+async def test_a_field_of_a_dataclass_that_other_code_has_assigned_too_is_not_undone(synod_cell):
+    shop, shared = Shop(Order), Options()
+
+    async def function(given):
+        given.count += 1
+        if given is shared:
+            await elsewhere(setattr, shared, "count", 7)
+
+    async with shop.app.connect():
+        with pytest.raises(synod.UserError, match="cannot run again"):
+            await shop.restarted(function, shared)
+    assert shared.count == 7
+
+
+async def test_the_fixture_restarts_a_function_that_assigns_a_field_and_its_argument_is_freed(synod_cell):
+    shop, given, seen = Shop(Order), Options(), []
+
+    async def function(given):
+        seen.append(given.count)
+        given.count += 1
+
+    synod_cell.restart_transactions()
+    async with shop.app.connect():
+        await shop.transact(function, given)
+        assert (seen, given.count) == ([1, 1], 2)
+        reference, given = weakref.ref(given), None
+        assert reference() is None
 
 
 class Account(BaseModel):

@@ -41,6 +41,11 @@ class _Outermost:
         self.loop, self._engine, self._caller, self._arguments = engine.loop, engine, caller, arguments
         self._contention: Contention | None = None
         self._must_restart = bool(forced_restarts)
+        arguments.observe(self._is_inside)
+
+    def _is_inside(self) -> bool:
+        place = self._engine.catalog.current.get()
+        return isinstance(place, Nesting) and place.transaction is self._transaction
 
     async def begin(self) -> Nesting:
         if isinstance(self._caller, Nesting):
@@ -115,6 +120,7 @@ class _Outermost:
         return must_restart
 
     def close(self) -> None:
+        self._arguments.close()
         if self._transaction is not None:
             self._transaction.close()
         if self._contention is not None:

@@ -1,8 +1,9 @@
 """What the program's objects contained at one moment, for rollbacks and restarts. This package knows nothing of stores.
 
-    `_snapshot`   remembers contents, finds changes, and changes objects back
-    `_copies`     makes private copies of objects as a snapshot has them
-    `_arguments`  decides which arguments a function gets when it runs again
+    `_snapshot`         remembers contents, finds changes, and changes objects back
+    `_copies`           makes private copies of objects as a snapshot has them
+    `_assigned_fields`  finds and undoes the assignments that only the function has made
+    `_arguments`        decides which arguments a function gets when it runs again
 
 Start with `Snapshot`.
 """

@@ -1,12 +1,14 @@
 """Gives a transaction function that runs again its arguments as they were, or refuses the restart.
 
-If an argument has changed, either the function did that, or other code that shares the object. So it is never changed back. The
-next attempt gets a private copy of it as it was at the call. Nobody else has that copy, so a change to it is the function's.
+If an argument has changed, either the function did that, or other code that shares the object. Only an assignment to a field
+shows who has made it, so no other change is undone. Instead, the next attempt gets a private copy of the object as it was at the
+call. Nobody else has that copy, so a change to it is the function's.
 
     what the arguments contain                                  after a conflict
     ----------------------------------------------------------  -------------------------------------------------------
     an object of a table's model, or of a model nested in it    `GivenRecords` undoes the function's assignments, and all
                                                                 changes to what the attempt was going to save
+    another dataclass or model                                  `AssignedFields` undoes the function's assignments
     an iterator, or a file that can be read                     the restart is refused, because its items are gone
     a copy of a dict that gets other values, or a copy of a     the caller's object gets that change in the end
     list that gets another order
@@ -23,13 +25,14 @@ import contextlib
 import functools
 import logging
 from collections import Counter
-from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from synod.base import UserError
 from synod.framework.conversion import is_model
 from synod.framework.state import unsaved
 
+from ._assigned_fields import AssignedFields
 from ._copies import Copies
 from ._snapshot import Change, Contents, Snapshot, is_same, write_contents
 
@@ -50,6 +53,7 @@ class Arguments:
         records: the objects of those classes among the arguments.
     """
 
+    _assigned: AssignedFields | None = None
     _copies: Copies | None = None
 
     def __init__(
@@ -64,6 +68,17 @@ class Arguments:
 
     def _snapshot(self) -> Snapshot:
         return Snapshot((*self.args, *self.kwargs.values()), with_others=False, objects_max=_OBJECTS_MAX)
+
+    def observe(self, is_own: Callable[[], bool]) -> None:
+        """Learn of assignments until `close`. `is_own` returns whether the calling code belongs to the current attempt."""
+        if objects := [value for number, value in self._at_call.objects.items() if number not in self._in_records]:
+            self._assigned = AssignedFields(objects, is_own)
+
+    def close(self) -> None:
+        """Stop learning of assignments."""
+        if self._assigned is not None:
+            self._assigned.close()
+            self._assigned = None
 
     def original(self, value: object) -> object:
         """Return the caller's object for one that an attempt has got."""
@@ -90,7 +105,8 @@ class Arguments:
     def check_rehearsal(self) -> None:
         """Raise the `UserError` that a restart would lead to, if no other code has changed an argument."""
         self._check_readable()
-        self._check(self._at_call.changes())
+        changes = self._at_call.changes()
+        self._check(changes if self._assigned is None else self._assigned.remaining(changes))
 
     def _check(self, changes: Iterable[Change]) -> None:
         for change in changes:
@@ -110,6 +126,8 @@ class Arguments:
 
     def prepare_restart(self, taken: Collection[int]) -> None:
         """Set the arguments of the next attempt, or raise `UserError`. The lost attempt had `taken` some objects to save them."""
+        if self._assigned is not None:
+            self._assigned.undo(self._at_call.changes())
         self._check_readable()
         for change in self._at_call.changes():
             if not (id(change.value) in taken and id(change.value) in self._in_records):
