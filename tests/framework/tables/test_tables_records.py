@@ -4,7 +4,7 @@
 
 import asyncio
 import enum
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import date
 from uuid import UUID, uuid4
 
@@ -360,3 +360,11 @@ async def test_a_commit_has_room_for_a_thousand_records_and_names_its_limit(libr
 
     await library.transact(move)
     assert (await library.loans.count(), await library.loans.count(shelf="b")) == (1000, 1000)
+
+
+@pytest.mark.parametrize("declaration", ["table", "view"])
+def test_an_unresolved_annotation_is_named_instead_of_a_valid_field(declaration):
+    model = make_dataclass("Order", [("id", str), ("note", str), ("buyer", "Customer")])
+    app = synod.Service("shop", state=True, key="/orders/{id}")
+    with pytest.raises(synod.UserError, match="of Order cannot be resolved: name 'Customer'"):
+        getattr(app, declaration)("/orders/{id}", model, index=["note"])

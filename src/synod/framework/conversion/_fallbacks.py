@@ -11,7 +11,7 @@ values that have the form of the caller's value, but are clearly different. If t
                                    fixed prefix, one part is changed at a time
     a member of an enum            the other members
 
-If the field rejects all other values, only a result that resembles the caller's text counts as a conversion.
+If the field rejects all other values, the result of a text counts as an alias, with a warning.
 """
 
 # ruff: noqa: ANN401 -- a value can have any type
@@ -160,7 +160,9 @@ def _judge_text(convert: Convert, text: str, form: object) -> Verdict:
     results = [*_results(convert, variants - {str(form)})]
     if form in results and not set(words) <= set(given_words):  # unlike "en" for "en-US"
         return Verdict.FALLBACK
-    return Verdict.CONVERSION if len({*map(repr, results)} - {repr(form)}) > 1 else _by_resemblance(text, form)
+    if len({*map(repr, results)} - {repr(form)}) > 1:
+        return Verdict.CONVERSION
+    return Verdict.PERHAPS_CONVERSION  # the field rejects unknown values, as beside an alias
 
 
 def _by_resemblance(text: str, form: object) -> Verdict:

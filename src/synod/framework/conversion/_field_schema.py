@@ -87,7 +87,7 @@ def verbatim_types(model: Any, name: str) -> frozenset[type]:
     for option in alternatives(annotation_of(model, name)):
         if typing.get_origin(option) is typing.Literal:
             kinds.update(map(type, typing.get_args(option)))
-        elif option in _SCALARS or _is_closed_enum(option):
+        elif option in _SCALARS or is_closed_enum(option):
             kinds.add(option)
         else:
             return frozenset()
@@ -114,7 +114,8 @@ def _own_parts(field: FieldSchema) -> list[dict[str, Any]]:
     return parts + [part["serialization"] for part in parts if "serialization" in part]
 
 
-def _is_closed_enum(kind: object) -> bool:
+def is_closed_enum(kind: object) -> bool:
+    """Whether a type is an enum that accepts no other values than those of its members."""
     if not isinstance(kind, enum.EnumType):
         return False
     return all(base is enum.Enum or "_missing_" not in vars(base) for base in kind.__mro__)

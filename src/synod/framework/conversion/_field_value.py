@@ -10,6 +10,7 @@
     returns None, or another fallback                  the value stays as it is
 
 The last row keeps a search for a blank token from finding every record that has no token. See `_fallbacks`.
+A field that declares its `Lookup` needs neither of the last two rows.
 """
 
 # ruff: noqa: ANN401 -- a value can have any type
@@ -26,9 +27,18 @@ from typing import Any
 
 from ._dump import DumpedModel, dump, serialize_field
 from ._fallbacks import Verdict, judge
-from ._field_schema import NOT_SCHEMAS, TEXT_OPTIONS, annotation_of, choices_of, field_schema, schema_parts
+from ._field_schema import (
+    NOT_SCHEMAS,
+    TEXT_OPTIONS,
+    annotation_of,
+    choices_of,
+    field_schema,
+    is_closed_enum,
+    schema_parts,
+)
 from ._fields import alternatives
 from ._load import load
+from ._lookup import Lookup, declared_lookup
 from ._round_trip import fields_with_serializers
 from ._warnings import warn_once
 
@@ -40,12 +50,20 @@ def field_value(model: type, name: str, given: object, *, is_item: bool = False)
 
     With `is_item`, the field is a list, and the value is one of its items.
     """
-    if given is None or (converter := _converter(model, name)) is None:
+    if given is None or (lookup := declared_lookup(model, name)) is Lookup.AS_GIVEN:
+        return given
+    if (converter := _converter(model, name)) is None:
+        if lookup is Lookup.VALIDATED:
+            _warn_of_skipped_validator(model, name)
         return given
     convert = functools.partial(_converted, converter, is_item=is_item)
     with contextlib.suppress(Exception):  # a validator may raise anything
         form = dump(value := convert(copy.copy(given)))
-        if form == dump(given) or dump(convert(json.loads(json.dumps(form)))) != form:
+        if form == dump(given):
+            return given
+        if lookup is Lookup.VALIDATED:
+            return given if form in (None, "") else value
+        if dump(convert(json.loads(json.dumps(form)))) != form:
             return given
         verdict = judge(convert, given, value, choices=choices_of(model, name))
         if verdict in (Verdict.PERHAPS_CONVERSION, Verdict.PERHAPS_FALLBACK):
@@ -60,10 +78,19 @@ def _warn_of_doubt(model: type, name: str, given: object, value: object, *, is_f
         warned.add(name)
         given = value if hasattr(value, "get_secret_value") else given  # which is masked
         _log.warning(
-            "%s.%s turns %.60r into %.60r, which may be another spelling or a fallback. The lookup finds %s. Pass the value "
-            "as it is stored, or make the validator reject values that it does not know.",
-            *(model.__name__, name, given, value, "both values" if is_followed else "only the first value"),
+            "%s.%s turns %.60r into %.60r, which may be another spelling or a fallback. The lookup finds %s. For a spelling, "
+            "write `%s: Annotated[..., synod.Lookup.VALIDATED]`. For a fallback, write synod.Lookup.AS_GIVEN there.",
+            *(model.__name__, name, given, value, "both values" if is_followed else "only the first value", name),
         )
+
+
+def _warn_of_skipped_validator(model: type, name: str) -> None:
+    warn_once(
+        model,
+        name,
+        "declares Lookup.VALIDATED, but a lookup can only run a pydantic validator of the field that reads no other field. "
+        "Convert the value in such a validator, or before the lookup",
+    )
 
 
 @functools.lru_cache(maxsize=1024)
@@ -109,26 +136,28 @@ def _converter(model: type, name: str) -> Callable[[Any], Any] | None:
             return None
         if any(config.get(f"str_{option}") for option in TEXT_OPTIONS) or any(map(_converts, schema_parts(field))):
             schema = {"type": "definitions", "schema": field, "definitions": definitions}
-            validator = pydantic_core.SchemaValidator(_isolated(schema, name), config)
+            validator = pydantic_core.SchemaValidator(_isolated(schema, model, name), config)
             return functools.partial(validator.validate_python, strict=False)  # the value may be text from a URL
     return None
 
 
 def _converts(part: dict[str, Any]) -> bool:
-    return any(part.get(key) for key in ("function", "missing", "schema_ref", *TEXT_OPTIONS))
+    if part.get("type") == "enum":
+        return not is_closed_enum(part["cls"])
+    return any(part.get(key) for key in ("function", "schema_ref", *TEXT_OPTIONS))
 
 
-def _isolated(schema: Any, name: str) -> Any:
+def _isolated(schema: Any, model: type, name: str) -> Any:
     """Return a copy of a schema that needs no other field, and accepts a list of one item."""
     if type(schema) in (list, tuple):
-        return type(schema)(_isolated(item, name) for item in schema)
+        return type(schema)(_isolated(item, model, name) for item in schema)
     if type(schema) is not dict:
         return schema
-    part = {key: item if key in NOT_SCHEMAS else _isolated(item, name) for key, item in schema.items()}
+    part = {key: item if key in NOT_SCHEMAS else _isolated(item, model, name) for key, item in schema.items()}
     if "items_schema" in part:
         part.pop("min_length", None)
     if part.get("type") == "with-info":
-        part["function"] = functools.partial(_call_alone, part["function"], name)
+        part["function"] = functools.partial(_call_alone, part["function"], model, name)
     return part
 
 
@@ -148,9 +177,11 @@ class _Info:
         return getattr(self._info, attribute)
 
 
-def _call_alone(validator: Callable[..., object], name: str, value: object, *arguments: Any) -> object:
+def _call_alone(validator: Callable[..., object], model: type, name: str, value: object, *arguments: Any) -> object:
     *handlers, info = arguments  # only a wrap validator has a handler
     try:
         return validator(value, *handlers, _Info(info, name))
     except _NeedsOtherFields:
+        if declared_lookup(model, name) is Lookup.VALIDATED:
+            _warn_of_skipped_validator(model, name)
         return handlers[0](value) if handlers else value

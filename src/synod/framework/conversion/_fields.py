@@ -8,6 +8,7 @@ import typing
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from synod.base import UserError
 from synod.system.annotations import aliased_types, annotated_names
 
 
@@ -67,6 +68,19 @@ def alternatives(kind: object) -> tuple[Any, ...]:
     if aliased := aliased_types(kind):
         return alternatives(aliased[0])
     return (kind,)
+
+
+def check_annotations(kind: type) -> None:
+    """Raise `UserError` for a plain dataclass with an undefined name in an annotation. That hides the types of all its fields."""
+    if hasattr(kind, "__pydantic_validator__"):
+        return
+    try:
+        typing.get_type_hints(kind)
+    except (NameError, TypeError) as error:
+        raise UserError(
+            f"an annotation of {kind.__name__} cannot be resolved: {error}. Define or import each of its types at "
+            "module level, outside `if TYPE_CHECKING:`, and before you declare the table or view."
+        ) from None
 
 
 def _hints(kind: type) -> dict[str, Any]:

@@ -11,7 +11,7 @@ from typing import Final, Literal
 from uuid import UUID
 
 from synod.base import UserError
-from synod.framework.conversion import ClassField, alternatives, dump, text_of
+from synod.framework.conversion import ClassField, alternatives, check_annotations, dump, text_of
 
 _PARSERS: Final[dict[type, Callable[[str], object]]] = {
     bool: lambda text: {"true": True, "false": False}[text.lower()],  # before int, its base class
@@ -49,6 +49,7 @@ class IdField:
         self.name, self.stored_names = field.name, tuple(dict.fromkeys((*field.keys, field.name)))
         options = [option for option in alternatives(field.annotation) if option is not type(None)]
         if len(options) != 1 or (parse := _parser_of(options[0])) is None:
+            check_annotations(model)
             raise UserError(
                 f"{model.__name__}.{field.name} cannot be an ID. Its type must be one of str, int, UUID, a date, a "
                 "datetime or an enum, and must be available at module level."

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
 from synod.base import UserError
-from synod.framework.conversion import ClassField, dump, encoded_text, field_value, stored_fields
+from synod.framework.conversion import ClassField, check_annotations, dump, encoded_text, field_value, stored_fields
 from synod.framework.state import BadQuery
 from synod.framework.state.commit import Proof
 from synod.framework.state.location import pattern_of
@@ -64,6 +64,7 @@ class ViewSpec:
                 if name not in fields:
                     raise UserError(f"cannot index {name!r}: the fields of {model.__name__} are {', '.join(fields)}")
                 if (column := self.indexable(fields[name])) is None:
+                    check_annotations(model)
                     raise UserError(
                         f"cannot index {model.__name__}.{name}. Its type must be text, a number, a boolean, a UUID, an "
                         "enum, a date, a datetime, or a list of texts or integers, such as list[str]."
