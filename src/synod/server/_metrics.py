@@ -92,6 +92,10 @@ FAMILIES: Final[dict[str, tuple[Kind, str]]] = {
         "counter",
         "Handlers of a route that ran again, because their transaction met another one",
     ),
+    "synod_route_dropped_writes": (
+        "counter",
+        "Writes that never ran, because their callers gave up waiting for an overloaded instance",
+    ),
     "synod_route_seconds": ("histogram", "Time from a request to a route until its response starts"),
     "synod_service_instances": ("gauge", "Registered instances of a service"),
     "synod_route_overloaded": (
@@ -131,6 +135,7 @@ LABELS: Final = {
         "The labels are those of `synod_route_seconds`, and `bottleneck`: `threads`, `cpu`, `concurrency` or `unknown`. "
         "Other routes have no sample. See docs/guide/load-balancing.md#overload."
     ),
+    "synod_route_dropped_writes": "The labels are those of `synod_route_seconds`.",
     "synod_route_restarts": "The labels are those of `synod_route_seconds`.",
     "synod_route_seconds": (
         "`service` and `chroot` are as in `synod_calls_pending`. `process` names an instance of the service, and `method` "

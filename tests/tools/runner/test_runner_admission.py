@@ -161,6 +161,20 @@ def test_only_requests_that_nobody_wants_are_dropped(start, framework):
     assert [each.getresponse().status for each in (holder, patient, shop.send("GET", "last"))] == [200] * 3
     assert shop.ran() == {"holder": b"", "patient": large, "beacon": b"event", "last": b""}
     assert not shop.found_in_log("Traceback")
+    assert shop.found_in_log(r"shop: (.*) did not run") == ["1 write to POST /{name}"]
+
+
+def test_a_limit_holds_back_only_its_route_and_dropped_writes_are_counted(start):
+    shop = start(APPS["flask"] + 'options = {"concurrency": {"POST /{name}": 1}}')
+    shop.send("POST", "holder", b"")
+    wait_for((shop.directory / "ran-holder").exists)
+    for _ in range(2):
+        time_out(shop.send("POST", "late", b"order"))
+    assert shop.send("GET", "other").getresponse().status == 200
+    [port] = shop.found_in_log(r"dashboard is at http://127.0.0.1:(\d+)")
+    sample = r'synod_route_dropped_writes_total\{.*method="POST",route="/\{name\}"\} 2\b'
+    wait_for(lambda: re.search(sample, get(int(port), "/metrics")[1]))
+    assert shop.ran().keys() == {"holder", "other"}
 
 
 def test_an_unawaited_write_keeps_a_body_that_was_not_read_ahead(start):

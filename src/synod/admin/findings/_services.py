@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from synod.base import printable
-from synod.formats.services import REMEDIES, SERVED_MARK
+from synod.formats.services import REMEDIES, SERVED_MARK, Bottleneck, limits_for
 
 from ._coverage import located
 from ._finding import Document, Finding, Sentence, quoted
@@ -157,6 +157,7 @@ def _routes_overloaded(name: str, instances: Sequence[Document]) -> Finding:
     overloads = [overload for instance in instances for overload in instance["route_overloads"]]
     routes = sorted({printable(overload["route"]) for overload in overloads})
     bottlenecks = {overload["bottleneck"] for overload in overloads}
+    limits = limits_for(printable(each["route"]) for each in overloads if each["bottleneck"] == Bottleneck.UNKNOWN)
     return Finding(
         "warning",
         "service-overloaded",
@@ -171,7 +172,11 @@ def _routes_overloaded(name: str, instances: Sequence[Document]) -> Finding:
                 _processes(instances),
             ]
         ],
-        [[remedy] for bottleneck, remedy in REMEDIES.items() if bottleneck in bottlenecks],
+        [
+            [remedy, limits] if bottleneck is Bottleneck.UNKNOWN else [remedy]
+            for bottleneck, remedy in REMEDIES.items()
+            if bottleneck in bottlenecks
+        ],
         _TAB,
     )
 

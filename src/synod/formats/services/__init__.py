@@ -31,6 +31,7 @@ from ._traffic import (
     Overload,
     RouteCounts,
     RouteOverload,
+    limits_for,
     most_contended,
 )
 
@@ -77,6 +78,7 @@ __all__ = [
     "UnreadableTable",
     "decode_suspects",
     "encode_suspects",
+    "limits_for",
     "most_contended",
     "process_of",
     "shard_of",

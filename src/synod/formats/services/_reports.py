@@ -147,8 +147,9 @@ class InstanceReport(NamedTuple):
             if rows := fields.pop(name):
                 fields[name] = [row._asdict() for row in rows]
         for route in fields.get("routes", ()):
-            if not route["causes"]:
-                del route["causes"]
+            for name in ("causes", "dropped_writes"):
+                if not route[name]:
+                    del route[name]
         return compact_json(fields)
 
     @classmethod

@@ -9,6 +9,7 @@ Releases must agree on these positions and on the buckets. A later release may a
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
@@ -46,19 +47,21 @@ class RouteCounts(NamedTuple):
         total: the counts since the instance started.
         recent: the same counts per second, over the last 20 to 30 s. Empty if they are all 0.
         causes: the types of the exceptions that have led to a 5xx in that time, never their messages. 0.6.0 reports none.
+        dropped_writes: how many writes admission has dropped since the instance started. 0.8.0 reports none.
     """
 
     name: str
     total: Sequence[float]
     recent: Sequence[float] = ()
     causes: Sequence[str] = ()
+    dropped_writes: float = 0
 
     @classmethod
     def all_in(cls, fields: Mapping[str, Any]) -> tuple[RouteCounts, ...]:
         """Read the valid routes of a report. Each name occurs once."""
         routes = {text_of(route, "name"): route for route in objects_of(fields, "routes")[:ROUTES_MAX]}
         found = (
-            cls(name, _counts(route, "total"), _counts(route, "recent"), _causes(route))
+            cls(name, _counts(route, "total"), _counts(route, "recent"), _causes(route), _dropped_writes(route))
             for name, route in routes.items()
         )
         return tuple(route for route in found if route.total)
@@ -66,6 +69,10 @@ class RouteCounts(NamedTuple):
 
 def _causes(route: Mapping[str, Any]) -> tuple[str, ...]:
     return tuple(name[:KEY_CHARS_MAX] for name in list_of(route, "causes")[:CAUSES_MAX] if isinstance(name, str))
+
+
+def _dropped_writes(route: Mapping[str, Any]) -> float:
+    return max(0, number_of(route.get("dropped_writes"), 0))
 
 
 def _counts(route: Mapping[str, Any], key: str) -> tuple[float, ...]:
@@ -129,10 +136,16 @@ REMEDIES: Final = {
     Bottleneck.CONCURRENCY: "The limit of `concurrency` is reached. Add instances, or raise that limit.",
     Bottleneck.UNKNOWN: (
         "Requests queue inside the application, as for a database connection, until their callers leave. "
-        "Set `Service(concurrency=N)` to the number that it can serve at once."
+        "Pass `{0}` to `synod.Service`, where N is twice the number of requests that the route can serve at once."
     ),
 }
-"""For the log of an instance, and for the finding."""
+"""For the log of an instance, and for the finding. `{0}` stands for the result of `limits_for`."""
+
+
+def limits_for(routes: Iterable[str]) -> str:
+    """Return the argument of `Service` that limits some routes, as Python code."""
+    entries = ", ".join(f"{json.dumps(route, ensure_ascii=False)}: N" for route in sorted(set(routes)))
+    return f"concurrency={{{entries}}}"
 
 
 class RouteOverload(NamedTuple):

@@ -46,7 +46,7 @@ from .instance import InstanceLifecycle, LocalInstance, Meter, Traffic, respond_
 from .kinds import Handler, Write, is_request, received
 from .peers import FUNCTIONS_PREFIX, ORIGINAL_PATH
 from .retries import UNKEYED_CHANGES
-from .routes import ADMISSION_IN_SCOPE, Creates, Keyed, KeyTable, Mark, RouteNames, RouteRule, ViewGuard
+from .routes import ADMISSION_IN_SCOPE, Concurrency, Creates, Keyed, KeyTable, Mark, RouteNames, RouteRule, ViewGuard
 from .saving import read_tables
 from .steps import FAILURES, UnprotectedWrites, keyed_write, respond_to_failure, run_without_key, with_connection_close
 from .transactions import without_saves
@@ -67,7 +67,7 @@ class Dispatcher:
         has_state: whether the service has state.
         is_atomic: whether its writes are transactions.
         max_body_bytes: the limit for the body of a keyed write.
-        concurrency: the most requests that admission lets run at once.
+        concurrency: the most requests that admission lets run at once, in total or by route.
     """
 
     def __init__(
@@ -82,7 +82,7 @@ class Dispatcher:
         has_state: bool,
         is_atomic: bool,
         max_body_bytes: int | None,
-        concurrency: int | None,
+        concurrency: Concurrency,
     ) -> None:
         self.outer_app: App | None = None
         """The application that wraps or mounts the service, if there is one."""
@@ -261,7 +261,7 @@ class Dispatcher:
         adapt("keys", "causes")
         if self._concurrency is not None and self._traffic.admission is None and self._table is None:
             _log.warning(
-                "concurrency=%d limits nothing here. Serve the application with `synod run`, without --no-admission.",
+                "concurrency=%s limits nothing here. Serve the application with `synod run`, without --no-admission.",
                 self._concurrency,
             )
         table = self._keys.table

@@ -65,6 +65,7 @@ class InstanceMaker:
     def regular(self, calls: Calls, internal: App, *, is_standby: bool) -> InstanceSettings:
         """Describe the instance that joins the service. `internal` is the application of its internal port."""
         self._keys.decide(again=self._are_keys_provisional)
+        self._keys.check_concurrency()
         self._are_keys_provisional = False
         settings, functions = self._make_with(calls, internal), self._keys.functions
         return replace(

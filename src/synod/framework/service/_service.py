@@ -77,7 +77,7 @@ from .instance import (
 )
 from .peers import chain_of
 from .registry import app_version, service_path
-from .routes import Keyed, Mark, Spelling, stored_shape
+from .routes import Keyed, Mark, Spelling, checked_concurrency, stored_shape
 from .steps import UnprotectedWrites, run_without_key
 from .tasks import CallLimits, run_calls
 from .transactions import without_saves
@@ -197,10 +197,13 @@ class Service:
             A view that exceeds `run_s` holds its key until it returns. Flask's `test_client()` passes through the
             service only if the service has tables and the test uses `synod_cell` or a `CellFixture`. Otherwise, test
             with Starlette's `TestClient`.
-        concurrency: How many requests each instance runs at once under `synod run`. Set it to the size of a bottleneck
-            that synod cannot see, such as a pool of database connections. Further requests wait for as long as their
-            callers do. A request counts until its response starts, so leave capacity for long polls and for HTTP calls
-            to the same service. Slow uploads and writes with a key do not count. By default, there is no such limit.
+        concurrency: How many requests of a route each instance runs at once under `synod run`, as in
+            `{"GET /report": 20}`. Set it to twice the size of a bottleneck that synod cannot see, such as a pool of
+            database connections. Further requests wait for as long as their callers do. A name is a method and a path,
+            as `synod routes` shows them, and the service refuses to start if a name matches no route. HEAD requests
+            count toward the limit for GET. A plain number limits all routes together, so leave capacity for long polls
+            and for HTTP calls to the same service. A request counts until its response starts. Slow uploads and writes
+            with a key do not count. By default, there is no such limit.
 
     Raises:
         UserError: An argument is invalid.
@@ -228,16 +231,15 @@ class Service:
         max_body_bytes: int | None = None,
         version: str | None = None,
         wsgi_threads: int | None = None,
-        concurrency: int | None = None,
+        concurrency: int | Mapping[str, int] | None = None,
     ) -> None:
         service_path(name)  # checks it
-        if concurrency is not None and (type(concurrency) is not int or concurrency < 1):
-            raise UserError(f"concurrency must be a positive integer, got {concurrency!r}")
+        concurrency = checked_concurrency(concurrency)
         self.name = name
         self._app = as_asgi(app or no_application, threads=wsgi_threads, max_body_bytes=max_body_bytes)
         self._attributes = AppAttributes(self._app)
         setattr(self, OWN_KEYS, True)
-        self._keys = ServiceKeys(name, self._app, [key] if isinstance(key, str) else key, keys or {})
+        self._keys = ServiceKeys(name, self._app, [key] if isinstance(key, str) else key, keys or {}, concurrency)
         self._state = ServiceState(state, state_ttl_s, is_atomic=atomic, is_pipelined=pipelined, is_strict=strict)
         self._tables: ServiceTables | None = None
         traffic = Traffic()

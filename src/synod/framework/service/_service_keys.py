@@ -19,6 +19,7 @@ from .kinds import Write
 from .retries import idempotency_key_of
 from .routes import (
     WEBSOCKET,
+    Concurrency,
     Creates,
     Declarations,
     Keyed,
@@ -27,6 +28,7 @@ from .routes import (
     ReadKeys,
     RouteRule,
     Unkeyed,
+    check_limited_routes,
     declared,
     describe,
     describe_all,
@@ -83,18 +85,22 @@ class ServiceKeys:
         app: its application.
         key: templates without options.
         keys: templates with their marks.
+        concurrency: may name routes.
 
     Raises:
         UserError: a template is not valid.
     """
 
-    def __init__(self, service: str, app: object, key: Iterable[str], keys: Mapping[str, Mark]) -> None:
+    def __init__(
+        self, service: str, app: object, key: Iterable[str], keys: Mapping[str, Mark], concurrency: Concurrency
+    ) -> None:
         self.functions: Final = Functions()
         self.table_rules: Final[list[RouteRule]] = []
         self.table = KeyTable((), root_of(app))
         """Has no rules until the keys are decided."""
         self._service = service
         self._app = app
+        self._concurrency = concurrency
         self._unowned = itertools.count(secrets.randbits(127))
         self._declarations = Declarations(key, keys)
         describe(layer_with(app, "routes"), self._rules)  # for scripts that export the schema without starting
@@ -146,6 +152,10 @@ class ServiceKeys:
             describe_all(table.rules)
         return self.table
 
+    def check_concurrency(self) -> None:
+        """Raise `UserError` if a limit names no route. Call this once the lifespan has added its routes."""
+        check_limited_routes(self._concurrency, self.table)
+
     @cached_property
     def reads(self) -> ReadKeys:
         """The keys whose state reads see. Using this decides the keys."""
@@ -173,6 +183,7 @@ class ServiceKeys:
             UserError: the service would not start.
         """
         table = self._checked()
+        check_limited_routes(self._concurrency, table)
         is_readable = all(rule.route.method or rule.mark for rule in table.rules)
         functions = {rule.route.path for rule in self._function_rules() if rule.has_state}
         rules = (

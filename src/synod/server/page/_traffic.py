@@ -98,6 +98,7 @@ async def route_samples(
 ) -> dict[str, list[str]]:
     """Return the lines of each metric of the routes, from the current reports of these services and supervisors."""
     requests, restarts, seconds, overloaded = list[str](), list[str](), list[str](), list[str]()
+    dropped: list[str] = []
     time_slice = TimeSlice()
     for service in services:
         inside = view.limited_to(text(view.chroot) + service.get("chroot", "")).inside()
@@ -111,6 +112,8 @@ async def route_samples(
                 for outcome, count in zip(OUTCOMES, counts, strict=False):
                     requests.append(f'synod_route_requests_total{{{labels},outcome="{outcome}"}} {count}\n')
                 restarts.append(f"synod_route_restarts_total{{{labels}}} {counts[RESTARTS]}\n")
+                if not route.name.startswith(("GET ", "HEAD ", "OPTIONS ")):
+                    dropped.append(f"synod_route_dropped_writes_total{{{labels}}} {route.dropped_writes}\n")
                 for bound, count in zip(_BOUNDS, accumulate(counts[BUCKETS:]), strict=True):
                     seconds.append(f'synod_route_seconds_bucket{{{labels},le="{bound}"}} {count}\n')
                 seconds.append(f"synod_route_seconds_count{{{labels}}} {sum(counts[BUCKETS:])}\n")
@@ -119,6 +122,7 @@ async def route_samples(
     return {
         "synod_route_requests": requests + _refusal_samples(refusals),
         "synod_route_restarts": restarts,
+        "synod_route_dropped_writes": dropped,
         "synod_route_seconds": seconds,
         "synod_route_overloaded": overloaded,
     }

@@ -35,6 +35,8 @@ import synod
 from _cells import wait_for
 from client.client_systems import wait_until
 from synod.framework.service import with_true_end
+from synod.framework.service.adapters import adapt
+from synod.framework.service.admission._step_times import STEP_TIMER_IN_SCOPE, StepTimer
 from synod.framework.service.instance import _instance
 from synod.framework.shards import RunCancelled, _cancellation, run_if_any, shard_of
 
@@ -537,6 +539,22 @@ def django_app():
             return ASGIHandler()
 
         yield make
+
+
+async def test_admission_times_a_view_in_the_task_of_django(django_app):
+    async def view(_request, sku):
+        return JsonResponse({sku: time.monotonic()})
+
+    app, steps = django_app(view), []
+    adapt("keys")
+
+    async def measured(scope, receive, send):
+        timer = scope[STEP_TIMER_IN_SCOPE] = StepTimer(lambda *step: steps.append(step))
+        await timer.measured(app(scope, receive, send))
+
+    async with httpx2.AsyncClient(transport=httpx2.ASGITransport(measured)) as http:
+        at = (await http.get("http://shop/items/a")).json()["a"]
+    assert sum(began <= at <= ended for began, ended in steps) == 1
 
 
 async def test_plain_views_of_django_keep_their_key_until_they_end(local_hosts, unique, threads, django_app):

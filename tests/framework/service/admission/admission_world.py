@@ -54,19 +54,23 @@ class Pool:
         self.size, self._world, self._free_at = size, world, [0.0] * size
         self._work = []
 
+    def _unfinished(self):
+        while self._work and self._work[0][0] <= self._world.now:
+            heapq.heappop(self._work)
+        return self._work
+
     @property
     def free(self):
-        return self.size - len(self.users)
+        return self.size - len(self._unfinished())
 
     @property
     def users(self):
-        self._work = [(end, call) for end, call in self._work if end > self._world.now]
-        return [call for _, call in self._work]
+        return [call for _, call in self._unfinished()]
 
     def end_of(self, call, seconds):
         end = max(self._world.now, self._free_at[0]) + seconds
         heapq.heapreplace(self._free_at, end)
-        self._work.append((end, call))
+        heapq.heappush(self._work, (end, id(call)))
         return end
 
 
@@ -87,6 +91,7 @@ class World:
         self._has_admission, self._new_connections = has_admission, new_connections
         self._events, self._order, self._rng = [], itertools.count(), random.Random(seed)
         self._backlog, self._waiting = deque(), {}
+        self.stalls = []  # the periods in which no wait or query ends
 
     def at(self, when, action):
         heapq.heappush(self._events, (when, next(self._order), action))
@@ -122,13 +127,15 @@ class World:
 
     def run(self):
         """Run until everything has ended, and the scheduler needs no more ticks."""
-        while self._events or self._backlog or self.scheduler.tick_due < math.inf:
+        while self._events or self._backlog or self.scheduler.watch.tick_due < math.inf:
             if not self._backlog:
-                self.now = max(self.now, min(self._events[0][0] if self._events else math.inf, self.scheduler.tick_due))
+                self.now = max(
+                    self.now, min(self._events[0][0] if self._events else math.inf, self.scheduler.watch.tick_due)
+                )
             assert self.now < 3600, "the scheduler never comes to rest"
             began = self.now
-            if self.now >= self.scheduler.tick_due:
-                self.scheduler.tick(self.now, cpu_s=0.0, has_backlog=bool(self._backlog))
+            if self.now >= self.scheduler.watch.tick_due:
+                self.scheduler.tick(self.now, has_backlog=bool(self._backlog))
                 self.reported.update(self.overloads.current(self.now))
                 self._start_waiting()
             ready = []
@@ -162,12 +169,21 @@ class World:
             self.at(self.now, partial(self._begin, self._waiting.pop(request)))
 
     def _begin(self, call):
-        call.is_measured = self.now >= self.scheduler.behind_from
+        if call.request.bottleneck is not None and self.now > call.sent_at + call.patience_s:  # as in `Admission.wait`
+            self.scheduler.close(call.request, self.now, is_cut_short=True)
+            self.scheduler.finish(call.request, self.now, is_wasted=True)
+            self._start_waiting()
+            return
+        call.is_measured = self.scheduler.should_time(call.request, self.now)
         if call.is_measured:
             self.scheduler.note_step(call.request, self.now - OVERHEAD_S, self.now)
         self._step(call, 0)
 
     def _step(self, call, number):
+        for since, until in self.stalls:
+            if since <= self.now < until and number and call.steps[number - 1][0] in ("wait", "query"):
+                self.at(until, partial(self._step, call, number))
+                return
         for at, (kind, seconds) in enumerate(call.steps[number:], number + 1):
             if kind not in ("block", "hidden"):
                 end = self.now + seconds if kind == "wait" else self._pools[kind].end_of(call, seconds)

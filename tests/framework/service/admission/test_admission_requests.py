@@ -11,12 +11,13 @@ import time
 import flask
 import httpx2
 import pytest
-from fastapi import Depends, FastAPI
+from fastapi import APIRouter, Depends, FastAPI
+from fastapi.testclient import TestClient
 
 import synod
 from _waiting import cancel_after, wait_for, wait_until
 from synod.framework.service.adapters import adapt
-from synod.framework.service.admission import STEP_TIMER_IN_SCOPE, Admission, ThreadPools, _admission
+from synod.framework.service.admission import STEP_TIMER_IN_SCOPE, Admission, ThreadPools, _admission, _dropped_writes
 from synod.framework.service.admission._read_ahead import BodyBudget, ReadAhead
 from synod.framework.service.admission._step_times import StepTimer
 from synod.framework.service.asgi import Problem
@@ -70,8 +71,11 @@ async def test_a_stalled_upload_stops_counting():
 
 
 def test_middleware_can_copy_and_pickle_a_scope():
-    scope = {CALLER_IN_SCOPE: Caller(asyncio.BaseTransport(), lambda: False)}
-    assert (copy.deepcopy(scope), pickle.loads(pickle.dumps(scope))) == (scope, {CALLER_IN_SCOPE: None})
+    scope = {
+        CALLER_IN_SCOPE: Caller(asyncio.BaseTransport(), lambda: False),
+        STEP_TIMER_IN_SCOPE: StepTimer(lambda *_: None),
+    }
+    assert (copy.deepcopy(scope), pickle.loads(pickle.dumps(scope))) == (scope, dict.fromkeys(scope))
 
 
 async def test_a_wsgi_request_waits_no_longer_than_for_a_thread(monkeypatch):
@@ -178,10 +182,54 @@ def test_a_route_needs_a_thread_for_a_def_handler_or_dependency():
     assert [route.pool for route in routes_of(api)] == ["", "anyio", "anyio"]
 
 
-@pytest.mark.parametrize("value", [0, -1, 2.5, True, "4"])
+@pytest.mark.parametrize("value", [0, -1, 2.5, True, "4", {"GET /": 0}, {"GET /": "4"}, {("GET", "/"): 4}])
 def test_an_invalid_concurrency_is_refused(value):
     with pytest.raises(synod.UserError, match="concurrency must be a positive integer"):
         synod.Service("shop", FastAPI(), concurrency=value)
+
+
+def limited(name):
+    @contextlib.asynccontextmanager
+    async def lifespan(api):
+        api.get("/late")(lambda: "")
+        yield
+
+    async def legacy(scope, receive, send): ...
+
+    api, router = FastAPI(lifespan=lifespan), APIRouter(prefix="/items")
+    router.get("/{sku}")(lambda sku: sku)
+    router.post("/{sku}")(lambda sku: sku)
+    api.include_router(router)
+    api.mount("/legacy", legacy)
+    return synod.Service("shop", api, key="/items/{sku}", concurrency={name: 4})
+
+
+@pytest.mark.parametrize("name", ["GET /items/{id}", "GET /items/5", "/items/{sku}", "get /items/{sku}", "GET /{sku}"])
+async def test_a_limit_for_an_unknown_route_prevents_the_start(synod_cell, name):
+    with pytest.raises(synod.UserError, match=r"matches no route.*'GET /items/\{sku\}'"):
+        async with limited(name):
+            pass
+
+
+def test_a_limit_for_a_route_with_a_key_is_refused():
+    with pytest.raises(synod.UserError, match="waits for its key"):
+        limited("POST /items/{sku}").route_keys()
+
+
+@pytest.mark.parametrize("name", ["GET /items/{sku}", "GET /late", "GET /legacy/*", "* other", "GET /legacy/report"])
+def test_a_limit_takes_any_name_of_a_finding_and_warns_where_routes_are_unknown(synod_cell, caplog, name):
+    with TestClient(limited(name)):
+        assert ("the entry limits nothing" in caplog.text) == (name == "GET /legacy/report")
+
+
+async def test_dropped_writes_are_all_logged_in_few_lines(monkeypatch, caplog):
+    monkeypatch.setattr(_dropped_writes, "LOG_EVERY_S", 0.01)
+    dropped = _dropped_writes.DroppedWrites("shop")
+    for route in ["POST /a"] * 5 + ["POST /b"]:
+        dropped.note(route)
+    await wait_until(lambda: "5 in total" in caplog.text)
+    lines = [message.partition(" did not run")[0] for message in caplog.messages]
+    assert lines == ["shop: 1 write to POST /a", "shop: 1 write to POST /b", "shop: 4 writes to POST /a"]
 
 
 async def test_concurrency_warns_under_another_server(caplog):

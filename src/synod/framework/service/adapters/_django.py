@@ -15,6 +15,7 @@ import re
 import sys
 from typing import Any, Final
 
+from synod.framework.service.admission import STEP_TIMER_IN_SCOPE
 from synod.framework.service.asgi import SAFE_METHODS, Scope, note_cause
 from synod.framework.service.hosting import exit_as_error, is_in_request
 from synod.framework.service.instance import test_fixtures
@@ -141,8 +142,9 @@ def _finish_task(respond: Any) -> Any:
         if run is not None and run.turn is not None and run.turn.is_interrupted:
             raise asyncio.CancelledError
         try:
-            with arriving(self, _scope_of(request)):
-                return await respond(self, request)
+            with arriving(self, scope := _scope_of(request)):
+                work, timer = respond(self, request), (scope or {}).get(STEP_TIMER_IN_SCOPE)
+                return await (work if timer is None else timer.measured(work))
         except BaseException as error:
             if (response := _response_for(request, error)) is None:
                 raise

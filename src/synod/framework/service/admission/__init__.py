@@ -4,13 +4,14 @@
     ---------------------------------------------  ---------------------
     does a request start now, or does it wait?     `_scheduler`, `_lane`
     which waiting request starts next?             `_queue`
-    which routes keep the event loop busy?         `_evidence`
-    how many starts can the event loop take?       `_pace`
+    whose responses reach nobody?                  `_evidence`
+    when has the event loop time for more starts?  `_pace`
+    which routes keep the event loop busy?         `_loop_watch`
     which routes do operators hear about?          `_overloads`
 
 Those modules do no I/O, and take the time as an argument. `_admission` connects them to the event loop and to the
 callers' connections, `_threads` to the thread pools, `_step_times` to the running requests,
-and `_read_ahead` to the bodies of waiting requests.
+and `_read_ahead` to the bodies of waiting requests. `_dropped_writes` reports the writes that never ran.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
     a request waits, and                                  what happens
     ----------------------------------------------------  -----------------------------------------------------
     its turn comes                                        it runs, and counts until its response starts
-    its caller leaves                                     it is dropped, and the access log shows 499
+    its caller leaves                                     it is dropped, and the access log shows 499. A write is logged
     it is a write, whose caller leaves within a second    it still runs, because the caller never meant to wait
     no thread of a WSGI application is free for 30 s      it gets 503, as it would inside the pool
 
@@ -18,14 +18,16 @@ import math
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from functools import partial
-from time import monotonic, process_time
+from time import monotonic
 from typing import Final
 
 from synod.formats.services import RouteOverload
 from synod.framework.service.asgi import LEFT, App, Message, Problem, Receive, Scope, Send, writes_by_method
 from synod.framework.service.hosting import THREAD_WAIT_S, WsgiAdapter
+from synod.framework.service.routes import Concurrency, limits_below
 from synod.system.callers import CALLER_IN_SCOPE, Caller
 
+from ._dropped_writes import DroppedWrites
 from ._overloads import Overloads
 from ._read_ahead import UNAWAITED_S, BodyBudget, ReadAhead, is_too_large
 from ._scheduler import BUSY_S, Request, Scheduler
@@ -84,10 +86,11 @@ class Admission:
         pools: the thread pools of the process.
         pool_of: returns `Route.pool` for the name of a route.
         has_backlog: returns whether connections wait to be accepted.
-        concurrency: the most requests that run at once.
+        concurrency: the most requests that run at once, in total or by route.
 
     Attributes:
         should_move_caller: whether the next caller should reconnect, and thus perhaps reach an idle instance.
+        dropped_writes: counts the writes whose callers gave up before their start.
     """
 
     def __init__(
@@ -98,25 +101,23 @@ class Admission:
         *,
         pool_of: Callable[[str], str],
         has_backlog: Callable[[], bool],
-        concurrency: int | None,
+        concurrency: Concurrency,
     ) -> None:
         self.should_move_caller = False
+        self.dropped_writes = DroppedWrites(service)
         self._overloads = Overloads(service)
         self._wsgi = app if isinstance(app, WsgiAdapter) else None
         threads = pools.by_name(self._wsgi.executor if self._wsgi else None)
-        if self._wsgi and concurrency is not None and concurrency >= threads["wsgi"].size:
-            concurrency = None  # the pool is the lower limit
         self._scheduler = Scheduler(
             [*threads.values()],
             lambda route: threads.get("wsgi") or threads.get(pool_of(route)),
-            concurrency,
+            limits_below(threads["wsgi"].size, concurrency) if self._wsgi else concurrency,
             self._overloads,
         )
-        self._has_concurrency = concurrency is not None
+        self._watch = self._scheduler.watch
         self._has_backlog = has_backlog
         self._loop = asyncio.get_running_loop()
         self._is_ticking = False
-        self._cpu_s = 0.0  # when the tick was planned
         self._moved_at = -math.inf
         self._budget = BodyBudget()
         self._waiting: OrderedDict[Request, tuple[Ticket, asyncio.Future[Problem | None]]] = OrderedDict()
@@ -140,13 +141,13 @@ class Admission:
             return None
         ticket = Ticket(self, scope, send)
         ticket.is_running = self._scheduler.arrive(ticket.request, route, now)
-        if now >= self._scheduler.behind_from:  # only then does the scheduler need the cost
+        if self._scheduler.should_time(ticket.request, now):
             scope[STEP_TIMER_IN_SCOPE] = StepTimer(partial(self._scheduler.note_step, ticket.request))
-        if self._has_concurrency:
+        if is_limited := ticket.request.lane.is_limited:
             self._watch_upload(ticket)
         if not self._is_ticking:
             self._plan_tick()
-        if not ticket.is_running and not self._has_concurrency and is_too_large(scope):
+        if not ticket.is_running and not is_limited and is_too_large(scope):
             self._scheduler.withdraw(ticket.request, now)  # a pause of the upload would time out in some clients
             return None
         return ticket
@@ -164,8 +165,8 @@ class Admission:
             ticket.body = ReadAhead(receive, self._budget)
 
         def drop_if_abandoned() -> None:
-            if ticket.has_caller_given_up():
-                self._withdraw(ticket.request, _caller_left())
+            if ticket.request in self._waiting and ticket.has_caller_given_up():
+                self._withdraw(ticket.request, self._drop(ticket))
 
         try:
             with ticket.caller.watched(drop_if_abandoned):
@@ -178,10 +179,15 @@ class Admission:
             raise problem
         ticket.caller.ask_kernel()
         if ticket.has_caller_given_up():
-            raise _caller_left()
-        if self._has_concurrency:
+            raise self._drop(ticket)
+        if ticket.request.lane.is_limited:
             self._watch_upload(ticket)
         return receive if ticket.body is None else ticket.body.receive
+
+    def _drop(self, ticket: Ticket) -> Problem:
+        if writes_by_method(ticket.scope):
+            self.dropped_writes.note(ticket.request.route.name)
+        return Problem(LEFT, "the client disconnected while the request was waiting. The request was not applied.")
 
     def _withdraw(self, request: Request, problem: Problem | None) -> None:
         if request in self._waiting:
@@ -213,7 +219,7 @@ class Admission:
         """Stop counting a running request, and start the next ones."""
         scheduler, caller, now = self._scheduler, ticket.caller, monotonic()
         ticket.is_running = False
-        if self._waiting or now >= scheduler.behind_from:
+        if self._waiting or now >= self._watch.behind_from:
             caller.ask_kernel()
         scheduler.finish(ticket.request, now, is_wasted=caller.has_left and ticket.has_caller_given_up())
         if self._waiting:
@@ -228,21 +234,17 @@ class Admission:
         self.should_move_caller, self._moved_at = False, monotonic()
 
     def _plan_tick(self) -> None:
-        self._is_ticking, self._cpu_s = True, process_time()
-        self._loop.call_later(self._scheduler.tick_due - monotonic(), self._tick, context=contextvars.Context())
+        self._is_ticking = True
+        self._loop.call_later(self._watch.tick_due - monotonic(), self._tick, context=contextvars.Context())
 
     def _tick(self) -> None:
         self._is_ticking = False  # after an unexpected error, the next request starts the ticks again
         now, has_backlog = monotonic(), self._has_backlog()
-        self._scheduler.tick(now, cpu_s=process_time() - self._cpu_s, has_backlog=has_backlog)
-        if self._scheduler.tick_due < math.inf:
+        self._scheduler.tick(now, has_backlog=has_backlog)
+        if self._watch.tick_due < math.inf:
             self._plan_tick()
         # With a backlog, no instance is idle, and a new connection would only wait.
         self.should_move_caller = not has_backlog and min(self._scheduler.busy_s, now - self._moved_at) > BUSY_S
         while self._wsgi and self._waiting and now - (oldest := next(iter(self._waiting))).arrived_at > THREAD_WAIT_S:
             self._withdraw(oldest, self._wsgi.no_free_thread())
         self._start_waiting(now)
-
-
-def _caller_left() -> Problem:
-    return Problem(LEFT, "the client disconnected while the request was waiting. The request was not applied.")

@@ -8,14 +8,15 @@ from typing import Final, Generic, Protocol, TypeVar
 
 from synod.formats.services import Bottleneck
 
-from ._pace import Pace, Tick
+from ._loop_watch import TICK_S, Tick
+from ._pace import Pace
 from ._queue import Queue
-
-CALM_S: Final = 3.0
-"""A limit ends when it has not been needed for so long. Just above the capacity, a queue is often empty for a second."""
 
 QUICK_QUEUE_S: Final = 0.1
 """A pool's own queue gets as much as it empties in this time, so quick handlers never wait in the lane."""
+
+RESERVE_S: Final = 1.0
+"""Until callers give up in the lane, the pool's queue gets work for so long. That keeps its threads busy while the loop is blocked."""
 
 T = TypeVar("T")
 
@@ -48,13 +49,14 @@ class Lane(Generic[T]):
         self.queue: Queue[T] = Queue()
         self.pace: Pace | None = None
         self.threads = threads
+        self.is_limited = concurrency < math.inf
         self._concurrency = concurrency
         self._running: set[T] = set()
         self._open: set[T] = set()  # those too that have responded, and may use a thread for a stream or a task
         self._pool_users: set[object] = set()  # since a request of the lane has last started or finished
         self._young: set[T] = set()  # the running requests that have started since the last tick
         self._recently_finished = 0.0  # quick requests, in about `QUICK_QUEUE_S`
-        self._pace_needed_at = -math.inf
+        self._reserve = 0.0  # served requests, in about `RESERVE_S`
 
     def bottleneck(self) -> Bottleneck | None:
         """Return what keeps one more request from starting, or None."""
@@ -62,16 +64,17 @@ class Lane(Generic[T]):
             return Bottleneck.CONCURRENCY
         if self.threads is not None and self._must_wait_for(self.threads):
             return Bottleneck.THREADS
-        if self.pace is not None and not self.pace.has_token:
+        if self.pace is not None and self.pace.starts < 1:
             return Bottleneck.CPU
         return None
 
     def _must_wait_for(self, threads: Threads) -> bool:
-        if len(self._running) + 1 <= threads.size + self._recently_finished:
+        if len(self._running) + 1 <= threads.size + self._recently_finished + self._reserve:
             return False
         free = threads.free
         if -free >= len(self._open):  # other work alone fills the pool, and would overtake whatever waits here
             return False
+        free += self._reserve
         # A running request may hold no thread, as during its upload. A young one may be about to take a thread.
         return free <= 0 or len(self._young) + 1 > free + self._recently_finished
 
@@ -91,9 +94,11 @@ class Lane(Generic[T]):
         if self.pace is not None:
             self.pace.note_start()
 
-    def finish(self, request: T, ran_s: float) -> None:
+    def finish(self, request: T, ran_s: float, *, is_wasted: bool) -> None:
         """Stop counting a request as running."""
         self._running.discard(request)
+        if not is_wasted and not self.queue.is_losing:
+            self._reserve += 1
         if ran_s < 2 * QUICK_QUEUE_S:  # behind slow handlers, a request would wait again for each of its dependencies
             self._recently_finished += 1
         self._pool_users.clear()
@@ -103,22 +108,21 @@ class Lane(Generic[T]):
         """Forget a request that has ended."""
         self._open.discard(request)
 
-    def slow_down(self, now: float, starts: int) -> None:
-        """Pace the starts. So many requests of a route have started without that since the last tick."""
-        self.pace, self._pace_needed_at = self.pace or Pace(), now
-        self.pace.note_earlier_starts(starts)
+    def slow_down(self) -> None:
+        """Pace the starts until nobody waits."""
+        self.pace = self.pace or Pace()
 
-    def tick(self, now: float, tick: Tick) -> None:
+    def tick(self, tick: Tick) -> None:
         """Begin the next period."""
         if self.pace is not None:
             self.pace.tick(tick)
-            if not self.pace.could_start(len(self.queue.waiting)):
-                self._pace_needed_at = now
-            elif now - self._pace_needed_at > CALM_S:
+            if self.pace.starts >= len(self.queue.waiting) + 1:
                 self.pace = None
         if self.threads is not None and self.queue.waiting and self.threads.free > self.threads.size / 2:
             self._recently_finished += len(self._young)  # they are done with this pool, or use another one
         self._young.clear()
+        # The time in which the loop was blocked says nothing about the pool.
+        self._reserve *= 0 if self.queue.is_losing else 1 - min(tick.elapsed_s, TICK_S) / RESERVE_S
         self._recently_finished *= QUICK_QUEUE_S / (QUICK_QUEUE_S + tick.elapsed_s)
         if self.threads is not None and self.queue.waiting and self.bottleneck() is Bottleneck.THREADS:
             self._prevent_starvation(self.threads)

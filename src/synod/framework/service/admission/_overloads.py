@@ -9,13 +9,13 @@ import logging
 from collections import deque
 from typing import Final
 
-from synod.formats.services import OVERLOADS_MAX, REMEDIES, Bottleneck, RouteOverload
+from synod.formats.services import OVERLOADS_MAX, REMEDIES, Bottleneck, RouteOverload, limits_for
 
 _log = logging.getLogger("synod.service._admission")
 
 SUFFERERS_MIN: Final = 10
 WINDOW_S: Final = 10.0
-"""A route is overloaded once so many of its requests have suffered within this time."""
+"""A route is overloaded once so many of its requests have suffered within this time. Fewer may be one slow page."""
 
 KEPT_S: Final = 60.0
 """How long an overload is reported after its end: four of Prometheus's usual intervals."""
@@ -37,7 +37,8 @@ class Overloads:
         if len(times) < SUFFERERS_MIN or now - times[0] > WINDOW_S:
             return
         if overload not in self._seen_at or now - self._seen_at[overload] > KEPT_S:
-            _log.warning("%s: the route %s is overloaded. %s", self._service, route, REMEDIES[bottleneck])
+            remedy = REMEDIES[bottleneck].format(limits_for([route]))
+            _log.warning("%s: the route %s is overloaded. %s", self._service, route, remedy)
         self._seen_at[overload] = now
 
     def current(self, now: float) -> tuple[RouteOverload, ...]:

@@ -40,6 +40,11 @@ class Queue(Generic[T]):
         self._turn = 0
         self._passes = 0
 
+    @property
+    def is_losing(self) -> bool:
+        """Whether the oldest caller has recently given up."""
+        return self._passes > 0
+
     def add(self, request: T, route: str) -> None:
         """Give a request the last turn."""
         if not self.waiting:

@@ -20,20 +20,26 @@ class StepTimer:
         self._note = note
         self._is_in_step = False
 
-    def measured(self, work: Awaitable[None]) -> Awaitable[None]:
+    def __deepcopy__(self, _memo: object) -> StepTimer:
+        return self  # middleware may copy a scope
+
+    def __reduce__(self) -> tuple[type, tuple[()]]:
+        return type(None), ()  # or pickle it
+
+    def measured(self, work: Awaitable[Any]) -> Awaitable[Any]:
         """Return what to await instead of `work`."""
         return work if self._is_in_step else self._run(work)
 
     @types.coroutine
-    def _run(self, work: Awaitable[None]) -> Generator[Any, Any, None]:
+    def _run(self, work: Awaitable[Any]) -> Generator[Any, Any, Any]:
         steps = awaited(work).__await__()
         thrown: BaseException | None = None
         while True:
             began, self._is_in_step = monotonic(), True
             try:
                 waits_for = steps.send(None) if thrown is None else steps.throw(thrown)
-            except StopIteration:
-                return
+            except StopIteration as end:
+                return end.value
             finally:
                 thrown, self._is_in_step = None, False
                 self._note(began, monotonic())

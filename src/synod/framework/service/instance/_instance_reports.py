@@ -124,6 +124,7 @@ class InstanceReports(Reports):
         keys = [busy for queue in self._ownership.queues for busy in queue.busy_keys()]
         oldest = heapq.nsmallest(REQUESTS_MAX, keys, key=lambda busy: busy.oldest.since)
         now, counts, admission = time.time(), self._counts(), self._traffic.admission
+        dropped_writes = self._traffic.dropped_writes()
         return InstanceReport(
             rate=round(sum(self._rates.per_second(_ALL, counts.pop(_ALL)), 0.0), 1),
             running=self._traffic.begun - self._traffic.ended + sum(busy.running for busy in keys),
@@ -149,6 +150,7 @@ class InstanceReports(Reports):
                     total,
                     self._rates.per_second(name, total),
                     self._traffic.recent_causes(name, SAMPLES * SAMPLE_S),
+                    dropped_writes[name],
                 )
                 for name, total in counts.items()
             ],

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import sys
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Awaitable
 from time import perf_counter
 
@@ -64,6 +65,14 @@ class Traffic:
     def add_route(self, name: str) -> list[float]:
         """Return the counts for a route that has none of its own."""
         return self.routes.setdefault(name if len(self.routes) < ROUTES_MAX - 1 else OTHER, [0] * COUNTS)
+
+    def dropped_writes(self) -> Counter[str]:
+        """Return how many writes admission has dropped, by the names in `routes`."""
+        counts: Counter[str] = Counter()
+        if self.admission is not None:
+            for route, count in self.admission.dropped_writes.totals.copy().items():
+                counts[route if route in self.routes else OTHER] += count
+        return counts
 
     def add_cause(self, route: str, cause: str) -> None:
         """Note the type of an exception that has led to a 5xx."""

@@ -44,12 +44,19 @@ class RouteNames(dict[str, Matcher]):
         methods = (method, "GET") if method == "HEAD" else (method,)
         return next((each.pool for each in self._routes if each.method in methods and _template(each) == template), "")
 
+    def routes(self) -> dict[str, Route]:
+        """Return each name that a request can get, with a route of that name."""
+        named = {f"{method} {_template(route)}": route for method in self._methods for route in self._accepting(method)}
+        return named | {f"{route.method} {_template(route)}": route for route in self._routes if route.method}
+
+    def _accepting(self, method: str) -> list[Route]:
+        accepted = ("", method, "GET" if method == "HEAD" else "")
+        return [route for route in self._routes if route.method in accepted or route.takes_any_method]
+
     def __missing__(self, method: str) -> Matcher:
         if method not in self._methods:
             return _NO_ROUTES
-        accepted = ("", method, "GET" if method == "HEAD" else "")
-        routes = [route for route in self._routes if route.method in accepted or route.takes_any_method]
-        distinct = {(_template(route), *route.patterns.values()): route for route in routes}
+        distinct = {(_template(route), *route.patterns.values()): route for route in self._accepting(method)}
         by_group = {f"r{at}": route for at, route in enumerate(distinct.values())}
         try:
             regex = _joined(by_group, has_patterns=True)
