@@ -11,6 +11,7 @@ The body gets the argument and the number of items left, and its result is store
 
 import csv
 import dataclasses
+import functools
 import io
 from types import SimpleNamespace
 
@@ -45,6 +46,18 @@ class Job:
     price: int = 100
     done: int = 0
     log: list = dataclasses.field(default_factory=list)
+
+
+@dataclasses.dataclass
+class Cart:
+    job: Job = dataclasses.field(default_factory=Job)
+
+    def __post_init__(self):
+        self.lines = []
+
+    @functools.cached_property
+    def total(self):
+        return 2 * self.job.price
 
 
 def assign(holder, name, value):
@@ -116,6 +129,8 @@ ROWS = [
     ("shared count of misses", lambda: {"n": 0}, lambda a, left: left or increase(a, "n"), lambda a: increase(a, "n"), ""),
     ("shared queue of spares", lambda: [1, 2], lambda a, left: left or a.pop(), list.pop, ""),
     ("shared count of misses, dataclass", Job, lambda a, left: left or increase(a, "done"), lambda a: increase(a, "done"), ""),
+    ("cached total", Cart, lambda a, left: (increase(a.job, "price", -10 - left), a.total), None, ""),
+    ("list beside the fields", Cart, lambda a, left: (a.lines.append(10), increase(a.job, "price", sum(a.lines))), None, ""),
 ]  # fmt: skip
 
 LIMITS = {
@@ -123,6 +138,8 @@ LIMITS = {
     "calm: appends to a loaded record": "refused",
     "csv reader": "refused",
     "file": "refused",
+    "cached total": "refused",
+    "list beside the fields": "refused",
     "own dict: pops": "refused",
     "own list: appends": "refused",
     "two fields of a dataclass": "refused",

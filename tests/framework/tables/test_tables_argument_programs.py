@@ -12,7 +12,7 @@ from contextvars import Context
 import synod
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options
-from framework.tables.argument_programs import LIMITS, ROWS, Order, Stock
+from framework.tables.argument_programs import LIMITS, ROWS, Job, Order, Stock
 from framework.tables.library_world import in_both
 
 
@@ -125,3 +125,32 @@ async def test_each_program_keeps_its_verdict(options, caplog):
         for number, (name, *row) in enumerate(ROWS):
             verdicts[name] = await Program(store, number, *row).verdict(caplog)
     assert {name: verdict for name, verdict in verdicts.items() if verdict != "right"} == LIMITS
+
+
+@in_both
+async def test_a_conflict_changes_no_field_under_another_call(options, caplog):
+    """The first call fills a shared object, and loses its conflict while the second call relies on that object."""
+    store, job = Store(options), Job(price=None)
+    is_filled, is_sold = asyncio.Event(), asyncio.Event()
+
+    async def first(job):
+        if (stock := await store.stocks.get(1)).left:
+            job.price, stock.left = 50, 0
+            is_filled.set()
+            await is_sold.wait()
+
+    @store.app.transaction
+    async def second(job):
+        assert job.price == 50
+        is_sold.set()
+        await losing
+        return job.price
+
+    first.__name__ = first.__qualname__ = f"first_{uuid.uuid4().hex}"  # as in `Program`
+    async with store.app.connect():
+        await store.save(store.stocks, Stock(id=1))
+        losing = asyncio.create_task(store.app.transaction(first)(job))
+        await is_filled.wait()
+        await store.save(store.stocks, Stock(id=1, left=0))
+        assert await second(job) == 50
+    assert "keeps that change" in caplog.text

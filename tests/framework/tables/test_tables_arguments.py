@@ -157,8 +157,7 @@ class Booking:
         self.confirmed = status == "confirmed"
 
 
-@pytest.mark.parametrize("is_shared", [False, True])
-async def test_only_the_winner_of_a_seat_is_confirmed(synod_cell, is_shared):
+async def test_only_the_winner_of_a_seat_is_confirmed(synod_cell):
     shop, bookings, barrier = Shop(Order), [Booking() for _ in range(3)], asyncio.Barrier(3)
 
     async def book(given, number):
@@ -168,7 +167,7 @@ async def test_only_the_winner_of_a_seat_is_confirmed(synod_cell, is_shared):
             await barrier.wait()
 
     async with shop.app.connect():
-        await asyncio.gather(*(shop.transact(book, bookings if is_shared else {n: bookings[n]}, n) for n in range(3)))
+        await asyncio.gather(*(shop.transact(book, {n: bookings[n]}, n) for n in range(3)))
         assert [n for n in range(3) if bookings[n].confirmed] == [(await shop.table.get(1)).count]
 
 

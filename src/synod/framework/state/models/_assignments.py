@@ -77,11 +77,16 @@ def _report_assignments(kind: Any) -> None:  # noqa: ANN401 -- any class
             super(kind, self).__setattr__(name, value)
         else:
             own(self, name, value)
-        if (watcher := _watchers.get(id(self))) is not None:
-            watcher.note(self, name)
-        for reference in _listeners:
-            if (listener := reference()) is not None:
-                listener.note(self, name)
+        _note_assignment(self, name)
 
     kind.__setattr__ = assign
     _reporting.add(kind)
+
+
+def _note_assignment(target: object, name: str) -> None:
+    """Not a part of `assign`, because cloudpickle sends that function with the class, including the globals that it names."""
+    if (watcher := _watchers.get(id(target))) is not None:
+        watcher.note(target, name)
+    for reference in _listeners:
+        if (listener := reference()) is not None:
+            listener.note(target, name)

@@ -4,7 +4,8 @@
     ---------------------------------------------------------  ----------------------------------------------------
     the function alone, including its tasks and threads        the field gets its value back
     other code, or both                                        the field stays, and `Arguments` makes a copy
-    the function, which has also assigned a private attribute  likewise, because a half of that cannot be undone
+    the function, and another running call has the object too  likewise, because that call may rely on the new value
+    the function, and a private or cached value has changed    likewise, because a half of that cannot be undone
 
 Records are left to `GivenRecords`.
 """
@@ -20,7 +21,7 @@ from typing import Final
 from synod.framework.conversion import attribute_names, is_model
 from synod.framework.state.models import listen_to_assignments
 
-from ._snapshot import Change
+from ._snapshot import Change, Snapshot
 
 
 class AssignedFields:
@@ -29,12 +30,15 @@ class AssignedFields:
     Args:
         objects: those among them that are models are observed.
         is_own: returns whether the calling code belongs to the call's current attempt.
+        objects_max: see `Snapshot`.
     """
 
-    def __init__(self, objects: list[object], is_own: Callable[[], bool]) -> None:
+    def __init__(self, objects: list[object], is_own: Callable[[], bool], *, objects_max: int) -> None:
         kinds = {kind for kind in set(map(type, objects)) if is_model(kind)}
         self._models = {id(model): model for model in objects if type(model) in kinds}
         self._set_at_call = {number: _fields_set(model).copy() for number, model in self._models.items()}
+        self._hidden = self._hidden_values()
+        self._inside_hidden = Snapshot(self._hidden, with_others=False, objects_max=objects_max)
         self._is_own = is_own
         self._own: defaultdict[int, set[str]] = defaultdict(set)  # by the ID of a model, like the next one
         self._foreign: defaultdict[int, set[str]] = defaultdict(set)
@@ -48,18 +52,38 @@ class AssignedFields:
         if not isinstance(getattr(type(model), name, None), property):  # a setter makes assignments of its own
             (self._own if self._is_own() else self._foreign)[id(model)].add(name)
 
+    def _hidden_values(self) -> list[object]:
+        """Return the attributes that are no fields. A cached one may be computed from the fields of another model."""
+        values: list[object] = []
+        for model in self._models.values():
+            fields = _fields(model)
+            values += [value for name, value in [*getattr(model, "__dict__", {}).items()] if name not in fields]
+            if hasattr(type(model), "__pydantic_private__"):
+                values += (getattr(model, "__pydantic_private__", None) or {}).values()
+        return values
+
+    def _has_hidden_change(self) -> bool:
+        return [*map(id, self._hidden_values())] != [*map(id, self._hidden)] or self._inside_hidden.is_outdated()
+
     def _undoable(self, model: object) -> set[str]:
+        if _calls.of(model) != {self}:
+            return set()
         own = self._own.get(id(model), set()) - self._foreign.get(id(model), set())
         return own if own and own <= _fields(model) else set()
 
     def remaining(self, changes: Iterable[Change]) -> Iterator[Change]:
         """Yield what `undo` would leave of some changes."""
+        if self._has_hidden_change():
+            yield from changes
+            return
         for change in changes:
             if (rest := change.without(self._undoable(change.value))) is not None:
                 yield rest
 
     def undo(self, changes: Iterable[Change]) -> None:
         """Undo the function's own assignments, given all changes since the call."""
+        if self._has_hidden_change():
+            return
         by_id = {id(change.value): change for change in changes}
         for number in [*self._own]:
             model = self._models[number]
@@ -68,9 +92,6 @@ class AssignedFields:
             kept = _fields(model) - names
             if number in by_id and (change := by_id[number].without(kept)) is not None:
                 change.undo()
-            for other in _calls.of(model) - {self}:  # it must not bring back a value of the lost attempt
-                for name in names:
-                    other.note(model, name)
 
     def close(self) -> None:
         """Stop observing."""
