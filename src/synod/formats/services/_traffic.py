@@ -133,10 +133,10 @@ class Bottleneck(StrEnum):
 REMEDIES: Final = {
     Bottleneck.THREADS: "All threads are busy. Add instances, or threads (`wsgi_threads` for a WSGI application).",
     Bottleneck.CPU: "Computation or blocking calls keep the event loop busy. Add instances, or make the handler cheaper.",
-    Bottleneck.CONCURRENCY: "The limit of `concurrency` is reached. Add instances, or raise that limit.",
+    Bottleneck.CONCURRENCY: "The limit of `concurrency` is reached. Add instances, or raise that limit unless it protects a full pool.",
     Bottleneck.UNKNOWN: (
         "Requests queue inside the application, as for a database connection, until their callers leave. "
-        "Pass `{0}` to `synod.Service`, where N is twice the number of requests that the route can serve at once."
+        "Pass `{0}` to `synod.Service`, where N is one to two times the number of requests that the route can serve at once."
     ),
 }
 """For the log of an instance, and for the finding. `{0}` stands for the result of `limits_for`."""

@@ -198,9 +198,9 @@ class Service:
             service only if the service has tables and the test uses `synod_cell` or a `CellFixture`. Otherwise, test
             with Starlette's `TestClient`.
         concurrency: How many requests of a route each instance runs at once under `synod run`, as in
-            `{"GET /report": 20}`. Set it to twice the size of a bottleneck that synod cannot see, such as a pool of
-            database connections. Further requests wait for as long as their callers do. A name is a method and a path,
-            as `synod routes` shows them, and the service refuses to start if a name matches no route. HEAD requests
+            `{"GET /report": 20}`. Set it to one or two times the size of a bottleneck that synod cannot see, such as a pool of
+            database connections. Further requests wait for as long as their callers do, or 30 s under WSGI. A name is one
+            method and a path from `synod routes`, and the service refuses to start if a name matches no route. HEAD requests
             count toward the limit for GET. A plain number limits all routes together, so leave capacity for long polls
             and for HTTP calls to the same service. A request counts until its response starts. Slow uploads and writes
             with a key do not count. By default, there is no such limit.

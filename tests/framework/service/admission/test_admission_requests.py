@@ -82,7 +82,7 @@ async def test_a_wsgi_request_waits_no_longer_than_for_a_thread(monkeypatch):
     monkeypatch.setattr(_admission, "THREAD_WAIT_S", 0.01)
     admission = admission_of(WsgiAdapter(flask.Flask("shop"), threads=2, max_body_bytes=None))
     enter(admission)
-    with pytest.raises(Problem, match="was not applied") as raised:
+    with pytest.raises(Problem, match="`concurrency`, and was not applied") as raised:
         await request(admission)
     assert (raised.value.status, admission.waiting) == (503, 0)
 
@@ -230,6 +230,16 @@ async def test_dropped_writes_are_all_logged_in_few_lines(monkeypatch, caplog):
     await wait_until(lambda: "5 in total" in caplog.text)
     lines = [message.partition(" did not run")[0] for message in caplog.messages]
     assert lines == ["shop: 1 write to POST /a", "shop: 1 write to POST /b", "shop: 4 writes to POST /a"]
+
+
+def test_the_last_dropped_writes_are_logged_when_the_instance_ends(caplog):
+    async def serve():
+        dropped = _dropped_writes.DroppedWrites("shop")
+        for _ in range(3):
+            dropped.note("POST /a")
+
+    asyncio.run(serve())
+    assert "3 in total" in caplog.text
 
 
 async def test_concurrency_warns_under_another_server(caplog):

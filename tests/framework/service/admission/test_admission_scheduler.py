@@ -223,6 +223,27 @@ def test_the_advised_limit_of_a_route_works_and_leaves_other_routes_alone(concur
     assert ('Pass `concurrency={"GET /search": N}`' in caplog.text) == (concurrency is None)
 
 
+def test_a_limit_above_the_size_of_the_pool_keeps_the_wait_for_threads():
+    world, peak = overloaded("def", [("thread", 0.16)], concurrency={"def": 100})
+    world.run()
+    assert served_rate(peak, 8, 15) > 0.9 * CAPACITY
+
+
+def test_a_limited_route_that_computes_in_another_task_leaves_time_for_others():
+    world, _ = overloaded("report", [("hidden", 0.04)], concurrency={"report": 10})
+    probes = world.arrivals("ready", [("wait", 0.001)] * 10, rate=2, since=8, until=15)
+    world.run()
+    assert served_share(probes) == 1
+
+
+def test_a_quick_route_does_not_let_a_slow_burst_into_the_pool():
+    world = World(threads=40)
+    quick = world.arrivals("def quick", [("thread", 0.001)], rate=200, until=16, patience_s=3)
+    world.arrivals("def slow", [("thread", 2)], rate=2000, since=4, until=4.1, patience_s=3)
+    world.run()
+    assert served_share(quick) > 0.75
+
+
 def test_a_handler_that_is_canceled_at_a_disconnect_serves_at_its_capacity():
     world, peak = overloaded("django", [("wait", 0.16)], concurrency=4)
     world.run()

@@ -5,7 +5,7 @@
     its turn comes                                        it runs, and counts until its response starts
     its caller leaves                                     it is dropped, and the access log shows 499. A write is logged
     it is a write, whose caller leaves within a second    it still runs, because the caller never meant to wait
-    no thread of a WSGI application is free for 30 s      it gets 503, as it would inside the pool
+    30 s pass in a WSGI application                       it gets 503, as it would inside the pool
 
 Start with `Admission.enter`.
 """
@@ -246,5 +246,10 @@ class Admission:
         # With a backlog, no instance is idle, and a new connection would only wait.
         self.should_move_caller = not has_backlog and min(self._scheduler.busy_s, now - self._moved_at) > BUSY_S
         while self._wsgi and self._waiting and now - (oldest := next(iter(self._waiting))).arrived_at > THREAD_WAIT_S:
-            self._withdraw(oldest, self._wsgi.no_free_thread())
+            self._withdraw(oldest, _limit_reached() if oldest.lane.is_limited else self._wsgi.no_free_thread())
         self._start_waiting(now)
+
+
+def _limit_reached() -> Problem:
+    reason = f"the request waited {THREAD_WAIT_S:g} s for the limit of `concurrency`, and was not applied."
+    return Problem(503, f"{reason} Add instances, or raise that limit.", retry_after_s=1)

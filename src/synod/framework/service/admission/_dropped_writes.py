@@ -21,22 +21,24 @@ class DroppedWrites:
     def __init__(self, service: str) -> None:
         self.totals: Counter[str] = Counter()
         self._service = service
-        self._unlogged: Counter[str] = Counter()  # has each route with a recent line
+        self._unlogged: Counter[str] = Counter()
+        self._pauses: dict[str, asyncio.Task[None]] = {}  # of each route with a recent line
 
     def note(self, route: str) -> None:
         """Count a write. The first one is logged at once."""
-        has_recent_line = route in self._unlogged
         self.totals[route] += 1
         self._unlogged[route] += 1
-        if not has_recent_line:
+        if route not in self._pauses:
             self._log(route)
 
-    def _log(self, route: str) -> None:
-        if count := self._unlogged.pop(route):
+    def _log(self, route: str, *, is_last: bool = False) -> None:
+        self._pauses.pop(route, None)
+        if count := self._unlogged.pop(route, 0):
             _log.warning(
                 "%s: %s to %s did not run (%d in total), because callers gave up waiting for this overloaded instance. "
                 "Add capacity, or let the callers wait longer or retry.",
                 *(self._service, counted(count, "write"), route, self.totals[route]),
             )
-            self._unlogged[route] = 0
-            asyncio.get_running_loop().call_later(LOG_EVERY_S, self._log, route)
+            if not is_last:  # unlike a timer, a task learns that the instance ends
+                self._pauses[route] = asyncio.create_task(asyncio.sleep(LOG_EVERY_S))
+                self._pauses[route].add_done_callback(lambda pause: self._log(route, is_last=pause.cancelled()))

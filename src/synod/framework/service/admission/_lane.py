@@ -56,25 +56,25 @@ class Lane(Generic[T]):
         self._pool_users: set[object] = set()  # since a request of the lane has last started or finished
         self._young: set[T] = set()  # the running requests that have started since the last tick
         self._recently_finished = 0.0  # quick requests, in about `QUICK_QUEUE_S`
-        self._reserve = 0.0  # served requests, in about `RESERVE_S`
+        self._reserves: dict[str, float] = {}  # served requests, in about `RESERVE_S`. By route, because costs differ
 
-    def bottleneck(self) -> Bottleneck | None:
-        """Return what keeps one more request from starting, or None."""
+    def bottleneck(self, route: str) -> Bottleneck | None:
+        """Return what keeps one more request of a route from starting, or None."""
         if len(self._running) >= self._concurrency:
             return Bottleneck.CONCURRENCY
-        if self.threads is not None and self._must_wait_for(self.threads):
+        if self.threads is not None and self._must_wait_for(self.threads, self._reserves.get(route, 0)):
             return Bottleneck.THREADS
         if self.pace is not None and self.pace.starts < 1:
             return Bottleneck.CPU
         return None
 
-    def _must_wait_for(self, threads: Threads) -> bool:
-        if len(self._running) + 1 <= threads.size + self._recently_finished + self._reserve:
+    def _must_wait_for(self, threads: Threads, reserve: float) -> bool:
+        if len(self._running) + 1 <= threads.size + self._recently_finished + reserve:
             return False
         free = threads.free
         if -free >= len(self._open):  # other work alone fills the pool, and would overtake whatever waits here
             return False
-        free += self._reserve
+        free += reserve
         # A running request may hold no thread, as during its upload. A young one may be about to take a thread.
         return free <= 0 or len(self._young) + 1 > free + self._recently_finished
 
@@ -94,11 +94,11 @@ class Lane(Generic[T]):
         if self.pace is not None:
             self.pace.note_start()
 
-    def finish(self, request: T, ran_s: float, *, is_wasted: bool) -> None:
+    def finish(self, request: T, route: str, ran_s: float, *, is_wasted: bool) -> None:
         """Stop counting a request as running."""
         self._running.discard(request)
         if not is_wasted and not self.queue.is_losing:
-            self._reserve += 1
+            self._reserves[route] = self._reserves.get(route, 0) + 1
         if ran_s < 2 * QUICK_QUEUE_S:  # behind slow handlers, a request would wait again for each of its dependencies
             self._recently_finished += 1
         self._pool_users.clear()
@@ -122,9 +122,14 @@ class Lane(Generic[T]):
             self._recently_finished += len(self._young)  # they are done with this pool, or use another one
         self._young.clear()
         # The time in which the loop was blocked says nothing about the pool.
-        self._reserve *= 0 if self.queue.is_losing else 1 - min(tick.elapsed_s, TICK_S) / RESERVE_S
+        for route in self._reserves:
+            self._reserves[route] *= 0 if self.queue.is_losing else 1 - min(tick.elapsed_s, TICK_S) / RESERVE_S
         self._recently_finished *= QUICK_QUEUE_S / (QUICK_QUEUE_S + tick.elapsed_s)
-        if self.threads is not None and self.queue.waiting and self.bottleneck() is Bottleneck.THREADS:
+        if (
+            self.threads is not None
+            and self.queue.waiting
+            and self.bottleneck(self.queue.oldest_route) is Bottleneck.THREADS
+        ):
             self._prevent_starvation(self.threads)
 
     def _prevent_starvation(self, threads: Threads) -> None:

@@ -45,6 +45,11 @@ class Queue(Generic[T]):
         """Whether the oldest caller has recently given up."""
         return self._passes > 0
 
+    @property
+    def oldest_route(self) -> str:
+        """The route of the request that has waited longest."""
+        return next(iter(self.waiting.values()))[1]
+
     def add(self, request: T, route: str) -> None:
         """Give a request the last turn."""
         if not self.waiting:

@@ -2,7 +2,8 @@
 
     a route                                                    its requests wait
     ---------------------------------------------------------  -------------------------------------------------
-    with a limit of N from `concurrency`                       while N requests run
+    with a limit of N from `concurrency`                       while N requests run, and until the loop is idle
+                                                               if callers leave that queue while it is saturated
     that needs a thread                                        while its pool has enough work (`_lane`)
     whose prompt steps keep the event loop busy, once one of   until the loop is idle (`_pace`)
     its callers has given up, or the session is in danger
@@ -104,9 +105,9 @@ class Scheduler:
         self._paced: Lane[Request] = Lane()
         self._by_pool: dict[Threads | None, Lane[Request]] = {pool: Lane(pool) for pool in pools}
         self._of_all: Lane[Request] | None = Lane(concurrency=concurrency) if isinstance(concurrency, int) else None
-        limits = concurrency if isinstance(concurrency, dict) else {}
-        self._by_route = {name: Lane[Request](concurrency=limit) for name, limit in limits.items()}
-        self._lanes = [self._of_all or self._paced, *self._by_pool.values(), *self._by_route.values()]
+        self._limits = concurrency if isinstance(concurrency, dict) else {}
+        self._by_limit: dict[str, Lane[Request]] = {}
+        self._lanes = [self._of_all or self._paced, *self._by_pool.values()]
         self._routes: dict[str, _Route] = {}
         self._paced_routes: list[_Route] = []
         self._arrived_at = self._calm_at = -math.inf
@@ -129,7 +130,7 @@ class Scheduler:
         request.bottleneck, request.started_clock_s = None, self.watch.clock_s
         if lane is self._unlimited:
             return True
-        request.bottleneck = lane.bottleneck()
+        request.bottleneck = lane.bottleneck(route_name)
         if request.bottleneck is None and lane.queue.waiting:
             request.bottleneck = next(reversed(lane.queue.waiting)).bottleneck
         if request.bottleneck is None:
@@ -139,15 +140,23 @@ class Scheduler:
         return False
 
     def _add_route(self, name: str) -> _Route:
-        limited = self._of_all or self._by_route.get(name) or self._by_route.get(name.replace("HEAD /", "GET /", 1))
-        lane = limited or self._by_pool.get(self._pool_of(name), self._unlimited)
-        route = self._routes[name] = _Route(name, lane)
+        route = self._routes[name] = _Route(name, self._of_all or self._lane_of(name))
         return route
+
+    def _lane_of(self, name: str) -> Lane[Request]:
+        pool = self._pool_of(name)
+        limited = name if name in self._limits else name.replace("HEAD /", "GET /", 1)
+        if limited not in self._limits:
+            return self._by_pool.get(pool, self._unlimited)
+        if limited not in self._by_limit:
+            self._by_limit[limited] = Lane(pool, self._limits[limited])
+            self._lanes.append(self._by_limit[limited])
+        return self._by_limit[limited]
 
     def starts(self, now: float) -> Iterator[Request]:
         """Yield the waiting requests that start now."""
         for lane in self._lanes:
-            while lane.queue.waiting and lane.bottleneck() is None:
+            while lane.queue.waiting and lane.bottleneck(lane.queue.oldest_route) is None:
                 request = lane.queue.take()
                 request.started_at, request.started_clock_s = now, self.watch.clock_s
                 lane.start(request)
@@ -158,6 +167,8 @@ class Scheduler:
     def withdraw(self, request: Request, now: float) -> None:
         """Forget a waiting request that will not run."""
         request.lane.queue.withdraw(request)
+        if request.lane.is_limited and self._may_saturate(request.route, now):  # a limit hides the wasted responses
+            self._slow_down(request.route)
         self._note_suffering(request, now)
 
     def _note_suffering(self, request: Request, now: float) -> None:
@@ -169,7 +180,7 @@ class Scheduler:
         ran_s = request.route.ran_s = now - request.started_at
         is_too_slow = is_wasted and ran_s > request.started_at - request.arrived_at  # otherwise the queue is to blame
         if request.lane is not self._unlimited:
-            request.lane.finish(request, ran_s, is_wasted=is_too_slow)
+            request.lane.finish(request, request.route.name, ran_s, is_wasted=is_too_slow)
         if not is_wasted:
             request.route.served.add(ran_s)
             request.route.waste = None
@@ -187,12 +198,18 @@ class Scheduler:
         waste.add(ran_s)
         watch, is_failing = self.watch, waste.count >= WASTED_MIN
         busy_s = watch.busy_s(now)
-        is_culprit = watch.explained_s > SATURATED_S and watch.is_culprit(route.name)
-        is_cause_unknown = busy_s > SATURATED_S and watch.explained_s < busy_s / 2
-        if (is_culprit and watch.is_prompt(route.name)) or (is_failing and (is_culprit or is_cause_unknown)):
+        if (self._saturates(route) and watch.is_prompt(route.name)) or (is_failing and self._may_saturate(route, now)):
             self._slow_down(route)
         elif is_failing and busy_s < BUSY_S and not route.lane.queue.waiting and waste.suggests_queue(route.served):
             self._overloads.note(route.name, Bottleneck.UNKNOWN, now)
+
+    def _may_saturate(self, route: _Route, now: float) -> bool:
+        """Return whether the loop is saturated, by the steps of a route or by unknown work."""
+        watch, busy_s = self.watch, self.watch.busy_s(now)
+        return self._saturates(route) or (busy_s > SATURATED_S and watch.explained_s < busy_s / 2)
+
+    def _saturates(self, route: _Route) -> bool:
+        return self.watch.explained_s > SATURATED_S and self.watch.is_culprit(route.name)
 
     def should_time(self, request: Request, now: float) -> bool:
         """Return whether to call `note_step` for a new request. A slow one may still run when the loop falls behind."""

@@ -48,7 +48,8 @@ def check_limited_routes(concurrency: Concurrency, table: KeyTable) -> None:
             )
         if name in routes or name == OTHER:
             continue
-        similar = ", ".join(map(repr, difflib.get_close_matches(name, [*routes, OTHER], cutoff=0)))
+        same_path = sorted(known for known in routes if known.partition(" ")[2] in (path, f"{path}/*"))
+        similar = ", ".join(map(repr, same_path or difflib.get_close_matches(name, [*routes, OTHER], cutoff=0)))
         problem = f"concurrency names {name!r}, which matches no route. The most similar names are {similar}."
         if not any(mount.regex.match(path) for mount in unreadable):
             raise UserError(problem)

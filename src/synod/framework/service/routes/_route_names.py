@@ -36,7 +36,7 @@ class RouteNames(dict[str, Matcher]):
         templates = [route for route in routes if route.handler is None and route.path.startswith(prefixes)]
         self._routes = [route for route in own if route.method]
         self._routes += [route for route in (*templates, *mounts) if route.path.strip("/")]
-        self._methods = {"GET", "HEAD", "OPTIONS", *WRITE_METHODS, *(route.method for route in self._routes)}
+        self._methods = {"GET", "HEAD", "OPTIONS", *WRITE_METHODS, *(route.method for route in self._routes)} - {""}
 
     def pool_of(self, name: str) -> str:
         """Return `Route.pool` of the route with this name."""
