@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from synod.framework.service.admission._lane import RESERVE_S
 from synod.framework.service.admission._overloads import Overloads
 from synod.framework.service.admission._queue import Queue
+from synod.framework.service.admission._scheduler import Request
 
 CAPACITY = 25
 HANDLERS = {
@@ -229,11 +230,18 @@ def test_a_limit_above_the_size_of_the_pool_keeps_the_wait_for_threads():
     assert served_rate(peak, 8, 15) > 0.9 * CAPACITY
 
 
-def test_a_limited_route_that_computes_in_another_task_leaves_time_for_others():
-    world, _ = overloaded("report", [("hidden", 0.04)], concurrency={"report": 10})
-    probes = world.arrivals("ready", [("wait", 0.001)] * 10, rate=2, since=8, until=15)
-    world.run()
-    assert served_share(probes) == 1
+def test_a_limited_route_that_computes_in_another_task_is_paced_although_no_response_is_wasted():
+    """Otherwise, each iteration of the loop stays long, and accepts only one connection."""
+    scheduler = World(concurrency={"report": 1}).scheduler
+    running, leaving, waiting = requests = [Request() for _ in range(3)]
+    for request in requests:
+        scheduler.arrive(request, "report", 0)
+    scheduler.tick(3, has_backlog=True)
+    scheduler.withdraw(leaving, 3)
+    scheduler.finish(running, 3, is_wasted=False)
+    assert [*scheduler.starts(3)] == []
+    scheduler.tick(scheduler.watch.tick_due, has_backlog=False)
+    assert [*scheduler.starts(3.1)] == [waiting]
 
 
 def test_a_quick_route_does_not_let_a_slow_burst_into_the_pool():

@@ -30,6 +30,9 @@ compute get twice that wait, so that their work shows first. More than the secon
 BATCH_S: Final = 0.4
 """A batch that keeps the loop busy for longer was too large. With less, single costly requests would shrink the batch."""
 
+BATCHES_S: Final = 0.6
+"""The same for several ticks in a row. While requests wait for their first read, the loop is idle, and more batches start."""
+
 PAUSE_TICKS_MAX: Final = 3
 """Work that a request has left to another task has ended after so many ticks."""
 
@@ -45,6 +48,7 @@ class Pace:
         self._batch = 1.0
         self._steps_s = 0.0  # since the last tick
         self._wait_s = 0.0  # what has preceded the latest `BATCH_S` of steps, on average
+        self._behind_s = 0.0  # since the last batch
         self._accepting_s = 0.0
         self._unexplained_ticks = 0  # in a row
 
@@ -63,10 +67,17 @@ class Pace:
         self._unexplained_ticks = self._unexplained_ticks + 1 if is_behind and self._steps_s < tick.late_s / 2 else 0
         self.starts, self._steps_s = self.starts % 1, 0.0  # fractions of a start add up
         if is_behind and self._unexplained_ticks <= PAUSE_TICKS_MAX:
-            self._batch = max(self._batch * min(1, BATCH_S / tick.late_s), PACED_TICK_S / DOUBLING_S_MIN)
+            self._shrink(BATCH_S / tick.late_s)
+            self._behind_s += min(tick.late_s, BATCH_S)
             return
+        if self._behind_s:
+            self._shrink(BATCHES_S / self._behind_s)
+            self._behind_s = 0.0
         self._accepting_s = self._accepting_s + tick.elapsed_s if tick.has_backlog else 0.0
         if not tick.has_backlog or self._accepting_s > ACCEPTING_S_MAX:
             self.starts += self._batch
             doubling_s = min(max(2 * self._wait_s, DOUBLING_S_MIN), DOUBLING_S_MAX)
             self._batch *= 2 ** min(1, tick.elapsed_s / doubling_s)
+
+    def _shrink(self, factor: float) -> None:
+        self._batch = max(self._batch * min(1, factor), PACED_TICK_S / DOUBLING_S_MIN)
