@@ -230,6 +230,14 @@ def test_a_limit_above_the_size_of_the_pool_keeps_the_wait_for_threads():
     assert served_rate(peak, 8, 15) > 0.9 * CAPACITY
 
 
+def test_such_a_limit_keeps_that_wait_for_the_other_routes_of_the_pool():
+    world = World(threads=40, concurrency={"def b": 60})
+    calls = world.arrivals("def a", [("thread", 0.5)], rate=120, until=15)
+    calls += world.arrivals("def b", [("thread", 0.5)], rate=60, until=15)
+    world.run()
+    assert served_rate(calls, 8, 15) > 0.85 * 80
+
+
 def test_a_limited_route_that_computes_in_another_task_is_paced_although_no_response_is_wasted():
     """Otherwise, each iteration of the loop stays long, and accepts only one connection."""
     scheduler = World(concurrency={"report": 1}).scheduler

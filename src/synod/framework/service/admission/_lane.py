@@ -43,16 +43,20 @@ class Lane(Generic[T]):
     Args:
         threads: the pool that these routes need, if any.
         concurrency: the user's limit on the running requests.
+        pool_lane: the lane of the pool's other routes, whose requests are no work from outside.
     """
 
-    def __init__(self, threads: Threads | None = None, concurrency: float = math.inf) -> None:
+    def __init__(
+        self, threads: Threads | None = None, concurrency: float = math.inf, pool_lane: Lane[T] | None = None
+    ) -> None:
         self.queue: Queue[T] = Queue()
         self.pace: Pace | None = None
         self.threads = threads
         self.is_limited = concurrency < math.inf
         self._concurrency = concurrency
         self._running: set[T] = set()
-        self._open: set[T] = set()  # those too that have responded, and may use a thread for a stream or a task
+        # Of all lanes of the pool. That includes those that have responded, and may use a thread for a stream or a task.
+        self.open: set[T] = set() if pool_lane is None else pool_lane.open
         self._pool_users: set[object] = set()  # since a request of the lane has last started or finished
         self._young: set[T] = set()  # the running requests that have started since the last tick
         self._recently_finished = 0.0  # quick requests, in about `QUICK_QUEUE_S`
@@ -72,7 +76,7 @@ class Lane(Generic[T]):
         if len(self._running) + 1 <= threads.size + self._recently_finished + reserve:
             return False
         free = threads.free
-        if -free >= len(self._open):  # other work alone fills the pool, and would overtake whatever waits here
+        if -free >= len(self.open):  # other work alone fills the pool, and would overtake whatever waits here
             return False
         free += reserve
         # A running request may hold no thread, as during its upload. A young one may be about to take a thread.
@@ -89,7 +93,7 @@ class Lane(Generic[T]):
         """Count a request as running."""
         self._pool_users.clear()
         self._running.add(request)
-        self._open.add(request)
+        self.open.add(request)
         self._young.add(request)
         if self.pace is not None:
             self.pace.note_start()
@@ -106,7 +110,7 @@ class Lane(Generic[T]):
 
     def close(self, request: T) -> None:
         """Forget a request that has ended."""
-        self._open.discard(request)
+        self.open.discard(request)
 
     def slow_down(self) -> None:
         """Pace the starts until nobody waits."""
@@ -135,5 +139,5 @@ class Lane(Generic[T]):
     def _prevent_starvation(self, threads: Threads) -> None:
         """Work from outside the lane can keep the pool full, while the lane's running requests are only long polls."""
         self._pool_users.update(threads.users)
-        if len(self._pool_users) > 2 * len(self._open):  # more than the lane's own requests explain
+        if len(self._pool_users) > 2 * len(self.open):  # more than the lane's own requests explain
             self._running.clear()

@@ -149,7 +149,7 @@ class Scheduler:
         if limited not in self._limits:
             return self._by_pool.get(pool, self._unlimited)
         if limited not in self._by_limit:
-            self._by_limit[limited] = Lane(pool, self._limits[limited])
+            self._by_limit[limited] = Lane(pool, self._limits[limited], self._by_pool.get(pool))
             self._lanes.append(self._by_limit[limited])
         return self._by_limit[limited]
 
