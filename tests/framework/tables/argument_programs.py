@@ -53,7 +53,7 @@ class Cart:
     job: Job = dataclasses.field(default_factory=Job)
 
     def __post_init__(self):
-        self.lines = []
+        self.lines, self.by_name = [], {"job": self.job}
 
     @functools.cached_property
     def total(self):
@@ -129,6 +129,7 @@ ROWS = [
     ("shared count of misses", lambda: {"n": 0}, lambda a, left: left or increase(a, "n"), lambda a: increase(a, "n"), ""),
     ("shared queue of spares", lambda: [1, 2], lambda a, left: left or a.pop(), list.pop, ""),
     ("shared count of misses, dataclass", Job, lambda a, left: left or increase(a, "done"), lambda a: increase(a, "done"), ""),
+    ("index beside the fields", Cart, lambda a, left: left and increase(a.job, "price", -30), None, ""),
     ("cached total", Cart, lambda a, left: (increase(a.job, "price", -10 - left), a.total), None, ""),
     ("list beside the fields", Cart, lambda a, left: (a.lines.append(10), increase(a.job, "price", sum(a.lines))), None, ""),
 ]  # fmt: skip

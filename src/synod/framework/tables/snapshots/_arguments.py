@@ -72,7 +72,7 @@ class Arguments:
     def observe(self, is_own: Callable[[], bool]) -> None:
         """Learn of assignments until `close`. `is_own` returns whether the calling code belongs to the current attempt."""
         if objects := [value for number, value in self._at_call.objects.items() if number not in self._in_records]:
-            self._assigned = AssignedFields(objects, is_own, objects_max=_OBJECTS_MAX)
+            self._assigned = AssignedFields(objects, is_own)
 
     def close(self) -> None:
         """Stop learning of assignments."""

@@ -21,7 +21,7 @@ from typing import Final
 from synod.framework.conversion import attribute_names, is_model
 from synod.framework.state.models import listen_to_assignments
 
-from ._snapshot import Change, Snapshot
+from ._snapshot import Change
 
 
 class AssignedFields:
@@ -30,15 +30,14 @@ class AssignedFields:
     Args:
         objects: those among them that are models are observed.
         is_own: returns whether the calling code belongs to the call's current attempt.
-        objects_max: see `Snapshot`.
     """
 
-    def __init__(self, objects: list[object], is_own: Callable[[], bool], *, objects_max: int) -> None:
+    def __init__(self, objects: list[object], is_own: Callable[[], bool]) -> None:
         kinds = {kind for kind in set(map(type, objects)) if is_model(kind)}
         self._models = {id(model): model for model in objects if type(model) in kinds}
         self._set_at_call = {number: _fields_set(model).copy() for number, model in self._models.items()}
-        self._hidden = self._hidden_values()
-        self._inside_hidden = Snapshot(self._hidden, with_others=False, objects_max=objects_max)
+        self._hidden = self._hidden_values()  # kept, so that their IDs are not reused
+        self._hidden_marks = _marks(self._hidden)
         self._is_own = is_own
         self._own: defaultdict[int, set[str]] = defaultdict(set)  # by the ID of a model, like the next one
         self._foreign: defaultdict[int, set[str]] = defaultdict(set)
@@ -63,7 +62,7 @@ class AssignedFields:
         return values
 
     def _has_hidden_change(self) -> bool:
-        return [*map(id, self._hidden_values())] != [*map(id, self._hidden)] or self._inside_hidden.is_outdated()
+        return _marks(self._hidden_values()) != self._hidden_marks
 
     def _undoable(self, model: object) -> set[str]:
         if _calls.of(model) != {self}:
@@ -127,6 +126,11 @@ class _RunningCalls:
 
 
 _calls: Final = _RunningCalls()
+
+
+def _marks(values: list[object]) -> list[tuple[int, int]]:
+    """Return the ID and the length of each value. Its items are not read, because it may be a large cache."""
+    return [(id(value), len(value) if isinstance(value, list | dict | set) else 0) for value in values]
 
 
 def _fields(model: object) -> set[str]:
