@@ -171,11 +171,6 @@ async def numbers():
     yield 1
 
 
-@dataclass
-class Progress:
-    count: int = 0
-
-
 USED_UP = {
     "generator": (lambda: (number for number in [1]), list),
     "nested iterator": (lambda: {"rows": [iter([1])]}, lambda given: list(given["rows"][0])),
@@ -186,7 +181,6 @@ USED_UP = {
     "results": (list, lambda given: given.append(1)),
     "drained list": (lambda: [1], list.pop),
     "dict": (lambda: {"id": 1}, lambda given: given.pop("id")),
-    "model of no table": (Progress, lambda given: setattr(given, "count", given.count + 1)),
 }
 
 

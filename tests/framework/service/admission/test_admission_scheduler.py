@@ -6,7 +6,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from synod.framework.service.admission._lane import RESERVE_S
+from synod.framework.service.admission._loop_watch import Tick
 from synod.framework.service.admission._overloads import Overloads
+from synod.framework.service.admission._pace import Pace
 from synod.framework.service.admission._queue import Queue
 from synod.framework.service.admission._scheduler import Request
 
@@ -196,6 +198,19 @@ def test_a_load_that_is_served_without_admission_is_served_with_it(load, has_adm
     calls = load(world)
     world.run()
     assert served_share(calls) == 1
+
+
+@pytest.mark.parametrize(
+    "tick",
+    [Tick(0.1, 0.098, has_backlog=False), Tick(0.002, 0, has_backlog=True)],
+    ids=["other work fills the loop", "connections keep coming"],
+)
+def test_paced_requests_do_not_wait_forever(tick):
+    pace, starts = Pace(), []
+    for _ in range(round(1.5 / tick.elapsed_s)):
+        pace.tick(tick)
+        starts.append(int(pace.starts))
+    assert starts[0] == 0 < starts[-1]
 
 
 def test_requests_still_start_if_accepting_alone_would_fill_the_loop():
