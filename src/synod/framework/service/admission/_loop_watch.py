@@ -19,7 +19,7 @@ ON_TIME_S: Final = 0.005
 STEP_S_MAX: Final = 0.2
 """No step counts for more, because one blocking call is no overload."""
 
-PROMPT_S: Final = 0.2
+PROMPT_S: Final = 0.1
 """A step is *prompt* if its request has waited less before it. Other steps come in waves even below the capacity, after any stall."""
 
 CULPRIT_SHARE: Final = 0.25
