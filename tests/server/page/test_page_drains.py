@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
 from page_world import replica
 
 import synod
 from _cells import synod as typed
+from synod.formats.services import Instance
 from synod.framework.shards import Drain
 from synod.server.http import _page_actions
 from synod.service import Registration
@@ -59,3 +61,53 @@ async def test_an_instance_that_does_not_follow_is_reported(tmp_path, monkeypatc
         follower = Drain(cell, "shop", "old", lambda: None)
         await follower.known()
         assert not follower.is_wished
+
+
+INSTANCES = [
+    Instance("Web1.example.com-7-0123abcd", "10.0.0.1:7200", public_address="192.0.2.1:8000"),
+    Instance("Web1.example.com-8-0123abcd", "10.0.0.1:7201", public_address="192.0.2.1:8000"),
+    Instance("web2-7-0123abcd", "[fd00::2]:7200", public_address="[fd00::2]:8000"),
+    Instance("app.eu-7-0123abcd", "10.0.0.3:7200", public_address="127.0.0.1:8000"),
+    Instance("app.us-7-0123abcd", "10.0.0.4:7200", public_address="127.0.0.1:8000"),
+]
+
+
+async def publish_instances(cell: synod.Cell) -> None:
+    """With weight 0, they seem to follow every request to drain."""
+    for instance in INSTANCES:
+        await cell.create(
+            f"/shards/shop/instances/{instance.name}", instance._replace(weight=0).encode(), makepath=True
+        )
+
+
+async def test_a_machine_is_drained_and_resumed_by_any_of_its_names(tmp_path):
+    """A name that several machines share drains none of them."""
+    cases = [
+        (INSTANCES[:2], ["192.0.2.1:8000", "192.0.2.1", "10.0.0.1", "web1", "WEB1.example.com", "http://web1:8000"]),
+        (INSTANCES[1:2], ["10.0.0.1:7201", "Web1.example.com:8", INSTANCES[1].name]),
+        (INSTANCES[2:3], ["[fd00::2]:8000", "fd00::2", "[fd00::2]"]),
+        (INSTANCES[3:4], ["app.eu"]),
+        ([], ["127.0.0.1:8000", "app", "web", "web1:9000", "10"]),
+    ]
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        await publish_instances(cell)
+        for expected, names in cases:
+            for name in names:
+                response = await running.operate("drain", service="shop", instance=name)
+                assert ("error" in response) == (not expected), (name, response)
+                assert await cell.children("/drains/shop") == [instance.name for instance in expected], name
+                await running.operate("drain", service="shop", instance=name, undo=True)
+                assert await cell.children("/drains/shop") == [], name
+
+
+@pytest.mark.slow
+async def test_a_refusal_names_addresses_that_work(tmp_path):
+    """For --resume, those are the addresses of the drained instances."""
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        await publish_instances(cell)
+        await running.operate("drain", service="shop", instance="10.0.0.3:7200")
+        drain = await asyncio.to_thread(typed, "services", "shop", "--drain", "typo", cell=running.hosts)
+        resume = await asyncio.to_thread(typed, "services", "shop", "--resume", "typo", cell=running.hosts)
+    assert (drain.returncode, resume.returncode) == (1, 1)
+    assert all(instance.address in drain.stderr for instance in INSTANCES)
+    assert "Drained instances: 10.0.0.3:7200 on app.eu." in resume.stderr

@@ -13,13 +13,15 @@ looks like another worker at the same address.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
-from synod.base import DRAINS_PATH, SERVICES_PATH, SHARDS_PATH
+from synod.base import DRAINS_PATH, SERVICES_PATH, SHARDS_PATH, is_ip_address
 from synod.formats.services import (
     DrainRequest,
     Instance,
     RegistryEntry,
+    process_of,
 )
 
 from ._authorized_view import AuthorizedView, text
@@ -34,23 +36,59 @@ DIRECTORIES: Final = (SERVICES_PATH.encode() + b"/%b", SHARDS_PATH.encode() + b"
 
 
 def entries_of(view: AuthorizedView, service: str, instance: str) -> dict[bytes, RegistryEntry | Instance]:
-    """Return the entries of an instance by their paths: it may have one in each directory.
+    """Return the entries of an instance, or of a machine's instances, by their paths in both directories.
 
     Args:
         view: of the caller.
         service: the name of the service.
-        instance: the name of an entry, or the address in it.
+        instance: the name of an entry, or the address in it. If no entry has that, one of the `_aliases` of a machine.
     """
     registry, owners = (directory % service.encode(errors="surrogatepass") for directory in DIRECTORIES)
     entries: list[tuple[bytes, str, RegistryEntry | Instance]] = [
         *((registry, name, entry) for name, entry in view.records(registry, RegistryEntry.decode)),
         *((owners, entry.name, entry) for entry in instances_in(view, owners)),
     ]
-    return {
-        directory + b"/" + name.encode(): entry
-        for directory, name, entry in entries
-        if instance in (name, address_of(entry.address or ""))
-    }
+    exact: dict[bytes, RegistryEntry | Instance] = {}
+    by_alias: dict[bytes, RegistryEntry | Instance] = {}
+    for directory, name, entry in entries:
+        path = directory + b"/" + name.encode()
+        if instance in (name, address_of(entry.address or "")):
+            exact[path] = entry
+        elif instance.lower() in _aliases(entry):
+            by_alias[path] = entry
+    if exact:
+        return exact
+    return by_alias if _is_one_machine(by_alias.values()) else {}
+
+
+def _aliases(entry: RegistryEntry | Instance) -> set[str]:
+    """Return an instance's `HOST:PID`, and its machine's names and addresses with and without the public port."""
+    address = address_of(entry.address or "")
+    public = entry.public_address if isinstance(entry, Instance) else address
+    host_name = _host(_process(entry))
+    short_name = host_name if is_ip_address(host_name) else host_name.partition(".")[0]
+    aliases = {_process(entry)}
+    for host in filter(None, (host_name, short_name, _host(address), _host(public))):
+        aliases |= {host, host.strip("[]")}
+        if public:
+            aliases.add(f"{host}:{public.rpartition(':')[2]}")
+    return {alias.lower() for alias in aliases}
+
+
+def _is_one_machine(entries: Collection[RegistryEntry | Instance]) -> bool:
+    """Machines can share an alias: clones have one host name, and behind local proxies all have `127.0.0.1:8000`."""
+    host_names = {_host(_process(entry)) for entry in entries} - {""}
+    internal_hosts = {_host(entry.address) for entry in entries if isinstance(entry, Instance)} - {""}
+    return len(host_names) <= 1 and len(internal_hosts) <= 1
+
+
+def _process(entry: RegistryEntry | Instance) -> str:
+    return process_of(entry.name) if isinstance(entry, Instance) else entry.process
+
+
+def _host(place: str) -> str:
+    """Return the host in `HOST:PORT` or `HOST:PID`."""
+    return place.rpartition(":")[0]
 
 
 def instances_in(view: AuthorizedView, directory: bytes) -> list[Instance]:

@@ -7,7 +7,8 @@ from typing import Any, Final
 
 import click
 
-from synod.base import SynodError, UserError, counted
+from synod.admin import RefusedByCell
+from synod.base import SynodError, UserError, counted, printable
 from synod.client._internal import split_chroot
 from synod.formats.services import Load
 
@@ -20,6 +21,9 @@ REPORTS_S: Final = 2.0
 """Maximum wait for the instances' reports, which they write only after someone has asked for the list."""
 
 POLL_S: Final = 0.2
+
+_CHOICES_MAX: Final = 10
+"""Instances that an error names, so that it fits in a few lines."""
 
 _TITLES: Final = (
     *("service", "instance", "process", "public address", "version", "synod", "age", "zone", "weight", "shards"),
@@ -39,13 +43,13 @@ _ROUTE_TITLES: Final = (
     "--drain",
     metavar="INSTANCE",
     multiple=True,
-    about="stop sending new requests to this instance of NAME; can be repeated",
+    about="stop sending new requests to this instance of NAME, or to the machine with this host name or address; can be repeated",
 )
 @option(
     "--resume",
     metavar="INSTANCE",
     multiple=True,
-    about="send requests to this drained instance of NAME again; can be repeated",
+    about="send requests to this drained instance or machine again; can be repeated",
 )
 @option("--why", metavar="TEXT", default="", about="with --drain or --resume: the reason, which is logged")
 @watch_option
@@ -118,7 +122,32 @@ def _drain(cell: str, service: str, instance: str, why: str, timeout: float, *, 
         fetch_page(cell, "services", timeout)  # refuses a replica that would ignore the chroot
         asked["chroot"] = chroot
     replica = find_member(cell, Deadline(timeout))
-    operate(replica.http, "drain", asked, timeout, replica.tls)
+    try:
+        operate(replica.http, "drain", asked, timeout, replica.tls)
+    except RefusedByCell as refusal:
+        try:
+            page = fetch_page(cell, "services", timeout)
+        except SynodError:
+            raise refusal from None
+        raise RefusedByCell(f"{str(refusal).rstrip('.')}. {_choices(page, service, undo=undo)}") from refusal
+
+
+def _choices(page: dict[str, Any], name: str, *, undo: bool) -> str:
+    """Return a sentence with the instances that can be drained or resumed, by addresses that all versions accept."""
+    instances = [
+        instance for service in page["services"] if service["name"] == name for instance in service["instances"]
+    ]
+    if undo:
+        instances = [instance for instance in instances if instance.get("drained")]
+    if not instances:
+        return "Run `synod services` to see all instances."
+    choices = []
+    for instance in instances[:_CHOICES_MAX]:
+        address, host = instance["address"] or instance["name"], instance.get("process", "").rpartition(":")[0]
+        choices.append(f"{address} on {host}" if host else address)
+    if len(instances) > _CHOICES_MAX:
+        choices.append(f"and {len(instances) - _CHOICES_MAX} more that `synod services` lists")
+    return printable(f"{'Drained' if undo else 'Running'} instances: {', '.join(choices)}.")
 
 
 def services_text(found: dict[str, Any], name: str) -> str:
