@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from synod.base import is_loopback
+from synod.base import is_ip_address, is_loopback
 
 _log = logging.getLogger("synod.service")
 
@@ -88,6 +88,27 @@ def published_address(chosen: str, replicas: Sequence[str]) -> str:
         chosen or LOOPBACK,
     )
     return chosen or LOOPBACK
+
+
+def check_ip_version(*, listening: str, published: str) -> None:
+    """Warn if the port of `synod run` listens on all addresses of one IP version, and is published with the other.
+
+    Args:
+        listening: the IP address to which the port is bound. `::` accepts no IPv4 connections.
+        published: the result of `published_address`.
+    """
+    bound = ipaddress.ip_address(listening)
+    if not bound.is_unspecified or not is_ip_address(published) or is_loopback(published):
+        return
+    if bound.version != ipaddress.ip_address(published).version:
+        _log.warning(
+            "--host %s accepts only IPv%d connections, so `synod proxy` and other callers cannot reach the application "
+            "at this machine's address %s. Pass %s to `synod run`.",
+            listening,
+            bound.version,
+            published,
+            "--host ::" if bound.version == 4 else "--host 0.0.0.0",
+        )
 
 
 def _addresses_toward(machines: Sequence[str]) -> Iterator[str]:

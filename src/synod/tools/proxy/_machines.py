@@ -110,7 +110,10 @@ def _public_address(instance: Instance) -> Address:
             "Check --host and SYNOD_HOST of its `synod run`."
         )
     if address.ip.is_loopback and not _runs_here(instance):
-        raise _Unusable(f"it listens on loopback ({address}) on another machine. Pass --host 0.0.0.0 to `synod run`.")
+        raise _Unusable(
+            f"it listens on loopback ({address}) on another machine. Pass --host 0.0.0.0 to `synod run`, or "
+            "--host :: for IPv6."
+        )
     return address
 
 
