@@ -45,6 +45,9 @@ class Cell:
     def survey(self, *_: object, **__: object) -> Findings:
         return Findings(members=self.members, reports=dict(self.reports), strangers=self.strangers)
 
+    def status_at(self, entry, address) -> None:
+        return None
+
     def change(self, _leader: str, _action: str, request: dict) -> dict | str:
         self.requests.append(request)
         return self.answer

@@ -32,6 +32,7 @@ from synod.certs import Keyring, is_superseded, write_file
 from synod.processes import ChildProcess, stop_all
 from synod.system.paths import path_exists
 
+from ._clone import CloneCheck
 from ._directory import DATA_DIR, SYNOD, Directory, child_environment, local_http, port_obstacle
 from ._list import Entry, find_self, parse_list
 from ._one_cell import Lookout, rival_warning, rivals, short_list_warning
@@ -107,6 +108,7 @@ class Machine:
         purpose = [keyring.signer.cell_id, self.hosts, self._backup or ""]
         self._directory = Directory(self.data_dir, keyring, purpose)
         self._surveyor = Surveyor(keyring)
+        self._clone_check = CloneCheck(self._surveyor.status_at)
         self._lookout = Lookout()
         self._warned_at: dict[str, float] = {}
         self._login: tuple[Path, str] | None = None
@@ -292,6 +294,7 @@ class Machine:
     def _look(self) -> tuple[View, str]:
         """Return what this machine sees, and the leader's HTTP address."""
         directory, is_running = self._directory, self._replica is not None
+        is_clone = self._is_clone()
         addresses = {entry: entry.address("http") for entry in (*self._listed, *self._lookout.callers)}
         running = directory.disk.entry if is_running and directory.disk is not None else None
         if running is not None:
@@ -305,6 +308,7 @@ class Machine:
             me=self._me,
             disk=directory.disk,
             is_running=is_running,
+            is_clone=is_clone,
             own=own,
             reports=found.reports,
             silent=found.silent,
@@ -319,6 +323,13 @@ class Machine:
             directory=str(self.data_dir),
         )
         return self._lookout.completed(view), found.leader
+
+    def _is_clone(self) -> bool:
+        """A machine without data is no clone: it may be a replacement that waits for its predecessor to stop."""
+        disk = self._directory.disk
+        if disk is None or not disk.has_data or disk.entry != self._me:
+            return False
+        return self._clone_check.is_clone(disk, is_running=self._replica is not None, now_s=time.monotonic())
 
     def _check_restore(self, view: View) -> None:
         """Refuse to start with `--restore` in a cell that would serve other data than was asked for.

@@ -116,6 +116,11 @@ class Surveyor:
         self._absences.seats((), time.monotonic())
         return found
 
+    def status_at(self, entry: Entry, address: str) -> ReplicaStatus | None:
+        """Return the status of the replica at this HTTP address; None if it gives none."""
+        status = self._status(entry, address)
+        return None if isinstance(status, Findings) else status
+
     def has_callers(self, entry: Entry, address: str) -> bool:
         """Whether the replica at this HTTP address reports any `Report.callers`."""
         status = self._status(entry, address)

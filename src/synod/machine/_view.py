@@ -152,6 +152,7 @@ class View:
     Args:
         me: None on a machine that is not listed.
         is_running: whether this machine's replica runs. Only while it does not is `disk` certain to be up to date.
+        is_clone: whether another machine has responded at this machine's entry, as the replica of `disk`.
         own: the report of that replica.
         reports: of the other listed replicas that answer, and of the callers that have data.
         silent: why each of the rest does not answer, as the end of a sentence.
@@ -168,6 +169,7 @@ class View:
     me: Entry | None
     disk: Disk | None = None
     is_running: bool = False
+    is_clone: bool = False
     own: Report | None = None
     reports: Mapping[Entry, Report] = field(default_factory=dict)
     silent: Mapping[Entry, str] = field(default_factory=dict)
