@@ -15,6 +15,7 @@ import errno
 import hashlib
 import os
 import pwd
+import re
 import shlex
 import shutil
 import subprocess
@@ -111,7 +112,7 @@ ProtectKernelTunables=yes
 ProtectProc=invisible
 ProtectSystem=strict
 # The dash lets the service start without the directory, so that the replica itself reports that it is missing.
-ReadWritePaths=-{data}
+ReadWritePaths={data}
 RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
 RestrictNamespaces=yes
 RestrictRealtime=yes
@@ -218,6 +219,8 @@ def install(file: Path, root: Path, *, service: bool) -> None:
 
     if is_system and not known and not has_data:
         _check_unused(config)
+    if service:
+        unit_text(config.data_dir)  # refuses an unusable path before the first write
     owner = _service_user(config.data_dir) if is_system else None
     if not has_data:
         if is_system and stop:
@@ -591,15 +594,29 @@ def _start(unit: str, id_: int, *, is_new: bool) -> None:
 
 
 def unit_text(data_dir: str) -> str:
-    """Return the systemd unit; its command uses the Python that runs this process."""
+    """Return the systemd unit; its command uses the Python that runs this process.
+
+    Raises:
+        UserError: a unit cannot name the directory or that Python.
+    """
     words = [sys.executable, "-P", "-m", "synod", "serve", str(ETC / CONFIG)]
-    return SERVICE.format(user=USER, command=" ".join(map(_quoted, words)), data=_quoted(data_dir))
+    if re.search(r"""['"\\$\x00-\x1f\x7f]""", sys.executable):  # systemd can escape these only in an argument
+        words = ["/bin/sh", "-c", 'exec "$@"', "sh", *words]
+    command = " ".join(map(_quoted, words)).replace("$", "$$")  # only commands expand variables
+    return SERVICE.format(user=USER, command=command, data=_quoted(f"-{data_dir}"))
 
 
 def _quoted(word: str) -> str:
     """Quote a word for a systemd unit."""
-    word = word.replace("%", "%%")
-    return f'"{word}"' if " " in word else word
+    if "\n" in word or "\r" in word:
+        raise UserError(
+            f"the path {word.removeprefix('-')!r} has a line break, which a systemd unit cannot contain. Nothing was "
+            "changed. Use another directory."
+        )
+    if re.fullmatch(r"[\w/.-]+", word):
+        return word
+    escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
+    return f'"{escaped}"'
 
 
 def _run(*command: str) -> None:
