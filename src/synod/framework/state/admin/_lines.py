@@ -27,7 +27,7 @@ from synod.framework.state import cause_of
 from synod.framework.state.bulk import Progress, Row
 from synod.framework.state.commit import CALL_BYTES_MAX, NEVER_MS
 from synod.framework.state.location import TTL_S_MAX
-from synod.framework.state.models import EMPTY, encode, to_text
+from synod.framework.state.models import EMPTY, encode, encode_and_copy, to_text
 from synod.system.compression import packing_of
 
 _KEY_BYTES_MAX: Final = 65_536
@@ -150,7 +150,7 @@ def parse_state(text: str | bytes, called: str, *, may_be_empty: bool = False, e
     if not state and not may_be_empty:
         raise UserError(f"{called} is empty, which means that the record does not exist. Delete the record instead.")
     try:
-        return encode("the key", state)
+        return encode_and_copy("", state, called=called)[0]
     except UserError as error:
         raise UserError(cause_of(error, with_advice=False)) from None
 
