@@ -11,6 +11,7 @@ from ._failing_loop import FAILING_LOOP_PREFIX, FailingLoop
 from ._fields import NUMBER_MAX, TEXT_CHARS_MAX, compact_json, list_of, number_of, objects_of, read_object, text_of
 from ._origin import Origin
 from ._quota import limits_in
+from ._readable_names import readable_lock_path, readable_state_name, stored_lock_path, stored_name
 from ._times import UnclearTime, is_date_alone, parse_time
 
 __all__ = [
@@ -28,5 +29,9 @@ __all__ = [
     "objects_of",
     "parse_time",
     "read_object",
+    "readable_lock_path",
+    "readable_state_name",
+    "stored_lock_path",
+    "stored_name",
     "text_of",
 ]

@@ -4,6 +4,7 @@ import { ask } from "./dialog.js";
 import { code, h, keep, quoted } from "./dom.js";
 import { counted, since } from "./format.js";
 import { t } from "./language.js";
+import { readableLockPath } from "./names.js";
 import { button, columns, heading, nothing, search } from "./parts.js";
 import { view } from "./view.js";
 
@@ -35,7 +36,7 @@ export const lockRow = (l) =>
     h(
       "summary",
       { "data-key": "open" },
-      h("code.cut", { title: l.path }, l.path),
+      h("code.cut", { title: l.path }, readableLockPath(l.path)),
       h("span.cut", {}, who(l.queue[0])),
       h("span.right" + (l.queue[0].silent_ms ? ".look" : ".quiet"), { "data-label": t("age") }, since(l.since_ms)),
       l.waiting
@@ -120,7 +121,7 @@ export const lockHead = () => columns("lock", "lock", "held by", "age", "longest
 
 const breakLock = (l) =>
   ask(
-    t("Break {0}?", code(l.path)),
+    t("Break {0}?", code(readableLockPath(l.path))),
     [
       l.queue[0].host
         ? t(

@@ -2,6 +2,7 @@
 import { CHROOT } from "./api.js";
 import { code, h, keep, quoted } from "./dom.js";
 import { t } from "./language.js";
+import { readableLockPath, readableStateName } from "./names.js";
 import { frozen, view } from "./view.js";
 
 export const button = (text, run, key, kind = "") =>
@@ -22,7 +23,7 @@ export const command = (text, row) => text + (chrootOf(row) && " --cell " + quot
 
 /** A `synod state` command for a service, whose chroot is a path in the cell. */
 export const stateCommand = ({ name, chroot }, options) =>
-  code(`synod state ${quoted(name)} ${options}` + (chroot && " --cell " + quoted("HOSTS" + chroot)));
+  code(`synod state ${quoted(readableStateName(name))} ${options}` + (chroot && " --cell " + quoted("HOSTS" + chroot)));
 
 /** What an empty list says. It must not claim that there is nothing, if the viewer may not read everything. */
 export const nothing = (d, text) => (d.is_partial ? t("Nothing was found that you may read.") : text);
@@ -49,7 +50,7 @@ export const options = (select, choices, value) => {
   if (select.value !== value) select.value = value;
 };
 
-export const nameWithChroot = (row) => row.name + (row.chroot ? ` (${row.chroot})` : "");
+export const nameWithChroot = (row) => readableStateName(row.name) + (row.chroot ? ` (${row.chroot})` : "");
 
 export const matches = (...texts) => texts.join(" ").toLowerCase().includes(view.filter.toLowerCase());
 
@@ -60,4 +61,4 @@ export const columns = (kind, ...names) =>
     names.map((n, i) => h("span" + (i > 1 ? ".right" : ""), {}, n && t(n))),
   );
 
-export const marked = (p) => (/^(\/|synod state )/.test(p) ? code(p) : h("b", {}, String(p)));
+export const marked = (p) => (/^(\/|synod state )/.test(p) ? code(readableLockPath(p)) : h("b", {}, readableStateName(String(p))));

@@ -2,6 +2,7 @@
 import { code, h, keep } from "./dom.js";
 import { counted, sized } from "./format.js";
 import { t } from "./language.js";
+import { readableStateName } from "./names.js";
 import { chrootLabel, columns, heading, nothing, stateCommand } from "./parts.js";
 import { records, recordsQuery } from "./records.js";
 
@@ -26,7 +27,7 @@ const usageRow = (s) =>
   h(
     ".row.usage",
     {},
-    h("span", {}, h("b", {}, s.name), s.chroot && h("p.small.quiet", {}, code(s.chroot))),
+    h("span", {}, h("b", {}, readableStateName(s.name)), s.chroot && h("p.small.quiet", {}, code(s.chroot))),
     gauge(t("records"), s.keys.count, s.keys.count_max, counted),
     gauge(t("size of the records"), s.keys.bytes, s.keys.bytes_max, sized),
     gauge(t("stored responses"), s.responses.count, s.responses.count_max, counted),
@@ -37,7 +38,7 @@ const databaseRow = (s) =>
   h(
     ".row.database",
     {},
-    h("span", {}, h("b", {}, s.name), h("p", {}, chrootLabel(s))),
+    h("span", {}, h("b", {}, readableStateName(s.name)), h("p", {}, chrootLabel(s))),
     h(
       "div.small",
       {},
