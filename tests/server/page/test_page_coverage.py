@@ -97,6 +97,15 @@ async def test_a_search_that_gives_up_says_so(tmp_path, monkeypatch):
         assert (now["chroots"], "chroots-not-searched" in [one["id"] for one in now["notes"]]) == (["/z/app"], True)
 
 
+async def test_many_locks_and_stored_responses_cause_no_note_about_chroots(tmp_path, monkeypatch):
+    """Any busy application has them, also if its author has never heard of a chroot."""
+    monkeypatch.setattr(_chroots, "ZNODES_MAX", 15)
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        for directory in ("/locks/default", "/state/shop/retries/00"):
+            await asyncio.gather(*(cell.create(f"{directory}/{number}", makepath=True) for number in range(20)))
+        assert (await running.page("now"))["has_all_chroots"]
+
+
 async def test_what_an_acl_hides_is_not_called_empty_or_healthy(tmp_path):
     async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
         await cell.lock("/locks/a").acquire()

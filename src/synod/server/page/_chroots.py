@@ -45,8 +45,13 @@ _LIST_OF: Final = {
 }
 _DIRECTORIES: Final = tuple(_LIST_OF)
 
-_NO_CHROOTS: Final = re.compile(rb"/zookeeper|.*/(?:shards/[^/]+/owners|state/[^/]+/(?:keys|answers|calls))", re.DOTALL)
+_NO_CHROOTS: Final = re.compile(
+    rb"/zookeeper|.*/(?:shards/[^/]+/owners|state/[^/]+/(?:keys|answers|retries|calls))", re.DOTALL
+)
 """synod's own large directories."""
+
+_LOCKS: Final = re.compile(rb".*/locks(?:/.*)?", re.DOTALL)
+"""A directory here that is too large to search has a znode for each key or waiter, so the search is complete without it."""
 
 
 class Chroots(NamedTuple):
@@ -69,6 +74,8 @@ async def find_chroots(tree: Tree, start: bytes, time_slice: TimeSlice) -> Chroo
         _, path = heapq.heappop(waiting)
         node = tree.nodes.get(path or b"/")
         children = (node and node.children) or ()
+        if len(children) > left and _LOCKS.fullmatch(path):
+            continue
         if (left := left - len(children)) < 0:
             return Chroots(found, is_complete=False)
         may_be_chroot = path != start and not path.endswith(_DIRECTORIES)  # a service can be named `jobs`
