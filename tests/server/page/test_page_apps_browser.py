@@ -122,3 +122,21 @@ def test_the_requests_of_a_service_are_shown_by_route_and_in_graphs(browser, tmp
         finally:
             done.set()
         served.result()
+
+
+@pytest.mark.parametrize("name", ["order-fulfillment-and-inventory-service-eu-west", "x" * 120])
+def test_a_long_name_keeps_the_graphs_aligned(browser, tmp_path, name):
+    """The service is in a chroot, which the Overview explains."""
+    report = InstanceReport(0, 0, 0, 0, [], False, "", [RouteCounts("GET /items", [1] * COUNTS)])
+    with RealCell(tmp_path, settings=STEADY) as cell, synod.BlockingCell(cell.hosts) as client:
+        client.create(f"/app/shards/{name}/instances/web1", Instance("web1", "10.0.0.1:7200").encode(), makepath=True)
+        client.create(f"/app/callers/{name}/i-web1", report.encode(), ephemeral=True, makepath=True)
+        page = browser(f"http://127.0.0.1:{cell.http_ports[0]}/")
+        for tab, section in (("Services", ".traffic"), ("Overview", ".service-graphs")):
+            page.get_by_role("link", name=tab).click()
+            page.locator(f"{section} .plot").first.wait_for()
+            tops = page.evaluate(f"[...document.querySelectorAll('{section} .plot')].map((plot) => plot.offsetTop)")
+            assert len(set(tops)) == 1
+            assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        page.get_by_text("under their own path prefix (chroot): /app.").wait_for()
+        page.close()

@@ -153,7 +153,7 @@ const figure = (title, scope, draw, axis, pointedAt) => {
   const cursor = pointedAt ? vertical("cursor", axis.x(pointedAt.at_ms)) : [];
   const box = { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" };
   return [
-    h("figcaption", {}, h("h3", {}, title), h("span.small.quiet", {}, scope)),
+    h("figcaption", {}, h("h3", {}, title), h("span.small.quiet.cut", { title: scope }, scope)),
     h("p.reading", {}, reading),
     h(
       ".plot",

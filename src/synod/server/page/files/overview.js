@@ -227,7 +227,7 @@ export const overviewTab = {
         (cell.certificate_ms >= NEVER_MS
           ? t("This replica's certificate never expires.")
           : t("This replica's certificate expires on {0}.", moment(cell.certificate_ms).split(/,? /)[0]));
-      const chroots = cell.chroots.length > 0 && t("Chroots found and checked: {0}.", cell.chroots.join(", "));
+      const chroots = cell.chroots.length > 0 && t("This page includes the applications that keep their data under their own path prefix (chroot): {0}.", cell.chroots.join(", "));
       const factsText = [t("The cell has {0} znodes.", counted(cell.znodes)), chroots, expiry].filter(Boolean).join(" ");
       if (facts.textContent !== factsText) facts.textContent = factsText;
       keep(waits, cell.locks, (lock) => lock.path, lockRow);

@@ -82,7 +82,14 @@ const caveats = (id, d) => {
   const lines = [
     CHROOT && id !== "tree" && ["chroot", t("Only the chroot {0} is shown.", code(CHROOT))],
     (d.is_partial || d.denied?.length > 0) && ["denied", t("You may not read everything, so this page is incomplete.")],
-    perChroot && !view.cell.has_all_chroots && ["search", t("The largest directories were not searched for chroots")],
+    perChroot && !view.cell.has_all_chroots && [
+      "search",
+      t(
+        "If an application connects with a path prefix (chroot), as in {0}, it may be missing here. To see it, add {1} to this page's URL.",
+        code("HOSTS/shop"),
+        code("?chroot=/shop"),
+      ),
+    ],
     (perChroot || ["locks", "state", "calls"].includes(id)) &&
       !view.cell.may_act && ["viewer", t("The buttons are disabled, because you are not logged in as an operator.")],
   ].filter(Boolean);
