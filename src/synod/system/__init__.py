@@ -3,7 +3,8 @@
 - `platform` has everything that differs between Linux, macOS and Windows.
 - `files`, `compression` and `http_protocol` read input from outside, with limits.
 - `paths` tells a missing file from one that cannot be reached.
-- `journal` gives log lines their priority in systemd's journal.
+- `journal` gives log lines their priority in systemd's journal, and `log_writer` writes them without blocking.
+- `resolver` looks up host names, and remembers their addresses.
 - `libraries` and `uvicorn_internals` check the undocumented parts of other libraries that synod uses.
 - `annotations` reads signatures and annotations, which Python 3.14 evaluates late.
 - `background` logs the failures of tasks that nobody awaits.
