@@ -32,8 +32,8 @@ groups:
         expr: max by (job, cell) (synod_read_only) == 1
         labels: {severity: critical}
         annotations:
-          summary: The cell rejects writes, because a majority of its replicas are out of disk space.
-          description: Free disk space on the replicas. The cell then recovers automatically.
+          summary: The cell rejects writes, because a majority of its disks are full or hang.
+          description: Run `synod doctor`, and free or repair the disks that it names. The cell then recovers automatically.
       - alert: SynodNoRedundancy
         expr: synod:healthy_voters < synod:voters and 2 * (synod:healthy_voters - 1) <= synod:voters
         for: 10m
@@ -108,6 +108,12 @@ groups:
         annotations:
           summary: Replica {{ $labels.instance }} has stopped voting.
           description: Its disk is full, too slow or newly formatted. Run `synod doctor`.
+      - alert: SynodDiskHanging
+        expr: synod_disk_waiting_seconds > 10
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of replica {{ $labels.instance }} has finished no write for {{ $value | humanizeDuration }}.
+          description: The replica cannot vote. Repair or replace the disk, and stop no other replica until then.
       - alert: SynodDiskSpaceLow
         expr: synod_disk_free_bytes < synod_disk_free_min_bytes
         for: 2m
@@ -246,7 +252,7 @@ groups:
       - record: synod:findings
         expr: >
           max by (job, cell, id, level, subject) (
-            max_over_time(synod_findings{id!~"majority-lost|no-leader|read-only|replica-down|disk-low|backup-old|state-calls-failing|state-calls-overdue"}[1m])
+            max_over_time(synod_findings{id!~"majority-lost|no-leader|read-only|replica-down|disk-low|disk-hanging|backup-old|state-calls-failing|state-calls-overdue"}[1m])
             and on (job, instance) synod_ready == 1
           )
       - alert: SynodCriticalFinding

@@ -265,6 +265,17 @@ tests:
           - {labels: '{alertname="SynodInsecure", cell="prod", instance="a"}', value: 1}
           - {labels: '{alertname="SynodRejectedConnections", cell="prod", instance="a"}', value: 1}
 
+  - name: one disk hangs
+    interval: 1m
+    input_series:
+      - {series: 'synod_disk_waiting_seconds{job="synod", cell="prod", instance="a"}', values: 0+60x40}
+      - {series: 'synod_disk_waiting_seconds{job="synod", cell="prod", instance="b"}', values: 2x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="SynodDiskHanging", cell="prod", instance="a"}', value: 1}
+
   - name: one disk is nearly full
     interval: 1m
     input_series:

@@ -171,6 +171,17 @@ def test_a_beat_whose_clock_is_ahead_lets_another_one_lead(
     ahead.close()
 
 
+def test_a_beat_whose_clock_is_behind_offers_the_leadership_once(synod_cell: CellFixture, monkeypatch) -> None:
+    """It would send nothing until its clock has caught up. But a single beat must keep working."""
+    beat = Beat(synod_cell)
+    beat.send()
+    monkeypatch.setattr("synod.client._agreed_time.agreed_time.error_ms", lambda: -7_200_000)
+    beat.tick()
+    assert not beat.leads()
+    beat.send()
+    beat.close()
+
+
 def test_an_entry_that_was_never_sent_counts_from_the_first_beat(synod_cell: CellFixture) -> None:
     """A daily task is also sent where all beats are restarted twice a day."""
     beats = []

@@ -77,6 +77,15 @@ def test_a_broken_backup_process_is_reported_and_retried(monkeypatch, tmp_path, 
             assert failure in reports.get(timeout=PATIENCE_S)
 
 
+def test_a_hanging_directory_is_reported_before_its_round_is_killed(monkeypatch, tmp_path) -> None:
+    monkeypatch.setattr(_backups, "SYNOD", (sys.executable, "-c", "import signal; signal.pause()"))
+    monkeypatch.setattr(_backups, "HANGS_S", 0.1)
+    reports = queue.SimpleQueue()
+    machine = SimpleNamespace(own_replica=(0, "unused"), hosts="unused", report_backup=reports.put)
+    with _backups.Backups(str(tmp_path), machine, Keyring((new_secret(),))).running():
+        assert f"the backup to {tmp_path} is still running" in reports.get(timeout=PATIENCE_S)
+
+
 @pytest.mark.parametrize(
     ("words", "error"),
     [

@@ -27,7 +27,7 @@ pytestmark = [
 
 FAILING_LOOP = """
 import asyncio, synod
-from synod.client._failing_loops import publish_failure
+from synod.client._background import publish_failure
 
 async def main():
     async with synod.connect() as cell:

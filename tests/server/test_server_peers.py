@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import socket
 import struct
 import subprocess
@@ -12,8 +13,8 @@ import sys
 import pytest
 
 from synod.server import _dialer, _peers
-from synod.server._resolver import Resolver
 from synod.server._warnings import UnreachablePeers
+from synod.system.resolver import Resolver
 
 pytestmark = pytest.mark.requires("pure")  # compiled connections accept only a real host
 
@@ -26,7 +27,7 @@ class Plain:
     security = None
 
     def __init__(self, address: str = "127.0.0.1:1") -> None:
-        self.resolver = Resolver()
+        self.resolver = Resolver(logging.getLogger("synod.server"), patience_s=1)
         self.unreachable = UnreachablePeers()
         self._address = address
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from ._endpoint import REFUSALS, RefusedByCell, ReplicaEndpoint
 from ._probe import LOOPBACK, ONLY_TLS, Exchange, Failure, Probe, probe, read_response, why_closed
-from ._silence import silence_ms, silent_members
+from ._silence import HANGS_MS, silence_ms, silent_members
 from ._sites import site_age, site_state, sites_of
 from ._status import (
     AtSiteStatus,
@@ -48,6 +48,7 @@ else:
 
 
 __all__ = [
+    "HANGS_MS",
     "LOOPBACK",
     "ONLY_TLS",
     "REFUSALS",

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypedDict
+from typing import Final, TypedDict
 
 from ._status import MemberContact, MemberList, ReplicaStatus
+
+HANGS_MS: Final = 10_000
+"""A disk or a log that accepts nothing for this long hangs. A busy one stalls for a few seconds."""
 
 
 class SilentMember(TypedDict):

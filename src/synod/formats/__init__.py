@@ -13,14 +13,17 @@ from ._origin import Origin
 from ._quota import limits_in
 from ._readable_names import readable_lock_path, readable_state_name, stored_lock_path, stored_name
 from ._times import UnclearTime, is_date_alone, parse_time
+from ._wrong_clock import WRONG_CLOCK_PREFIX, WrongClock
 
 __all__ = [
     "FAILING_LOOP_PREFIX",
     "NUMBER_MAX",
     "TEXT_CHARS_MAX",
+    "WRONG_CLOCK_PREFIX",
     "FailingLoop",
     "Origin",
     "UnclearTime",
+    "WrongClock",
     "compact_json",
     "is_date_alone",
     "limits_in",

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import json
-import time
 from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import NodeExists, UserError
@@ -48,7 +47,7 @@ async def record_backup(host: Host, asked: dict[str, Any]) -> dict[str, Any]:
         raise UserError("taken_ms must be a positive number of milliseconds since 1970")
     if cell_id != host.config.cell_id:
         raise UserError(f"the backup is not one of the cell {host.config.cell_id}. Nothing was recorded")
-    taken_ms = min(taken_ms, time.time_ns() // 1_000_000)  # a time in the future would silence the alert
+    taken_ms = min(taken_ms, host.corrected_ms())  # a time in the future would silence the alert
     data = json.dumps({"cell_id": cell_id, "taken_ms": taken_ms}).encode()
     try:
         await send_as_operator(host, Create(LAST_BACKUP, data, READ_ACL))

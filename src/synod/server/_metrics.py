@@ -21,7 +21,7 @@ FAMILIES: Final[dict[str, tuple[Kind, str]]] = {
     "synod_ready": ("gauge", "1 if this replica can serve linearizable reads"),
     "synod_voter": ("gauge", "1 if this replica is a voter, and 0 if it is a learner or an observer"),
     "synod_voters": ("gauge", "Voters in the whole cell, including those that are down"),
-    "synod_read_only": ("gauge", "1 if the cell is read-only because a majority of its replicas are out of disk space"),
+    "synod_read_only": ("gauge", "1 if the cell is read-only because a majority of its disks are full or hang"),
     "synod_abstaining": (
         "gauge",
         "1 if this replica has stopped voting because its disk is full, too slow or newly formatted",
@@ -62,6 +62,7 @@ FAMILIES: Final[dict[str, tuple[Kind, str]]] = {
     "synod_log_bytes": ("gauge", "Disk space used by this replica's log"),
     "synod_disk_free_bytes": ("gauge", "Free space on the file system of this replica's data directory"),
     "synod_disk_free_min_bytes": ("gauge", "Free space below which this replica warns of low disk space"),
+    "synod_disk_waiting_seconds": ("gauge", "For how long a write has waited while the disk has finished nothing"),
     "synod_insecure": ("gauge", "1 if any machine that can reach this replica can read and change the cell"),
     "synod_certificate_expiry_timestamp_seconds": (
         "gauge",

@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from synod.certs import CertError
+from synod.system.resolver import in_thread
 
 from ._config import DIGEST, Config
-from ._resolver import in_thread
 from ._security import Security, contents
 
 if TYPE_CHECKING:

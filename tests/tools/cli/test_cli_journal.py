@@ -57,6 +57,18 @@ def test_json_has_a_prefix_only_where_the_journal_removes_it(is_journal: bool, p
     assert [json.loads(line[len(prefixes[0]) :])["level"] for line in lines] == ["info", "warning", "error"]
 
 
+@pytest.mark.parametrize(
+    ("setup", "logger"),
+    [
+        ("import flask; api = flask.Flask('shop')", "api.logger"),
+        ("logging.getLogger('django').addHandler(logging.StreamHandler())", "logging.getLogger('django.request')"),
+    ],
+)
+def test_the_handler_of_a_framework_gets_priorities(setup: str, logger: str) -> None:
+    lines = logged(f"{INSTANCE}; {setup}; enable_loggers_again(); {logger}.error('failed', exc_info=ValueError())")
+    assert [line[:3] for line in lines] == ["<3>", "<3>"]
+
+
 def test_any_command_gives_priorities_to_its_failure_to_warnings_and_to_a_crash() -> None:
     lines = logged("""
 import contextlib, logging, sys, warnings

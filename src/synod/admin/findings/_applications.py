@@ -6,6 +6,8 @@ import shlex
 from collections.abc import Iterator
 from typing import Final
 
+from synod.formats import readable_lock_path
+
 from ._finding import Finding, Sentence
 from ._observations import Observations
 
@@ -22,9 +24,13 @@ FULL_PERCENT: Final = 99
 def locks(seen: Observations) -> Iterator[Finding]:
     """Yield the deadlocks and the long waits."""
     for cycle in seen.deadlocks:
-        *others, last = paths = cycle.paths
-        details: list[Sentence] = [["{0} holds {1} and is waiting for another lock.", *one] for one in cycle.holders]
-        command = shlex.join(("synod", "locks", last, "--break"))
+        paths = cycle.paths
+        *others, last = map(readable_lock_path, paths)
+        details: list[Sentence] = [
+            ["{0} holds {1} and is waiting for another lock.", holder, readable_lock_path(path)]
+            for holder, path in cycle.holders
+        ]
+        command = shlex.join(("synod", "locks", paths[-1], "--break"))
         yield Finding(
             "critical" if cycle.is_certain else "warning",
             "deadlock",
@@ -44,9 +50,9 @@ def locks(seen: Observations) -> Iterator[Finding]:
             "warning",
             "lock-wait",
             wait.path,
-            ["1 client is waiting for {0}", wait.path]
+            ["1 client is waiting for {0}", readable_lock_path(wait.path)]
             if wait.waiting == 1
-            else ["{0} clients are waiting for {1}", wait.waiting, wait.path],
+            else ["{0} clients are waiting for {1}", wait.waiting, readable_lock_path(wait.path)],
             details,
             [
                 [

@@ -34,7 +34,7 @@ def coverage(seen: Observations) -> Iterator[Finding]:
             "note",
             "chroots-not-searched",
             "",
-            ["The largest directories were not searched for chroots"],
+            ["Applications that use a path prefix (chroot) may be missing"],
             [["Services, jobs and settings in a chroot below them are neither listed nor checked."]],
             [["If you have such a chroot, add it to --cell, or add `?chroot=/PATH` to the dashboard's URL."]],
         )

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-from synod.admin import LOOPBACK, Failure, PeerStatus, Probe, ReplicaStatus, silence_ms
+from synod.admin import HANGS_MS, LOOPBACK, Failure, PeerStatus, Probe, ReplicaStatus, silence_ms
 from synod.base import Address, host_of, is_loopback
 
 DISK_LOST: Final = "disk was wiped"
@@ -222,6 +222,11 @@ def has_data(status: ReplicaStatus) -> bool:
 def is_disk_full(status: ReplicaStatus) -> bool:
     """Whether a replica reports that it is out of disk space."""
     return "disk" in status and not status["disk"]["has_space"]
+
+
+def is_disk_hanging(status: ReplicaStatus) -> bool:
+    """Whether a replica reports that its disk has stopped finishing writes."""
+    return "disk" in status and status["disk"].get("waiting_ms", 0) >= HANGS_MS
 
 
 def listed(ids: Iterable[object]) -> str:

@@ -136,6 +136,29 @@ def ports(cell: CellView, seen: Observations) -> Iterator[Finding]:
         if not cell.is_disk_lost(member):
             yield from _peer_port(member, cell)
     yield from _http_ports(cell, seen)
+    yield from _unresolved_names(cell)
+
+
+def _unresolved_names(cell: CellView) -> Iterator[Finding]:
+    for member, status in cell.responses:
+        if unresolved := status.get("unresolved"):
+            yield Finding(
+                "warning",
+                "dns-failing",
+                str(member.id),
+                ["Replica {0} cannot resolve {1}", member.name, listed(sorted(unresolved))],
+                [
+                    *map(quoted, sorted(set(unresolved.values()))),
+                    [
+                        "Running processes use the last known addresses, but a process that starts on that machine has none."
+                    ],
+                ],
+                [
+                    [
+                        "Repair DNS on that machine, or add the names to its /etc/hosts, before you restart anything there."
+                    ]
+                ],
+            )
 
 
 def _client_ports(cell: CellView, seen: Observations) -> Iterator[Finding]:

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from synod.admin import HANGS_MS
+
 from ._finding import Finding, Sentence, quoted
 from ._machines import promotion_advice
-from ._members import CellView, Member, has_data, is_disk_full, listed
+from ._members import CellView, Member, has_data, is_disk_full, is_disk_hanging, listed
 from ._network import REINSTALL
 from ._observations import Observations
 
@@ -18,14 +20,7 @@ LAG_SLOTS_MAX: Final = 1_000
 def majority(cell: CellView, _: Observations) -> Iterator[Finding]:
     """Yield why the cell does not accept writes."""
     if any(status["read_only"] for status in cell.statuses):
-        yield Finding(
-            "critical",
-            "read-only",
-            "",
-            ["The cell is read-only"],
-            [["A majority of its replicas are out of disk space. Writes fail, and new clients cannot connect."]],
-            [["Free some disk space, outside the data directories. The cell then recovers automatically."]],
-        )
+        yield _read_only(cell)
     elif cell.members and not cell.is_serving:
         yield _why_not_serving(cell)
     elif len(cell.voters) == 2:
@@ -36,6 +31,15 @@ def majority(cell: CellView, _: Observations) -> Iterator[Finding]:
             ["The cell has two voters, so it stops if either one fails"],
             advice=[["Add a third machine."]],
         )
+
+
+def _read_only(cell: CellView) -> Finding:
+    why: Sentence = ["A majority of its replicas are out of disk space. Writes fail, and new clients cannot connect."]
+    advice: Sentence = ["Free some disk space, outside the data directories. The cell then recovers automatically."]
+    if 2 * sum(map(is_disk_full, cell.statuses)) <= len(cell.voters):
+        why = ["Too few of its replicas can write to their disks. Writes fail, and new clients cannot connect."]
+        advice = ["Resolve the findings about disks and replicas. The cell then recovers automatically."]
+    return Finding("critical", "read-only", "", ["The cell is read-only"], [why], [advice])
 
 
 def _why_not_serving(cell: CellView) -> Finding:
@@ -143,6 +147,20 @@ def replicas(cell: CellView, _: Observations) -> Iterator[Finding]:
             yield from _not_in_step(member, cell)
 
 
+def stalled_logs(cell: CellView) -> Iterator[Finding]:
+    """Yield the replicas whose standard error is not being read."""
+    for member, status in cell.responses:
+        if (stalled_ms := status.get("stderr_stalled_ms", 0)) >= HANGS_MS:
+            yield Finding(
+                "warning",
+                "log-stalled",
+                str(member.id),
+                ["Nothing has read the log of replica {0} for {1} s", member.name, stalled_ms // 1_000],
+                [["The replica keeps working, but may drop messages. An application that writes to that log blocks."]],
+                [["Restart the program that reads its standard error, such as journald or a log shipper."]],
+            )
+
+
 def _down(member: Member, cell: CellView) -> Finding:
     details: list[Sentence] = [["No replica is connected to it. Its peer address is {0}.", member.told("address")]]
     if member.probe is not None and member.probe.reason:
@@ -168,7 +186,7 @@ def _down(member: Member, cell: CellView) -> Finding:
 def _not_in_step(member: Member, cell: CellView) -> Iterator[Finding]:
     """Yield why a running member of a working cell does not serve, is behind, or does not vote."""
     status, subject = member.status, str(member.id)
-    is_explained = status and (status["damage"] or is_disk_full(status))
+    is_explained = status and (status["damage"] or is_disk_full(status) or is_disk_hanging(status))
     if status and not status["readable"] and not is_explained:
         yield Finding(
             "warning",

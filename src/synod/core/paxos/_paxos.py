@@ -346,6 +346,10 @@ class Paxos:
         """Record that the disk is not stalled: it finished another sync, such as for a snapshot or a new segment."""
         self._barrier.disk_worked(now)
 
+    def disk_silence(self, now: Micros) -> Micros:
+        """See `WriteBarrier.silence`."""
+        return self._barrier.silence(now)
+
     def create(self, value: bytes, now: Micros) -> None:
         """Create the cell: write its first slot as chosen, without a vote. No peer may connect before it is durable.
 

@@ -230,13 +230,17 @@ class WriteBarrier:
         A disk that was slow before gets more time; see `DiskTimes`. Otherwise no replica could lead while the disks of
         a quorum are slow, as on a single machine with heavy I/O.
         """
-        if not self._writing:
-            return False
-        busy_for = min(self._writes_for(now), now - self._worked_at)
+        busy_for = self.silence(now)
         if busy_for <= timeout:
             return False
         size = sum([writing.size for writing in self._writing])  # the host may sync them together
         return busy_for > self._times.allowed(size, timeout)
+
+    def silence(self, now: Micros) -> Micros:
+        """How long a write has been pending while the disk has finished nothing."""
+        if not self._writing:
+            return 0
+        return min(self._writes_for(now), now - self._worked_at)
 
     def _writes_for(self, now: Micros) -> Micros:
         """How long the disk has been busy with the oldest write, without its wait for the one before it."""

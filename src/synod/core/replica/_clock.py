@@ -43,6 +43,7 @@ from __future__ import annotations
 from typing import Final
 
 from synod.base import MILLISECOND, Micros, Slot
+from synod.base._internal import CLOCKS_APART_MS
 
 READ_EVERY: Final = 100 * MILLISECOND
 """Maximum time between two readings of a leader's clock, unless the process is paused."""
@@ -162,3 +163,8 @@ class CellClock:
                 gap = READ_EVERY
         self._reading += gap
         return self._reading
+
+
+def corrected_ms(wall_ms: int, *, agreed_ms: int) -> int:
+    """Return the machine's wall time, or the agreed time if the two are far apart. `agreed_ms` is 0 if there is none."""
+    return agreed_ms if agreed_ms != 0 and abs(wall_ms - agreed_ms) > CLOCKS_APART_MS else wall_ms

@@ -7,7 +7,6 @@ import functools
 import logging
 import math
 import socket
-import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
@@ -79,6 +78,7 @@ class _Collector(Collector):
             "synod_certificate_expiry_timestamp_seconds": ([], {(): tls["expires_ms"] / 1000} if tls else {}),
             "synod_disk_free_bytes": ([], {} if free_bytes is None else {(): free_bytes}),
             "synod_disk_free_min_bytes": ([], {} if free_bytes_min is None else {(): free_bytes_min}),
+            "synod_disk_waiting_seconds": ([], {(): status["disk"]["waiting_ms"] / 1000}),
             "synod_state_age_seconds": ([], {} if age_ms is None else {(): age_ms / 1000}),
             "synod_site_age_seconds": (
                 ["site"],
@@ -261,7 +261,7 @@ def admin_server(
         return _stoppable(host, request)
 
     async def metrics(request: Request) -> Response:
-        view = metrics_view_of(host, request.scope, time.time_ns() // 1_000_000).with_status(host_status(host))
+        view = metrics_view_of(host, request.scope, host.corrected_ms()).with_status(host_status(host))
         findings = await latest_findings(view, shared)
         calls, state = await calls_list(view, shared), await state_list(view, shared)
         routes = await _route_metrics(view, shared, scrapers)
@@ -285,7 +285,7 @@ def admin_server(
                 f"open the dashboard at the replica's own address, not at {request.url.hostname!r}. A reverse proxy "
                 "must send the replica's address as the Host header"
             )
-        view = view_of(host, request.scope, time.time_ns() // 1_000_000)
+        view = view_of(host, request.scope, host.corrected_ms())
         view.may_act = view.may_act and (is_from_here(request) or not host.config.exposed)
         return view
 

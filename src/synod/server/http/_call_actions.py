@@ -8,7 +8,6 @@ from __future__ import annotations
 import logging
 import re
 import shlex
-import time
 from typing import TYPE_CHECKING, Final
 
 from synod.base import STATE_PATH, QuotaExceeded, UserError, printable
@@ -42,7 +41,7 @@ async def control_call(host: Host, shared: DashboardState, asked: Document) -> D
     state = re.fullmatch(rf".*{STATE_PATH}/([^/]+)", root)
     if action not in _LOGGED or state is None or not StoredCall.is_id(call_id):
         raise UserError("the request needs the state's `path`, the call's `id`, and an `action`: retry or drop")
-    view = AuthorizedView(host.replica.tree, [(SUPER, b"")], None, time.time_ns() // 1_000_000)
+    view = AuthorizedView(host.replica.tree, [(SUPER, b"")], None, host.corrected_ms())
     nodes, raw_root = view.tree.nodes, root.encode(errors="surrogatepass")
     location = location_of(view, raw_root)
     if location.store != CELL:

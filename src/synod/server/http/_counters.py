@@ -16,7 +16,7 @@ def read_counters(host: Host) -> Counters:
     replica, measures = host.replica, host.measures
     requests, syncs = (Durations(sum(one.counts), one.sum) for one in (measures.request_seconds, measures.sync_seconds))
     return Counters(
-        wall_ms=time.time_ns() // 1_000_000,
+        wall_ms=host.corrected_ms(),
         clock_s=time.monotonic(),
         zxid=replica.tree.zxid if replica.can_read else None,
         leader=replica.paxos.leader,

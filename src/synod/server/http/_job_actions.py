@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from typing import TYPE_CHECKING, Final
 
 from synod.base import JOBS_PATH, NoNode, UserError, printable
@@ -43,7 +42,7 @@ async def control_job(host: Host, shared: DashboardState, asked: Document) -> Do
     by = printable(asked["by"]) or "an operator"
 
     async def read() -> JobStatus:
-        view = AuthorizedView(host.replica.tree, [(SUPER, b"")], None, time.time_ns() // 1_000_000)
+        view = AuthorizedView(host.replica.tree, [(SUPER, b"")], None, host.corrected_ms())
         job = job_named(view.limited_to(chroot).inside(), app, name)
         if job is None:
             raise Refused(f"there is no job {shown}/{name}. Nothing was changed")
@@ -54,7 +53,7 @@ async def control_job(host: Host, shared: DashboardState, asked: Document) -> Do
         with contextlib.suppress(NoNode):  # no process is up
             await send_as_operator(host, SetData(f"{chroot}{JOBS_PATH}/{app}/{MEMBERS}", b""))
 
-    job = await control(action, read, write, by=by, why=why)
+    job = await control(action, read, write, by=by, why=why, now=host.corrected_ms() / 1_000)
     shared.results.forget()
     logger.warning(_LOGGED[action], printable(f"{shown}/{job.name}"), by, because(why))
     return job_document(job)

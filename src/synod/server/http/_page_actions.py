@@ -98,7 +98,7 @@ class PageActions:
             return await self._take_back(chroot, service, instance, names, asked)
         if not entries:
             raise Refused(f"{service} has no running instance {instance}. Nothing was changed")
-        request = DrainRequest(str(asked["by"]), str(asked.get("why", "")), time.time_ns() // 1_000_000)
+        request = DrainRequest(str(asked["by"]), str(asked.get("why", "")), self._host.corrected_ms())
         new = sorted(names - drain_requests(view, service.encode()).keys())
         data = request.encode()
         paths = [f"{chroot}{DRAINS.decode()}/{service}/{name}" for name in new]
@@ -142,7 +142,7 @@ class PageActions:
 
     async def _forget_old(self, chroot: str, service: str) -> None:
         """Delete the wishes for instances that have long ended: many have a new name for each process."""
-        view, before = self._sight(chroot), time.time_ns() // 1_000_000 - KEPT_MS
+        view, before = self._sight(chroot), self._host.corrected_ms() - KEPT_MS
         old = [
             name
             for name, wish in drain_requests(view, service.encode()).items()

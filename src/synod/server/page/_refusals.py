@@ -1,10 +1,10 @@
-"""Lists the machines on which `synod run` serves no requests, and the background loops that keep failing."""
+"""Lists the machines on which `synod run` serves no requests, the background loops that keep failing, and wrong clocks."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from synod.formats import FailingLoop
+from synod.formats import FailingLoop, WrongClock
 from synod.formats.services import REFUSALS_PATH, Refusal
 
 from ._authorized_view import AuthorizedView, Document, text
@@ -20,8 +20,13 @@ def failing_loops(view: AuthorizedView, chroots: Iterable[bytes]) -> list[Docume
     return _reports(view, chroots, FailingLoop.decode)
 
 
+def wrong_clocks(view: AuthorizedView, chroots: Iterable[bytes]) -> list[Document]:
+    """Return the reports of processes with timers or jobs about their clocks."""
+    return _reports(view, chroots, WrongClock.decode)
+
+
 def _reports(
-    view: AuthorizedView, chroots: Iterable[bytes], decode: Callable[[bytes], Refusal | FailingLoop]
+    view: AuthorizedView, chroots: Iterable[bytes], decode: Callable[[bytes], Refusal | FailingLoop | WrongClock]
 ) -> list[Document]:
     """Return the reports in the view's chroot and in `chroots`. A row's `chroot` is relative to that of the view."""
     return [

@@ -46,7 +46,7 @@ from ._lock_troubles import deadlocks, long_waits
 from ._locks import LockScan, LockScanner, Queue, VisibleLocks, described, queue_at
 from ._losses import Losses
 from ._models import model_misfits
-from ._refusals import failing_loops, refusals
+from ._refusals import failing_loops, refusals, wrong_clocks
 from ._replicas import own_probe, replica_rows, site_rows
 from ._result_cache import KEPT_S, ResultCache
 from ._state import databases, models_of, state_of, state_usage
@@ -425,6 +425,7 @@ async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> 
             services=services,
             refusals=refusing,
             failing_loops=failing_loops(view, chroots.by_list["services"]),
+            wrong_clocks=wrong_clocks(view, [*chroots.by_list["services"], *chroots.by_list["jobs"]]),
             jobs=jobs,
             state=lists["state"]["state"],
             calls=calls["calls"],

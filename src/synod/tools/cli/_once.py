@@ -9,6 +9,7 @@ from typing import Final
 import click
 
 from synod.base import UserError
+from synod.system.log_writer import write_in_thread
 from synod.tools.guarded import name_of, run_once, time_limit_of
 
 from ._connect import explain_delay
@@ -110,6 +111,7 @@ def once(
             "and releases do not wait for each other. Add a --name with the next release."
         )
 
+    write_in_thread(sys.stderr)
     raise SystemExit(
         asyncio.run(
             run_once(

@@ -15,6 +15,7 @@ from synod.base import SynodError
 from synod.client import connect
 from synod.formats.services import REFUSALS_PATH, Refusal
 from synod.system.background import reported
+from synod.system.log_writer import log_stalled_s
 
 from ._logging import log
 
@@ -85,9 +86,16 @@ class RefusalReport:
     async def _keep(self) -> None:
         path = f"{REFUSALS_PATH}/{secrets.token_hex(8)}"
         async with connect(self._hosts) as cell:
-            await cell.create(path, self._refusal.encode(), ephemeral=True, makepath=True)
+            await cell.create(path, self._encoded(), ephemeral=True, makepath=True)
             while True:
                 await asyncio.sleep(CHECK_S)
                 stored, _ = await cell.get(path)  # raises after the session has expired
-                if stored != self._refusal.encode():
-                    await cell.set(path, self._refusal.encode())
+                if stored != self._encoded():
+                    await cell.set(path, self._encoded())
+
+    def _encoded(self) -> bytes:
+        """An application that writes to a full log hangs, and that log cannot tell why."""
+        if log_stalled_s() < CHECK_S:
+            return self._refusal.encode()
+        reason = f"{self._refusal.reason}. Nothing reads this machine's log, so restart journald or the log shipper"
+        return self._refusal._replace(reason=reason).encode()

@@ -12,12 +12,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
 from synod.base import BadVersion, NoNode, NotApplied, OutcomeUnknown, UserError, counted
+from synod.client._internal import agreed_time
 from synod.formats.state import KeyEdit, StoredCall, digest_of
 from synod.framework.state import UNCHANGED, cause_of
 from synod.framework.state.bulk import KEYS, PAGE_ROWS, Row, Rows
@@ -85,7 +85,7 @@ async def import_live(
     adds_calls: bool | None,
 ) -> Imported:
     """Do what `StateAdmin.import_rows` does, through a running instance."""
-    rows, now = await admin.rows(location := await admin.locate()), time.time()
+    rows, now = await admin.rows(location := await admin.locate()), agreed_time.time()
     wanted = [
         row async for row in admin.progress.each("checking expiry times", given) if (row.expires_at or now) >= now
     ]
@@ -174,7 +174,7 @@ def _edit_of(change: KeyChange) -> KeyEdit:
 
 
 def _row_of(change: KeyChange, ttl_s: float | None) -> Row:
-    return Row(change.key, change.new, change.expires_at or (ttl_s and time.time() + ttl_s))
+    return Row(change.key, change.new, change.expires_at or (ttl_s and agreed_time.time() + ttl_s))
 
 
 async def _states_of(admin: StateAdmin, rows: Rows, keys: Sequence[str]) -> list[bytes]:

@@ -13,7 +13,6 @@ import contextlib
 import json
 import math
 import re
-import time
 from collections.abc import Callable
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -21,6 +20,7 @@ from functools import partial
 from typing import Any, Final
 
 from synod.base import UserError, counted
+from synod.client._internal import agreed_time
 from synod.formats import UnclearTime, parse_time
 from synod.formats.state import StoredCall
 from synod.framework.state import cause_of
@@ -94,7 +94,7 @@ def parse_lines(
     problems: list[str] = []
     numbers: dict[str, int] = {}
     rounded: list[str] = []
-    expiry = None if ttl_s is None else time.time() + ttl_s
+    expiry = None if ttl_s is None else agreed_time.time() + ttl_s
     advance = (progress or Progress()).step("reading lines")
     for number, found in enumerate(_LINE.finditer(_decoded(data, source)), start=1):
         advance(1)
@@ -203,7 +203,7 @@ def _row_of(line: str, default_expiry: float | None, rounded: list[str]) -> Row 
         raise ValueError("the state is empty, which means that the record does not exist; remove the line")
     if fields.get("expires_at") is None:
         return Row(key, value, default_expiry)
-    if (expires_at := _seconds_of(fields, "expires_at")) > time.time() + TTL_S_MAX:
+    if (expires_at := _seconds_of(fields, "expires_at")) > agreed_time.time() + TTL_S_MAX:
         raise ValueError("expires_at is more than 10 years from now; omit it to keep the record forever")
     return Row(key, value, expires_at)
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from typing import Final, Protocol
 
 from synod.base import SynodError
+from synod.client._internal import agreed_time
 from synod.framework.state.cell import CellStore, expires_at
 
 PAUSE_S: Final = 0.05
@@ -64,7 +64,9 @@ class CellSignals:
                         timer.close()
                         if change.stat and (end := expires_at(change.data or b"", change.stat.mtime)):
                             # No watch fires while an expired znode waits for its deletion.
-                            timer.callback(loop.call_later(end + _EXPIRY_S - time.time(), listener.refresh).cancel)
+                            timer.callback(
+                                loop.call_later(end + _EXPIRY_S - agreed_time.time(), listener.refresh).cancel
+                            )
                         await asyncio.sleep(PAUSE_S)
             listener.refresh()
             await asyncio.sleep(RETRY_S)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from typing import Final, NamedTuple
 
 from synod.base import JOBS_PATH, NoAuth, NoNode, UserError
 from synod.client import Cell
+from synod.client._internal import agreed_time
 from synod.formats.jobs import BEAT, LEADER, MEMBERS, RUN, JobStatus, JobZnodes, Processes, job_status, processes_of
 
 CONCURRENT_READS_MAX: Final = 200
@@ -107,4 +107,4 @@ async def _read(cell: Cell, app: _Application, znode: str) -> JobStatus | None:
     znodes = JobZnodes(
         app.name, znode, data, stat.version, stat.mtime / 1_000, RUN in below, candidates, app.beats, app.processes
     )
-    return job_status(znodes, time.time())
+    return job_status(znodes, agreed_time.time())

@@ -6,13 +6,13 @@ so a call that is sent while the operator reads the question is left alone. Each
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from synod.base import NoNode, SynodError, UserError, counted, printable
+from synod.client._internal import agreed_time
 from synod.formats.state import StoredCall
 from synod.framework.state import UNCHANGED
 from synod.framework.state.admin import StateAdmin, all_calls, drop_call, find_calls, retry_call
@@ -58,7 +58,7 @@ def change_calls(
 async def _select(words: Sequence[str], admin: StateAdmin, *, only_failed: bool) -> Selection:
     ids = [word for word in words if StoredCall.is_id(word)]
     functions = [word for word in words if not StoredCall.is_id(word)]
-    by_function, failed, timers, now_ms = Counter[str](), 0, 0, int(time.time() * 1000)
+    by_function, failed, timers, now_ms = Counter[str](), 0, 0, agreed_time.wall_ms()
     pending = set[str]()
     async with admin.changing_calls() as table:
         found = {call.id: call.name for call in await find_calls(table, set(ids))}

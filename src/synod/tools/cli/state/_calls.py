@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import bisect
-import time
 from typing import Any, Final
 
 from synod.base import printable, shortened
+from synod.client._internal import agreed_time
 from synod.formats.state import (
     CALL_OVERDUE_MS,
     CallCounter,
@@ -33,7 +33,7 @@ async def show_calls(admin: StateAdmin) -> tuple[object, str]:
     """Count all calls, also by function and error, and list the earliest of each status."""
     rows = await admin.rows(await admin.locate())
     functions, _ = await read_functions(admin.locator.cell, admin.name)
-    now_ms = int(time.time() * 1000)
+    now_ms = agreed_time.wall_ms()
     counts = dict.fromkeys(("pending", "overdue", "failing"), 0)
     earliest: dict[str, list[StoredCall]] = {"set aside": [], "failing": [], "overdue": [], "pending": []}
     set_aside, counter = 0, CallCounter()
