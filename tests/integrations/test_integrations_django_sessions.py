@@ -9,8 +9,10 @@ from contextvars import Context
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
+import time_machine
 from django.conf import settings
 from django.contrib.sessions.backends.base import CreateError, UpdateError
 from django.contrib.sessions.management.commands.clearsessions import Command as ClearSessions
@@ -144,6 +146,19 @@ def test_the_key_is_not_stored(site, caplog):
 def test_an_expired_session_is_unusable_while_its_record_exists(site):
     key = saved(datetime.now(UTC) - timedelta(seconds=1), user="ann").session_key
     assert SessionStore(key).load() == {}
+
+
+@pytest.mark.parametrize("error_s", [8 * 3600, -50 * 365 * 86_400])
+def test_a_machine_with_a_wrong_clock_logs_nobody_out(site, error_s):
+    key = saved(3600, user="ann").session_key
+    with (
+        time_machine.travel(datetime.now(UTC) + timedelta(seconds=error_s)),
+        mock.patch("synod.client._agreed_time.agreed_time.error_ms", return_value=1_000 * error_s),
+    ):
+        session = SessionStore(key)
+        session["cart"] = [session["user"]]
+        session.save()
+    assert SessionStore(key)["cart"] == ["ann"]
 
 
 def test_the_store_deletes_an_expired_session(site):

@@ -10,6 +10,7 @@ began with, the data that it has now, and the stored data. For each member, the 
 
 from __future__ import annotations
 
+from datetime import datetime, timedelta
 from importlib import import_module
 from typing import Any, Final, NamedTuple
 
@@ -18,8 +19,10 @@ from django.conf import settings
 from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
 from django.contrib.sessions.exceptions import SessionInterrupted
 from django.core.exceptions import ImproperlyConfigured
+from django.utils import timezone
 from django.utils.module_loading import import_string
 
+from synod.client._internal import agreed_time
 from synod.framework.service._internal import DjangoSession, SessionTable, session_table
 from synod.framework.tables import DeferredChange
 
@@ -178,15 +181,21 @@ class SessionStore(SessionBase):
     def clear_expired(cls) -> None:
         """Do nothing, because the table deletes expired sessions by itself."""
 
+    def _expires_at(self) -> datetime:
+        """Count a session's age from the cell's time if this machine's clock is wrong."""
+        error = timedelta(milliseconds=agreed_time.error_ms())
+        date: datetime = self.get_expiry_date(modification=timezone.now() - error) if error else self.get_expiry_date()
+        return date
+
     def _add(self, session_key: str) -> bool:
         data = self.encode(self._get_session())
-        if _table().create(session_key, DjangoSession.of(session_key, data, self.get_expiry_date())) is None:
+        if _table().create(session_key, DjangoSession.of(session_key, data, self._expires_at())) is None:
             return False
         self._versions, self._assigned = [_Version(data)], set()
         return True
 
     def _update(self, session_key: str, *, new_key: str) -> bool:
-        table, ours, expires_at = _table(), self.encode(self._get_session()), self.get_expiry_date()
+        table, ours, expires_at = _table(), self.encode(self._get_session()), self._expires_at()
         if not self._versions:  # `clear` does not load the session
             if (loaded := table.load(session_key, self._contents_of)) is None:
                 return False
