@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
 from typing import IO, Any
@@ -18,7 +19,7 @@ from celery import Celery
 from celery.exceptions import OperationalError
 from celery.schedules import crontab
 
-from _waiting import PATIENCE_S, wait_until
+from _waiting import PATIENCE_S, wait_for, wait_until
 from synod.celery import Scheduler
 from synod.client import WrongEnvironment
 from synod.testing import CellFixture
@@ -171,14 +172,19 @@ def test_a_beat_whose_clock_is_ahead_lets_another_one_lead(
     ahead.close()
 
 
-def test_a_beat_whose_clock_is_behind_offers_the_leadership_once(synod_cell: CellFixture, monkeypatch) -> None:
+def test_a_beat_whose_clock_is_behind_leads_only_until_another_waits(synod_cell: CellFixture, monkeypatch) -> None:
     """It would send nothing until its clock has caught up. But a single beat must keep working."""
     beat = Beat(synod_cell)
-    beat.send()
     monkeypatch.setattr("synod.client._agreed_time.agreed_time.error_ms", lambda: -7_200_000)
-    beat.tick()
-    assert not beat.leads()
-    beat.send()
+    for _ in range(2):
+        beat.send()
+    other = synod_cell.connect_blocking().elect("/jobs/shop/.beat")
+    with ThreadPoolExecutor() as pool:
+        elected = pool.submit(other.acquire, timeout=PATIENCE_S)
+        wait_for(lambda: len(other.contenders()) == 2)
+        beat.tick()
+        assert not beat.leads()
+        assert elected.result()
     beat.close()
 
 
