@@ -13,7 +13,7 @@ import os
 import socket
 from contextvars import Context
 from typing import TYPE_CHECKING, Final
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from synod.base import NoAuth, NoNode, SynodError
 from synod.formats import FAILING_LOOP_PREFIX, WRONG_CLOCK_PREFIX, FailingLoop, WrongClock
@@ -30,7 +30,9 @@ CHECK_S: Final = 2.0
 """Pause between two checks of a report, which is lost with its session."""
 
 CLOCK_SHOWN_S: Final = 20.0
-"""Twice the longest pause of the loops that schedule timers and jobs."""
+"""Longer than the pause between two pings, each of which renews the report."""
+
+_clock_reporters: Final[WeakSet[Cell]] = WeakSet()
 
 _shown_until: Final[WeakKeyDictionary[Cell, dict[str, float]]] = WeakKeyDictionary()
 """When each report of a client ends, by its problem. Loops with one name, as those of the shards, share a report."""
@@ -42,9 +44,15 @@ def publish_failure(cell: Cell, what: str, kind: type[BaseException], *, seconds
     _publish(cell, f"{what} keeps failing", report.encode(), prefix=FAILING_LOOP_PREFIX, seconds=seconds)
 
 
-def publish_wrong_clock(cell: Cell) -> None:
-    """Report this machine's clock for `CLOCK_SHOWN_S`, if the agreed time overrules it."""
-    if error_ms := agreed_time.error_ms():
+def report_wrong_clock(cell: Cell) -> None:
+    """From now on, report this machine's clock while it is wrong. A plain client writes nothing by itself."""
+    _clock_reporters.add(cell)
+    renew_clock_report(cell)
+
+
+def renew_clock_report(cell: Cell) -> None:
+    """Keep the report of `report_wrong_clock` for `CLOCK_SHOWN_S`, if the agreed time overrules this machine's clock."""
+    if cell in _clock_reporters and (error_ms := agreed_time.error_ms()):
         report = WrongClock(socket.gethostname(), round(error_ms / 1_000))
         _publish(cell, "this clock is wrong", report.encode(), prefix=WRONG_CLOCK_PREFIX, seconds=CLOCK_SHOWN_S)
 
