@@ -17,7 +17,7 @@ async def test_an_export_after_an_outage_keeps_live_keys(synod_cell, monkeypatch
         rows = [Row("/short", b'{"a":1}', now + 600), Row("/long", b'{"a":2}', now + 7200)]
         await shop.import_rows(rows, overwrite=False)
         for module in (_admin, _cell_rows):
-            monkeypatch.setattr(module, "time", SimpleNamespace(time=lambda: now + 3600))
+            monkeypatch.setattr(module, "agreed_time", SimpleNamespace(time=lambda: now + 3600))
         exported = [row async for page in shop.in_cell.pages(KEYS) for row in page]
         lifetimes = {row.key: row.expires_at - now for row in exported}
         assert lifetimes == pytest.approx({"/short": 4200, "/long": 7200}, abs=100)
