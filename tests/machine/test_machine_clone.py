@@ -58,7 +58,7 @@ def test_a_clone_stops_its_replica():
 
 
 @pytest.mark.slow
-def test_a_machine_with_copied_data_finds_its_original(machines, tmp_path):  # noqa: F811
+def test_a_machine_with_copied_data_finds_its_original(machines, tmp_path):  # noqa: F811 -- a fixture
     """The original is a real process."""
     machines.start(0, listed="0")
     machines.ready(0)
