@@ -22,6 +22,7 @@ _TCP_INFO: Final = struct.Struct("B51xII")
 """`tcpi_state`, `tcpi_last_data_recv` and `tcpi_last_ack_recv` of `struct tcp_info`. The last two are ages in ms."""
 
 _ESTABLISHED: Final = 1
+_CLOSE: Final = 7
 _CLOSE_WAIT: Final = 8
 
 
@@ -53,7 +54,7 @@ class Caller:
         self.has_left = self.has_pipelined = False
         self._transport = transport
         self._left_at = 0.0
-        self._silent_s: float | None = None  # between its last data and its FIN
+        self._silent_s: float | None = None  # between its last data and its FIN or reset
         self._watchers: list[Callable[[], None]] = []
 
     def __deepcopy__(self, _memo: object) -> Caller:
@@ -71,6 +72,10 @@ class Caller:
         state, data_age_ms, ack_age_ms = _TCP_INFO.unpack(info)
         if state == _CLOSE_WAIT:
             self._silent_s = max(0, data_age_ms - ack_age_ms) / 1000
+        elif state == _CLOSE:
+            # HAProxy resets the connection when an HTTPS caller leaves. Linux keeps no time for a reset, so assume the
+            # latest. With the earliest, every abandoned write would still run, and an overload would never end.
+            self._silent_s = data_age_ms / 1000
         if state != _ESTABLISHED:
             self.note_left()
 

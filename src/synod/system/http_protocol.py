@@ -124,6 +124,8 @@ class LimitedProtocol(HttpToolsProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Stop the timer as well, and tell the request."""
+        if exc is not None and self.is_busy and self.scheme == "http":  # TLS has already given up its socket
+            self._caller.ask_kernel()
         self._caller.note_left()
         if self._linger is not None:
             self._linger.cancel()

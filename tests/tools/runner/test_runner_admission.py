@@ -3,8 +3,11 @@
 import contextlib
 import http.client
 import json
+import os
 import re
+import signal
 import socket
+import struct
 import subprocess
 
 import pytest
@@ -162,6 +165,24 @@ def test_only_requests_that_nobody_wants_are_dropped(start, framework):
     assert shop.ran() == {"holder": b"", "patient": large, "beacon": b"event", "last": b""}
     assert not shop.found_in_log("Traceback")
     assert shop.found_in_log(r"shop: (.*) did not run") == ["1 write to POST /{name}"]
+
+
+def test_a_write_is_dropped_if_its_connection_was_reset_before_it_was_read(start):
+    """A proxy resets the connection when a caller gives up over TLS, and a busy instance reads the request only later."""
+    shop = start(APPS["flask"])
+    instance = int(shop.send("GET", "first").getresponse().read())
+    shop.occupy()
+    os.kill(instance, signal.SIGSTOP)
+    try:
+        late = shop.send("POST", "late", b"order")
+        late.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        time_out(late)
+    finally:
+        os.kill(instance, signal.SIGCONT)
+    time_out(shop.send("GET", "next"))
+    (shop.directory / "open").touch()
+    assert shop.send("GET", "last").getresponse().status == 200
+    assert "late" not in shop.ran()
 
 
 def test_a_limit_holds_back_only_its_route_and_dropped_writes_are_counted(start):
