@@ -26,6 +26,7 @@ x-shop: &shop
   entrypoint: [synod, run, "shop:app", --host, 0.0.0.0, --backups, /var/lib/synod/backups]
   environment:
     SYNOD_JOIN: shop1,shop2,shop3
+    # Behind a proxy, also set FORWARDED_ALLOW_IPS to its address or network. Otherwise, the application sees http.
     SYNOD_SECRET_FILE: /run/secrets/synod-secret
     SYNOD_DATA_DIR: /var/lib/synod/data
   secrets: [synod-secret]

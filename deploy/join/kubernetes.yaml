@@ -81,6 +81,7 @@ spec:
           command: [synod, run, "shop:app", --host, 0.0.0.0, --linger, "5", --backups, /var/lib/synod/backups]
           env:
             - {name: SYNOD_JOIN, value: "shop-0.shop-cell,shop-1.shop-cell,shop-2.shop-cell"}
+            # Behind an ingress, also set FORWARDED_ALLOW_IPS to its network. Otherwise, the application sees http.
             - {name: SYNOD_SECRET_FILE, value: /etc/synod-secret/synod-secret}
             - {name: SYNOD_DATA_DIR, value: /var/lib/synod/data}
           ports:

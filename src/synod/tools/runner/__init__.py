@@ -1,7 +1,7 @@
 """The process manager behind `synod run` and `synod up`.
 
     in the supervisor   _launch, _supervisor, _instance_process, _watchdog, _release, _reload, _reload_socket
-    in each instance    _instance, _application, _http_protocol
+    in each instance    _instance, _application, _http_protocol, _untrusted_proxies
     in both             _options, _heartbeat, _logging
     replicas            _joined (one machine of a cell), _backups (its schedule), _local_cell (a whole cell on this machine)
 
