@@ -44,6 +44,6 @@ def browser(tmp_path):
             page.goto(url)
             return page
 
-        opened.said = said
+        opened.said, opened.chromium = said, chromium
         yield opened
     assert said == []

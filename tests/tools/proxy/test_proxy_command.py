@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import http.client
 import json
 import os
 import signal
 import socket
 import ssl
+import subprocess
 import time
 from collections import Counter
 from pathlib import Path
@@ -22,60 +22,19 @@ import synod
 from _cells import STEADY, clean_environment, listening, sentence
 from _cells import synod as command
 from _certificates import replica_files
-from _docs import blocks, page
+from _docs import page
 from _waiting import PATIENCE_S, wait_for
-from synod.client import BlockingCell, Unavailable
+from synod.client import Unavailable
 from synod.tools.proxy import ProxyOptions, _haproxy, _proxy, find_haproxy, run_proxy
 from synod.tools.proxy._config import SPARE_SERVERS
 from tools.cli.user_cell import Cell, connected, login
-from tools.proxy.proxy_parts import Machine, Proxy, call, entry
+from tools.proxy.proxy_parts import INSTANCES, STREAM, Machine, Proxy, call, create_parents, entry
+from tools.proxy.proxy_parts import site as site
 from tools.runner.runner_process import Running, refuses
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("haproxy")]
 
-INSTANCES = "/shards/shop/instances"
 KEY = {"Idempotency-Key": "7f3a"}
-
-
-def create_parents(client: BlockingCell) -> None:
-    for path in ("/shards", "/shards/shop", INSTANCES):
-        if not client.exists(path):
-            client.create(path)
-
-
-class Site:
-    """A cell, with the machines and the proxy that a test starts."""
-
-    def __init__(self, stack: contextlib.ExitStack, directory: Path) -> None:
-        self.stack, self.directory = stack, directory
-        self.cell_stack = stack.enter_context(contextlib.ExitStack())
-        self.hosts = self.cell_stack.enter_context(synod.local()).hosts
-        self.client = self.cell_stack.enter_context(BlockingCell(self.hosts))
-
-    def publish(self, address: str, weight: float = 1, **fields) -> None:
-        create_parents(self.client)
-        path = f"{INSTANCES}/{address}"
-        (self.client.set if self.client.exists(path) else self.client.create)(path, entry(address, weight, **fields))
-
-    def machine(self, weight: float = 1, host: str = "127.0.0.1") -> Machine:
-        machine = self.stack.enter_context(Machine(host))
-        self.publish(machine.address, weight)
-        return machine
-
-    def proxy(self, *options: object, **more) -> Proxy:
-        return self.stack.enter_context(Proxy(self.directory, *options, SYNOD_CELL=self.hosts, **more))
-
-    def request(self, proxy: Proxy, path: str) -> http.client.HTTPConnection:
-        connection = http.client.HTTPConnection("127.0.0.1", proxy.port, timeout=PATIENCE_S)
-        self.stack.callback(connection.close)
-        connection.request("GET", path)
-        return connection
-
-
-@pytest.fixture
-def site(tmp_path):
-    with contextlib.ExitStack() as stack:
-        yield Site(stack, tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -105,7 +64,7 @@ def test_it_follows_the_machines_without_a_reload(site):
     assert call(proxy.port)[0] == 503
     first = site.machine()
     proxy.serves_from(first)
-    stream = site.request(proxy, "/stream").getresponse()
+    stream = site.request(proxy, "/stream", STREAM).getresponse()
 
     second, third = site.machine(), site.machine()
     site.publish(first.address, 0)
@@ -159,6 +118,7 @@ def test_only_safe_requests_are_retried_and_only_once(site):
         assert attempts(path) == attempts(path, "POST", b"x" * 140 * 1024, KEY) == 2
         assert attempts(path, "POST", late_body(), {**KEY, "Content-Length": "1"}) == 2
         assert attempts(path, "POST") == attempts(path, "PUT") == attempts(path, "POST", b"x" * 200_000, KEY) == 1
+        assert (attempts(path, "POST", b"", STREAM), attempts(path, "POST", b"", STREAM | KEY)) == (1, 2)
         for empty in ("", '""', "\xa0"):
             assert attempts(path, "POST", b"", {"Idempotency-Key": empty}) == 1
     site.publish(machines[0].address, stores_responses=False)
@@ -202,7 +162,7 @@ def test_haproxy_is_restarted_and_ends_with_the_command(site):
 def test_a_stop_lets_requests_finish(site):
     """New callers are refused, so that they try another proxy."""
     machine, proxy = site.machine(), site.proxy()
-    stream = site.request(proxy, "/stream").getresponse()
+    stream = site.request(proxy, "/stream", STREAM).getresponse()
     proxy.process.terminate()
     wait_for(lambda: refuses(proxy.port))
     machine.finish.set()
@@ -291,11 +251,15 @@ def test_https_in_front_of_a_mounted_service(site, tmp_path):
     site.stack.callback(running.end)
     running.wait_said("1 instance at")
     assert " /v1/.synod/ready " in command("proxy", "shop", "--print-config", cell=site.hosts).stdout
-    proxy = site.proxy("--cert", pem)
+    (tmp_path / "odd; folder").mkdir()
+    proxy = site.proxy("--cert", pem, TMPDIR=str(tmp_path / "odd; folder"))
     caller = http.client.HTTPSConnection("127.0.0.1", proxy.port, context=tls, source_address=("127.0.0.5", 0))
     site.stack.callback(caller.close)
-    caller.request("GET", "/v1/.synod/ready")
-    caller.getresponse().read()
+    for path in ("/v1/.synod/ready", "/.synod/ready"):
+        caller.request("GET", path)
+        response = caller.getresponse()
+        response.read()
+        assert response.status == 200
 
     with connect(
         f"wss://127.0.0.1:{proxy.port}/v1/echo", ssl=tls, sock=socket.create_connection(("127.0.0.1", proxy.port))
@@ -308,17 +272,24 @@ def test_https_in_front_of_a_mounted_service(site, tmp_path):
         caller.request("POST", "/v1/items/1", b"x" * 3_000_000, {**forged, "Cookie": "x" * 100_000})
         response = caller.getresponse()
         assert json.load(response) == [3_000_000, "127.0.0.5", "https", ["x-forwarded-for", "x-forwarded-proto"]]
-        assert response.will_close, "the caller stays with the old process"
+        assert not response.will_close
 
+        pem.write_text(pem.read_text().replace("\nMI", "\nXX", 1))
+        proxy.process.send_signal(signal.SIGHUP)
+        proxy.logs("HAProxy did not accept")
+        assert shown() == renewed
+        renewed = renew(3)
+        proxy.process.send_signal(signal.SIGHUP)
+        wait_for(lambda: shown() == renewed)
         pem.write_text("half a file")
         proxy.process.send_signal(signal.SIGHUP)
-        proxy.logs("The previous certificate stays")
-        assert shown() == renewed
-        os.kill(proxy.haproxy_pids()[-1], signal.SIGKILL)
-        proxy.logs("has failed")
+        proxy.logs("has no certificate")
         assert shown() == renewed
         echo.send("still open")
         assert echo.recv(PATIENCE_S) == "still open"
+    os.kill(*proxy.haproxy_pids(), signal.SIGKILL)
+    proxy.logs("has failed")
+    assert shown() == renewed
 
 
 def test_the_manuals_read_only_user_is_enough(tmp_path):
@@ -337,23 +308,35 @@ def test_the_manuals_read_only_user_is_enough(tmp_path):
         assert "/shards/bank" in sentence(refused.stderr)
 
 
-def test_the_manual_has_the_printed_configuration(site):
-    """Printing starts nothing, and contacts no machine."""
-    for number in (1, 2):
-        site.publish(f"10.0.0.{number}:8000")
+def test_haproxy_accepts_the_printed_configuration(site, tmp_path):
+    """It has no warning, with all options. Printing starts nothing, and contacts no machine."""
+    site.publish("127.0.0.2:8000", mount_path="/a b")
     words = "proxy shop --host 0.0.0.0 --port 80 --print-config"
     assert words in page("operations/proxy")
-    assert [command(*words.split(), cell=site.hosts).stdout] == blocks("haproxy", page("operations/proxy"))
+    files = replica_files(tmp_path)
+    Path(f"{files.cert}.key").symlink_to(files.key)
+    for more in ("", f" --port 443 --cert {files.cert} --redirect-port 80 --acme-port 402 --trust 10.0.0.0/8,::1"):
+        printed = command(*(words + more).split(), cell=site.hosts).stdout
+        assert " 127.0.0.2:8000 weight 256" in printed
+        (tmp_path / "printed").write_text(printed)
+        subprocess.run([find_haproxy(), "-c", "-dW", "-f", tmp_path / "printed"], check=True)
 
 
 def test_a_mistake_gets_one_sentence_with_the_cure(site, tmp_path):
     """The exit code is that of a usage error."""
     (tmp_path / "empty.pem").touch()
+    files = replica_files(tmp_path)
     with listening() as port:
         for words, cure in (
             (("shop", "--port", port), "another --port"),
             (("shop", "--port", 0, "--cert", tmp_path / "missing.pem"), "Check --cert"),
             (("shop", "--port", 0, "--cert", tmp_path / "empty.pem"), "private key"),
+            (("shop", "--port", 0, "--cert", files.cert, "--redirect-port", port), "another --redirect-port"),
+            (("shop", "--cert", files.cert, "--key", files.key, "--print-config"), "link"),
+            (("shop", "--key", files.key), "--cert"),
+            (("shop", "--redirect-port", 80), "--cert"),
+            (("shop", "--acme-port", 8080), "must differ"),
+            (("shop", "--trust", "cdn.example"), "IP address"),
             (("shop", "--print-config"), "synod services"),
             (("a/b",), "use letters"),
         ):

@@ -110,4 +110,4 @@ def test_machines_come_and_go_without_a_reload():
         wanted = Machines({Address.parse(f"127.0.0.1:{port}"): 256})
         assert backend.can_follow(wanted)
         commands = backend.follow(wanted, statuses(0, "L7OK"), 0)
-        assert [command.split()[-1] for command in commands[-2:]] == ["256", "0"]
+        assert [command.split()[-1] for command in commands[-4:]] == ["256", "256", "0", "0"]

@@ -1,5 +1,7 @@
 """`synod proxy`: run HAProxy, and keep it in step with the machines of a service. No request passes through Python.
 
+_options     the arguments, and their checks
+_certificate reads the certificate chain and its key
 _machines    turns the entries of instances into validated addresses and weights
 _discovery   keeps the last usable list, and logs each change
 _config      writes HAProxy's configuration, with the rules for retries and timeouts
@@ -11,8 +13,18 @@ _proxy       the loop that joins these parts: start here
 
 from __future__ import annotations
 
-from ._config import POLICIES, ProxyOptions
+from ._certificate import read_certificate
+from ._config import POLICIES
 from ._haproxy import find_haproxy
+from ._options import ProxyOptions, parse_fronts
 from ._proxy import current_config, run_proxy
 
-__all__ = ["POLICIES", "ProxyOptions", "current_config", "find_haproxy", "run_proxy"]
+__all__ = [
+    "POLICIES",
+    "ProxyOptions",
+    "current_config",
+    "find_haproxy",
+    "parse_fronts",
+    "read_certificate",
+    "run_proxy",
+]

@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from ._config import SPARE_SERVERS
+from ._config import BACKENDS, SPARE_SERVERS
 from ._machines import Address, Machines
 
 _log: Final = logging.getLogger("synod.proxy")
@@ -48,6 +48,9 @@ class _Server:
     name: str
     weight: int
     silent_since_s: float | None = None
+
+    def commands_to_set(self, setting: str) -> list[str]:
+        return [f"set server {backend}/{self.name} {setting}" for backend in BACKENDS]
 
 
 class Backend:
@@ -89,7 +92,7 @@ class Backend:
                     server.silent_since_s = now_s
                 if status.requests and now_s - server.silent_since_s >= SILENT_S:
                     _log.warning("%s does not respond; closing its connections (%d)", address, status.requests)
-                    commands.append(f"shutdown sessions server machines/{server.name}")
+                    commands += [f"shutdown sessions server {backend}/{server.name}" for backend in BACKENDS]
             elif status.check != "L4CON":  # "no route to host" alternates with timeouts
                 server.silent_since_s = None
         return commands
@@ -98,7 +101,7 @@ class Backend:
         commands = []
         for address, server in list(self._servers.items()):
             if address not in machines.weights and not server.weight and not statuses[server.name].requests:
-                commands.append(f"set server machines/{server.name} state maint")
+                commands += server.commands_to_set("state maint")
                 self._spare.append(self._servers.pop(address).name)
         return commands
 
@@ -107,8 +110,8 @@ class Backend:
         for address in machines.weights:
             if address not in self._servers and self._spare:
                 server = self._servers[address] = _Server(self._spare.pop(0), 0)
-                commands.append(f"set server machines/{server.name} addr {address.ip} port {address.port}")
-                commands.append(f"set server machines/{server.name} state ready")
+                commands += server.commands_to_set(f"addr {address.ip} port {address.port}")
+                commands += server.commands_to_set("state ready")
         return commands
 
     def _set_weights(self, machines: Machines) -> list[str]:
@@ -118,5 +121,5 @@ class Backend:
         for weight, server in sorted(wanted, key=lambda pair: -pair[0]):
             if weight != server.weight:
                 server.weight = weight
-                commands.append(f"set server machines/{server.name} weight {weight}")
+                commands += server.commands_to_set(f"weight {weight}")
         return commands

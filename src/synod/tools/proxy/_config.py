@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import shlex
+import socket
+from http.client import HTTPS_PORT
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from synod.base import UserError
 
 from ._machines import Address, Machines
+from ._options import Network, ProxyOptions
 
 
 class Policy(NamedTuple):
@@ -28,51 +31,47 @@ POLICIES: Final = {
 SPARE_SERVERS: Final = 32
 """Disabled servers, which become further machines without a reload. Each costs one file descriptor."""
 
+BACKENDS: Final = ("machines", "streams")
+"""Each machine is a server of the same name in both. Only the first backend runs health checks."""
 
-class ProxyOptions(NamedTuple):
-    """The arguments of `synod proxy`."""
-
-    service: str
-    host: str
-    port: int
-    policy: str
-    certificate: Path | None = None
+FRONTS_IN_A_ROW_MAX: Final = 4
+"""HAProxy's rules have no loops, so each front that a request may cross needs a rule."""
 
 
-_TEMPLATE: Final = """\
+class Listeners(NamedTuple):
+    """The sockets of `--port` and `--redirect-port`."""
+
+    main: socket.socket
+    redirect: socket.socket | None
+
+    def sockets(self) -> list[socket.socket]:
+        """Return those that exist."""
+        return [listener for listener in self if listener is not None]
+
+
+_SETTINGS: Final = """\
 global
     fd-hard-limit 65536
     no strict-limits
     max-spread-checks 1ms               # check all machines right after a start
     tune.bufsize 147456                 # limits the headers, and the size of a request that can be retried
     tune.http.maxhdr 1000
+    tune.h2.initial-window-size 1048576  # a smaller window slows down distant uploads
+    h2-workaround-bogus-websocket-clients  # keep WebSockets on HTTP/1.1
     set-var proc.stores_responses int({stores_responses:d})  # 1 only if every write stores its response
 
 defaults
     mode http
+    balance {balance}
     timeout connect 1s
     timeout check 10s                   # a busy machine is not a dead one
     timeout http-request 60s
     timeout http-keep-alive 100s
     timeout client 900s
     timeout server 900s                 # at least the longest run_s
+    option http-no-delay                # otherwise, Linux holds each event of a stream for 200 ms
     option abortonclose                 # let an instance see that its caller has left
     option http-server-close            # a new connection reaches an instance that is running
-
-frontend callers
-    bind {bind}
-    option idle-close-on-response
-    http-request del-header Forwarded
-    http-request del-header x-forwarded- -m beg
-    http-request set-header X-Forwarded-For %[src,regsub(^::ffff:,)]
-    http-request set-header X-Forwarded-Proto %[ssl_fc,iif(https,http)]
-    default_backend machines
-
-backend machines
-    balance {balance}
-    option httpchk
-    http-check send meth GET uri {mount_path}/.synod/ready ver HTTP/1.1 hdr Host localhost
-    http-check expect status 200-499    # middleware around the service may respond first
     option srvtcpka                     # notice a power loss during a request
     srvtcpka-idle 1s
     srvtcpka-intvl 1s
@@ -80,44 +79,132 @@ backend machines
     retries 1                           # a request that crashes instances reaches at most two
     option redispatch 1
     retry-on conn-failure empty-response 502 503
-    acl is_read method GET HEAD OPTIONS
-    acl has_key req.fhdr(idempotency-key) -m reg [0-9A-Za-z]
-    acl stores_responses var(proc.stores_responses) -m int 1
-    http-request wait-for-body time 900s if has_key stores_responses
-    http-request disable-l7-retry unless is_read || has_key stores_responses
-    default-server check inter 500ms fall 2 rise 1
 """
 
+_RETRY_RULES: Final = (
+    "acl is_read method GET HEAD OPTIONS",
+    "acl has_key req.fhdr(idempotency-key) -m reg [0-9A-Za-z]",
+    "acl stores_responses var(proc.stores_responses) -m int 1",
+    "http-request wait-for-body time 900s if has_key stores_responses",
+    "http-request disable-l7-retry unless is_read || has_key stores_responses",
+)
 
-def standalone_config(machines: Machines, policy: str, address: Address, certificate: Path | None) -> str:
+_IS_CHALLENGE: Final = "{ path_beg /.well-known/acme-challenge/ }"
+_IS_HEALTH_CHECK: Final = "{ path /.synod/ready }"
+
+
+def standalone_config(machines: Machines, options: ProxyOptions, address: Address) -> str:
     """Return the configuration for an HAProxy that the user runs."""
-    return _config(machines, policy, str(address), certificate)
+    binds = [f"bind {address}{_tls(options.certificate)}"]
+    if options.redirect_port is not None:
+        binds.append(f"bind {address._replace(port=options.redirect_port)}")
+    return _config(machines, options, binds, spare_servers=0)
 
 
 def managed_config(
-    machines: Machines, policy: str, certificate: Path | None, *, listener_fd: int, control_fd: int
+    machines: Machines, options: ProxyOptions, certificate: Path | None, listeners: Listeners, control_fd: int
 ) -> str:
     """Return that configuration with inherited sockets for callers and for the runtime API, and with spare servers."""
-    used = len(machines.weights)
-    return (
-        _config(machines, policy, f"fd@{listener_fd}", certificate)
-        + f"    server-template machine {used + 1}-{used + SPARE_SERVERS} 127.0.0.1:1 weight 0 disabled\n"
-        + f"global\n    stats socket sockpair@{control_fd} level admin\n"
-    )
+    binds = [f"bind fd@{listeners.main.fileno()}{_tls(certificate)}"]
+    if listeners.redirect is not None:
+        binds.append(f"bind fd@{listeners.redirect.fileno()}")
+    runtime_api = _section("global", [f"stats socket sockpair@{control_fd} level admin"])
+    return _config(machines, options, binds, SPARE_SERVERS) + runtime_api
 
 
-def _config(machines: Machines, policy: str, bind: str, certificate: Path | None) -> str:
-    if certificate is not None:
-        path = str(certificate.absolute())
-        if not path.isprintable():
-            raise UserError(f"HAProxy cannot use the path {path!r}, which has a control character. Rename the file.")
-        bind += f" ssl crt {shlex.quote(path)} alpn http/1.1"  # HAProxy reads quotes as a shell does
-    text = _TEMPLATE.format(
-        bind=bind,
-        balance=POLICIES[policy].balance,
-        stores_responses=machines.stores_responses,
-        mount_path=machines.mount_path,
-    )
-    for number, (address, weight) in enumerate(machines.weights.items(), 1):
-        text += f"    server machine{number} {address} weight {weight}\n"
+def _tls(certificate: Path | None) -> str:
+    if certificate is None:
+        return ""
+    path = str(certificate.absolute())
+    if not path.isprintable():
+        raise UserError(f"HAProxy cannot use the path {path!r}, which has a control character. Rename the file.")
+    return f" ssl crt {shlex.quote(path)} alpn h2,http/1.1"  # HAProxy reads quotes as a shell does
+
+
+def _config(machines: Machines, options: ProxyOptions, binds: list[str], spare_servers: int) -> str:
+    text = _SETTINGS.format(balance=POLICIES[options.policy].balance, stores_responses=machines.stores_responses)
+    text += _frontend(options, binds, machines.mount_path)
+    text += _backends(machines, spare_servers)
+    if options.acme_port is not None:
+        text += _section("backend acme", ["retries 0", f"server acme 127.0.0.1:{options.acme_port}"])
     return text
+
+
+def _frontend(options: ProxyOptions, binds: list[str], mount_path: str) -> str:
+    lines = [
+        *binds,
+        "option idle-close-on-response",
+        "http-request set-var(txn.caller) src",
+        "http-request set-var(txn.scheme) ssl_fc,iif(https,http)",
+    ]
+    if options.fronts:
+        lines += _front_rules(options.fronts)
+    if options.redirect_port is not None:
+        lines += _redirect_rules(options)
+    lines += [
+        "http-request del-header Forwarded",
+        "http-request del-header x-forwarded- -m beg",
+        "http-request set-header X-Forwarded-For %[var(txn.caller),regsub(^::ffff:,)]",
+        "http-request set-header X-Forwarded-Proto %[var(txn.scheme)]",
+    ]
+    if mount_path:
+        lines.append(f"http-request set-path {mount_path.replace('%', '%%')}/.synod/ready if {_IS_HEALTH_CHECK}")
+    if options.acme_port is not None:
+        lines.append(f"use_backend acme if {_IS_CHALLENGE}")
+    lines += [
+        "use_backend streams if { req.hdr(upgrade) -i websocket } || { req.hdr(accept) -i -m beg text/event-stream }",
+        "default_backend machines",
+    ]
+    return _section("frontend callers", lines)
+
+
+def _front_rules(fronts: tuple[Network, ...]) -> list[str]:
+    """Return the rules that take the visitor's scheme and address from the headers of trusted fronts.
+
+    Each front appends its caller to `X-Forwarded-For`, so the list is read from its end, up to the first address that is no
+    front. The visitor may have written everything before that address.
+    """
+    lines = [f"acl is_front var(txn.caller) -m ip {front}" for front in fronts]
+    lines += [
+        "acl has_scheme req.hdr(x-forwarded-proto,-1) -i http https",
+        "http-request set-var(txn.scheme) req.hdr(x-forwarded-proto,-1),lower if is_front has_scheme",
+        r"""http-request replace-header X-Forwarded-For '^.*"(.*)' '\1'  # a visitor's quote would hide the next comma""",
+    ]
+    condition = "is_front"
+    for hop in range(1, FRONTS_IN_A_ROW_MAX + 1):
+        address = f"req.hdr_ip(x-forwarded-for,-{hop})"
+        condition += f" has_hop{hop}"  # an entry such as "unknown" ends the search
+        lines += [f"acl has_hop{hop} {address} -m found", f"http-request set-var(txn.caller) {address} if {condition}"]
+    return lines
+
+
+def _redirect_rules(options: ProxyOptions) -> list[str]:
+    """Return the rules that redirect to HTTPS. They use the visitor's scheme, so a front that ends TLS causes no loop."""
+    condition = f"{{ var(txn.scheme) -m str http }} !{_IS_HEALTH_CHECK}"
+    if options.acme_port is not None:
+        condition += f" !{_IS_CHALLENGE}"
+    host = """%[req.hdr(host),regsub(":[0-9]+$",)]"""
+    port = "" if options.port == HTTPS_PORT else f":{options.port}"
+    return [f"http-request redirect prefix 'https://{host}{port}' code 308 if {condition}"]
+
+
+def _backends(machines: Machines, spare_servers: int) -> str:
+    """Return both backends. An idle stream is no load, so streams are counted apart from requests."""
+    requests = [
+        *_RETRY_RULES,
+        "option httpchk",
+        f"http-check send meth GET uri {machines.mount_path}/.synod/ready ver HTTP/1.1 hdr Host localhost",
+        "http-check expect status 200-499    # middleware around the service may respond first",
+        "default-server check inter 500ms fall 2 rise 1",
+    ]
+    streams = [*_RETRY_RULES]
+    servers = [f"{address} weight {weight}" for address, weight in machines.weights.items()]
+    servers += ["127.0.0.1:1 weight 0 disabled"] * spare_servers
+    for number, server in enumerate(servers, 1):
+        requests.append(f"server machine{number} {server}")
+        streams.append(f"server machine{number} {server} track machines/machine{number}")
+    return _section("backend machines", requests) + _section("backend streams", streams)
+
+
+def _section(title: str, lines: list[str]) -> str:
+    return f"\n{title}\n" + "".join(f"    {line}\n" for line in lines)

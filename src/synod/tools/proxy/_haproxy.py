@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import csv
 import os
+import re
 import shutil
 import signal
 import socket
@@ -24,8 +25,9 @@ from synod.processes import dying_with_parent
 from synod.system.background import reported
 
 from ._backend import ServerStatus
-from ._config import managed_config
+from ._config import BACKENDS, Listeners, managed_config
 from ._machines import Machines
+from ._options import ProxyOptions
 
 RESPONSE_S: Final = 20.0
 """Time after which a process counts as hung. It usually responds within a millisecond."""
@@ -66,16 +68,19 @@ def find_haproxy() -> str:
 class HAProxy:
     """A running process. Create it with `start`, and always end it with `kill`."""
 
-    def __init__(self, process: asyncio.subprocess.Process, control: socket.socket) -> None:
+    def __init__(
+        self, process: asyncio.subprocess.Process, control: socket.socket, certificate_name: Path | None
+    ) -> None:
         self.pid = process.pid
         self._process = process
         self._control = control
+        self._certificate_name = certificate_name
         self._alerts: deque[str] = deque(maxlen=_ALERTS_MAX)
         self._reading = reported("the reader of HAProxy's output", asyncio.create_task(self._read_alerts()))
 
     @classmethod
     async def start(
-        cls, program: str, listener: socket.socket, machines: Machines, policy: str, certificate: bytes | None
+        cls, program: str, listeners: Listeners, machines: Machines, options: ProxyOptions, certificate: bytes | None
     ) -> HAProxy:
         """Start a process, and wait until it serves. HAProxy checks all of its configuration before it accepts a caller.
 
@@ -88,21 +93,19 @@ class HAProxy:
             on_failure.enter_context(control)
             with inherited:
                 pem = None if certificate is None else _write(Path(directory, "certificate.pem"), certificate)
-                text = managed_config(
-                    machines, policy, pem, listener_fd=listener.fileno(), control_fd=inherited.fileno()
-                )
+                text = managed_config(machines, options, pem, listeners, inherited.fileno())
                 process = await asyncio.create_subprocess_exec(
                     *(program, "-db", "-f", _write(Path(directory, "haproxy.cfg"), text.encode())),
                     stdin=DEVNULL,
                     stdout=PIPE,
                     stderr=STDOUT,
                     env={name: value for name, value in os.environ.items() if not name.startswith("SYNOD_")},
-                    pass_fds=(listener.fileno(), inherited.fileno()),
+                    pass_fds=[each.fileno() for each in (*listeners.sockets(), inherited)],
                     start_new_session=True,  # Ctrl-C must not end the requests in flight
                     preexec_fn=dying_with_parent(signal.SIGKILL),
                 )
             on_failure.pop_all()
-            haproxy = cls(process, control)
+            haproxy = cls(process, control, pem)
             try:
                 await haproxy.status()
             except HAProxyFailed as failure:
@@ -117,18 +120,22 @@ class HAProxy:
         response = await self._request("show stat")
         if not response.endswith("\n\n"):
             raise HAProxyFailed("it has closed its runtime API")
-        rows = {row["svname"]: row for row in csv.DictReader(response.splitlines())}
-        connections, requests = int(rows.pop("FRONTEND")["scur"]), int(rows.pop("BACKEND")["scur"])
+        rows = {(row["# pxname"], row["svname"]): row for row in csv.DictReader(response.splitlines())}
+
+        def in_flight(name: str) -> int:
+            return sum(int(rows[backend, name]["scur"]) for backend in BACKENDS)
+
         servers = {
             name: ServerStatus(
-                requests=int(row["scur"]),
+                requests=in_flight(name),
                 is_up=row["status"].startswith("UP"),
                 check=row["check_status"].removeprefix("* "),  # the star marks a further check in progress
                 http_status=row["check_code"],
             )
-            for name, row in rows.items()
+            for (section, name), row in rows.items()
+            if section == "machines" and name != "BACKEND"
         }
-        return Status(servers, connections, requests)
+        return Status(servers, connections=int(rows["callers", "FRONTEND"]["scur"]), requests=in_flight("BACKEND"))
 
     async def run(self, command: str) -> None:
         """Run a command of the runtime API, or raise `HAProxyFailed`."""
@@ -136,6 +143,18 @@ class HAProxy:
         # The API has no status codes. Success is silent, except that a new address is confirmed in words that vary by version.
         if response and not (" addr " in command and "change" in response):
             raise HAProxyFailed(f"it has refused `{command}`: {response}")
+
+    async def set_certificate(self, certificate: bytes) -> None:
+        """Use this chain and key for new connections. After `HAProxyFailed`, the previous ones stay in use."""
+        name = re.sub(r"([\\; \t])", r"\\\1", str(self._certificate_name))
+        lines = [line for line in certificate.decode(errors="replace").splitlines() if line.strip()]
+        payload = "".join(f"{line}\n" for line in lines)  # an empty line would end it
+        response = await self._request(f"set ssl cert {name} <<\n{payload}")
+        if response.startswith("Transaction"):
+            response = await self._request(f"commit ssl cert {name}")
+        if "Success!" not in response:
+            await self._request(f"abort ssl cert {name}")
+            raise HAProxyFailed(" ".join(response.split()))
 
     async def kill(self) -> str:
         """End the process if it still runs. Return its exit code and its last alerts, as text."""

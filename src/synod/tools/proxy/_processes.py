@@ -1,19 +1,20 @@
-"""The HAProxy processes behind one listening socket: the current one, and older ones that finish their connections.
+"""The HAProxy processes behind the listening sockets: the current one, and older ones that finish their connections.
 
-The socket belongs to `synod proxy`, so callers wait in its queue while a process is replaced. An older process only stops
+The sockets belong to `synod proxy`, so callers wait in their queues while a process is replaced. An older process only stops
 accepting. It keeps its health checks, and still follows the machines.
 """
 
 from __future__ import annotations
 
 import logging
-import socket
 import time
 from typing import Final
 
 from ._backend import Backend, ServerStatus
+from ._config import Listeners
 from ._haproxy import HAProxy, HAProxyFailed
 from ._machines import Address, Machines
+from ._options import ProxyOptions
 
 _log: Final = logging.getLogger("synod.proxy")
 
@@ -27,10 +28,10 @@ class Processes:
         requests: in flight, likewise.
     """
 
-    def __init__(self, program: str, listener: socket.socket, policy: str) -> None:
+    def __init__(self, program: str, listeners: Listeners, options: ProxyOptions) -> None:
         self.health: dict[Address, ServerStatus] = {}
         self.connections = self.requests = 0
-        self._program, self._listener, self._policy = program, listener, policy
+        self._program, self._listeners, self._options = program, listeners, options
         self._backends: dict[HAProxy, Backend] = {}
         self._current: HAProxy | None = None
 
@@ -40,11 +41,16 @@ class Processes:
 
     async def replace(self, machines: Machines, certificate: bytes | None) -> None:
         """Let a new process accept the callers. If `HAProxy.start` raises, the current process stays."""
-        new = await HAProxy.start(self._program, self._listener, machines, self._policy, certificate)
+        new = await HAProxy.start(self._program, self._listeners, machines, self._options, certificate)
         self._backends[new] = Backend(machines)
         await self.stop_accepting()
         self._current = new
         _log.info("started HAProxy as process %d", new.pid)
+
+    async def set_certificate(self, certificate: bytes) -> None:
+        """Give the current process another certificate, or raise `HAProxyFailed`."""
+        assert self._current is not None
+        await self._current.set_certificate(certificate)
 
     async def stop_accepting(self) -> None:
         """Let the current process close each connection after its next response."""

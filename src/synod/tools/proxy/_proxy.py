@@ -14,7 +14,9 @@ import signal
 import socket
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from ipaddress import IPv6Address, ip_address
+from pathlib import Path
 from typing import Final
 
 from synod.base import SHARDS_PATH, SynodError, UserError
@@ -26,10 +28,12 @@ from synod.system.platform import add_signal_handler
 from synod.tools.common import not_ignored
 
 from ._backend import ServerStatus
-from ._config import POLICIES, ProxyOptions, standalone_config
+from ._certificate import find_key, read_certificate
+from ._config import POLICIES, Listeners, standalone_config
 from ._discovery import Discovery
 from ._haproxy import HAProxyFailed
 from ._machines import Address, machines_of
+from ._options import ProxyOptions
 from ._processes import Processes
 
 _log: Final = logging.getLogger("synod.proxy")
@@ -51,8 +55,10 @@ async def current_config(cell: Cell, options: ProxyOptions) -> str:
     """Return a configuration with the machines that run now.
 
     Raises:
-        UserError: there is no such machine.
+        UserError: there is no such machine, or HAProxy would not find the file of `--key`.
     """
+    if options.certificate is not None:
+        _check_haproxy_finds_key(options.certificate, options.key)
     async with _instances(cell, options.service) as instances:
         machines, warnings = machines_of(instances.view, is_weighted=POLICIES[options.policy].is_weighted)
     for warning in warnings:
@@ -62,7 +68,18 @@ async def current_config(cell: Cell, options: ProxyOptions) -> str:
             f"no usable instance of {options.service} is running, so the configuration would have no servers. "
             "Start the service, or check its name with `synod services`."
         )
-    return standalone_config(machines, options.policy, _own_address(options), options.certificate)
+    return standalone_config(machines, options, _own_address(options))
+
+
+def _check_haproxy_finds_key(chain: Path, key: Path | None) -> None:
+    """HAProxy 2.6 has no setting for the key's file."""
+    expected = Path(f"{chain}.key")
+    advice = f"HAProxy by itself finds the private key only in {chain} or {expected}, so link {expected} to"
+    if key not in (None, chain, expected):
+        raise UserError(f"{advice} {key}, and omit --key with --print-config.")
+    with contextlib.suppress(UserError):  # the files may be on another machine
+        if (found := find_key(chain)) not in (chain, expected):
+            _log.warning("%s %s.", advice, found)
 
 
 async def run_proxy(cell: Cell, options: ProxyOptions, program: str, on_ready: Callable[[str], None]) -> None:
@@ -73,18 +90,23 @@ async def run_proxy(cell: Cell, options: ProxyOptions, program: str, on_ready: C
         Unavailable: the client of the cell has given up.
     """
     address = _own_address(options)
-    with _listen(address) as listener:
-        address = address._replace(port=listener.getsockname()[1])
+    with contextlib.ExitStack() as sockets:
+        main, redirect = sockets.enter_context(_listen(address, "--port")), None
+        if options.redirect_port is not None:
+            redirect = sockets.enter_context(_listen(address._replace(port=options.redirect_port), "--redirect-port"))
+        listeners = Listeners(main, redirect)
+        address = address._replace(port=main.getsockname()[1])
         async with _instances(cell, options.service) as instances:
-            processes = Processes(program, listener, options.policy)
+            processes = Processes(program, listeners, replace(options, port=address.port))
             try:
                 proxy = _Proxy(instances, processes, options)
                 await proxy.start()
                 on_ready(f"{'https' if options.certificate else 'http'}://{address}")
                 await proxy.serve()
                 await processes.stop_accepting()
-                with contextlib.suppress(OSError):  # only Linux can do this to a listening socket
-                    listener.shutdown(socket.SHUT_RD)  # refuses new callers, although HAProxy still has the socket
+                for listener in listeners.sockets():
+                    with contextlib.suppress(OSError):  # only Linux can do this to a listening socket
+                        listener.shutdown(socket.SHUT_RD)  # refuses new callers, although HAProxy still has the socket
                 await proxy.drain()
             finally:
                 await processes.kill()
@@ -157,10 +179,7 @@ class _Proxy:
 
     def _read_certificate(self) -> bytes | None:
         path = self._options.certificate
-        try:
-            return None if path is None else path.read_bytes()
-        except OSError as error:
-            raise UserError(f"cannot read the certificate {path}: {error.strerror}. Check --cert.") from error
+        return None if path is None else read_certificate(path, self._options.key)
 
     async def _start_haproxy(self, certificate: bytes | None) -> None:
         try:
@@ -168,7 +187,7 @@ class _Proxy:
         except (HAProxyFailed, OSError) as failure:
             advice = "Check that `haproxy -v` shows 2.6 or newer."
             if certificate != self._certificate:
-                advice = f"Check that {self._options.certificate} has the certificate chain and its unencrypted private key, in PEM."
+                advice = f"Check that {self._options.certificate} and its private key are undamaged PEM files."
             raise UserError(f"HAProxy did not start ({failure}). {advice}") from failure
         self._certificate = certificate
 
@@ -177,10 +196,18 @@ class _Proxy:
             _log.info("ignoring SIGHUP, because there is no --cert to read again")
             return
         try:
-            await self._start_haproxy(self._read_certificate())
+            certificate = read_certificate(self._options.certificate, self._options.key)
+            await self._processes.set_certificate(certificate)
         except UserError as error:
             _log.error("%s The previous certificate stays in use.", error)
+        except HAProxyFailed as failure:
+            _log.error(
+                "HAProxy did not accept %s (%s). The previous certificate stays in use.",
+                self._options.certificate,
+                failure,
+            )
         else:
+            self._certificate = certificate
             _log.info("reloaded the certificate %s", self._options.certificate)
 
     def _log_freshness(self) -> None:
@@ -243,7 +270,7 @@ def _own_address(options: ProxyOptions) -> Address:
     return Address(min(found, key=lambda ip: ip.version), options.port)
 
 
-def _listen(address: Address) -> socket.socket:
+def _listen(address: Address, option: str) -> socket.socket:
     is_ipv6 = isinstance(address.ip, IPv6Address)
     try:
         return socket.create_server(
@@ -255,7 +282,7 @@ def _listen(address: Address) -> socket.socket:
     except OSError as error:
         number = error.errno or 0
         advice = {
-            errno.EADDRINUSE: "Stop the program that uses the port, or pass another --port.",
+            errno.EADDRINUSE: f"Stop the program that uses the port, or pass another {option}.",
             errno.EACCES: "A port below 1024 needs the capability CAP_NET_BIND_SERVICE.",
         }.get(number, "Pass an address of this machine as --host.")
         raise UserError(f"cannot listen on {address}: {os.strerror(number)}. Nothing was started. {advice}") from error

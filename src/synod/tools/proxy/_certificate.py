@@ -1,0 +1,75 @@
+"""Reads a site's certificate chain and private key into the single PEM file that HAProxy needs.
+
+The usual mistakes are explained here, because HAProxy's alerts would name only a temporary copy. HAProxy judges the rest.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import Final
+
+from synod.base import UserError
+
+_KEY: Final = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.*?-----END \1-----", re.DOTALL)
+
+
+def read_certificate(chain_file: Path, key_file: Path | None) -> bytes:
+    """Return the chain and its key. Without `key_file`, the key is in the chain's file or beside it.
+
+    Raises:
+        UserError: a file is unusable, or the key belongs to another certificate.
+    """
+    chain = _read_pem(chain_file, "--cert")
+    if b"CERTIFICATE-----" not in chain:
+        raise UserError(
+            f"{chain_file} has no certificate in PEM format: pass the chain as --cert, and its private key as --key."
+        )
+    key_file = key_file or find_key(chain_file)
+    key = _KEY.search(_read_pem(key_file, "--key"))
+    if key is None:
+        raise UserError(f"{key_file} has no private key in PEM format: pass the file with the key as --key.")
+    if b"ENCRYPTED" in key[0]:
+        raise UserError(f"the private key in {key_file} has a passphrase: remove it with `openssl pkey`.")
+    if _is_other_key(chain=chain, key=key[0]):
+        raise UserError(
+            f"the private key in {key_file} does not match the first certificate in {chain_file}: pass that "
+            "certificate's key as --key, and check that the chain begins with the site's own certificate."
+        )
+    return b"\n".join([_KEY.sub(b"", chain), key[0], b""])
+
+
+def find_key(chain_file: Path) -> Path:
+    """Return the file that should have the key of a chain.
+
+    Raises:
+        UserError: the chain's file is unusable.
+    """
+    if not _KEY.search(_read_pem(chain_file, "--cert")):
+        for name in (f"{chain_file.name}.key", f"{chain_file.stem}.key", "privkey.pem"):
+            if os.path.lexists(chain_file.with_name(name)):
+                return chain_file.with_name(name)
+    return chain_file
+
+
+def _read_pem(path: Path, option: str) -> bytes:
+    try:
+        pem = path.read_bytes()
+    except OSError as error:
+        raise UserError(f"cannot read {path}: {error.strerror}. Check {option}.") from error
+    if pem.count(b"-----BEGIN ") > pem.count(b"-----END "):
+        raise UserError(f"{path} has an incomplete certificate or key: copy the file again.")
+    # `cat` joins two lines if a file lacks its last newline. OpenSSL would then skip a certificate without an error.
+    return pem.replace(b"----------BEGIN ", b"-----\n-----BEGIN ")
+
+
+def _is_other_key(*, chain: bytes, key: bytes) -> bool:
+    from cryptography import x509
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+    try:
+        return x509.load_pem_x509_certificate(chain).public_key() != load_pem_private_key(key, None).public_key()
+    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
+        return False  # OpenSSL reads some files that this library refuses
