@@ -23,6 +23,14 @@ def test_no_write_is_doubled_and_none_fails_while_a_majority_lives(rounds: int, 
     assert output.count(" 0 doubled, 0 lost") == 7 * rounds
 
 
+@pytest.mark.slow
+@pytest.mark.requires("root", "namespaces", "haproxy", "certbot")
+@pytest.mark.timeout(300)
+def test_the_recipe_for_https_works_as_printed(tmp_path: Path) -> None:
+    """certbot gets a certificate from Pebble, and renews it under load."""
+    assert "renewed without a failed request" in output_of(Path(__file__).with_name("deploy_https.py"), tmp_path)
+
+
 @pytest.mark.requires("systemd-analyze")
 def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     """HAProxy must not get systemd's SIGTERM, which would end the requests in flight."""
