@@ -47,6 +47,7 @@ def test_a_visitor_cannot_choose_its_address(site):
         (f"{FORGED}, {VISITOR}", VISITOR),
         (f"{FORGED}, 10.0.0.1, {VISITOR}", VISITOR),
         (f"{FORGED}, {VISITOR}:50123", VISITOR),
+        (f"{FORGED}, [2001:db8:2::7]:50123, [2001:db8:1::9]", "2001:db8:2::7"),
         (f"{FORGED}, 2001:db8:2::7", "2001:db8:2::7"),
         (f"{FORGED}, {VISITOR}, 10.0.0.1, 2001:db8:1::9, 10.0.0.2", VISITOR),
         (f'{FORGED}:", {VISITOR}', VISITOR),

@@ -169,6 +169,7 @@ def _front_rules(fronts: tuple[Network, ...]) -> list[str]:
         "acl has_scheme req.hdr(x-forwarded-proto,-1) -i http https",
         "http-request set-var(txn.scheme) req.hdr(x-forwarded-proto,-1),lower if is_front has_scheme",
         r"""http-request replace-header X-Forwarded-For '^.*"(.*)' '\1'  # a visitor's quote would hide the next comma""",
+        r"http-request replace-value X-Forwarded-For '^\[([0-9A-Fa-f:.]+)\].*' '\1'  # an IPv6 address with a port",
     ]
     condition = "is_front"
     for hop in range(1, FRONTS_IN_A_ROW_MAX + 1):
