@@ -13,8 +13,6 @@ import httptools
 
 from synod.system.http_protocol import LimitedProtocol
 
-from ._untrusted_proxies import warn_unless_trusted
-
 
 class PublicProtocol(LimitedProtocol):
     """Declines every upgrade except the one to a WebSocket."""
@@ -36,8 +34,6 @@ class PublicProtocol(LimitedProtocol):
     def on_headers_complete(self) -> None:
         """Start the request, unless it offers an upgrade that is declined."""
         self.awaits_head = False
-        if self.client and (b"x-forwarded-proto", b"https") in self.headers:
-            warn_unless_trusted(self.app, self.client[0])
         if self.parser.should_upgrade() and any(
             name == b"upgrade" and value.strip().lower() != b"websocket" for name, value in self.headers
         ):

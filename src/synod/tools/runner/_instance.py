@@ -50,6 +50,7 @@ from ._heartbeat import HeartbeatSender
 from ._http_protocol import PublicProtocol
 from ._logging import configure_instance, enable_loggers_again
 from ._options import InstanceOptions
+from ._untrusted_proxies import warning_of_untrusted_proxies
 
 SETTLE_S: Final = 0.25
 """Time for a request that is in transit, and the interval at which a leaving instance checks its connections."""
@@ -318,7 +319,7 @@ class Instance(uvicorn.Server):
 def config_for(app: Any) -> uvicorn.Config:  # noqa: ANN401 -- any ASGI application
     """Return how uvicorn serves an instance. It leaves all loggers as they are."""
     return uvicorn.Config(
-        app,
+        warning_of_untrusted_proxies(app),
         http=PublicProtocol,
         log_config=None,
         lifespan="on",

@@ -4,25 +4,29 @@ from __future__ import annotations
 
 from typing import Final
 
-from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
+from synod.framework.service.asgi import App, Receive, Scope, Send
 
 from ._logging import log
 
 _PEERS_MAX: Final = 10
 """Anyone can send the header, so the number of warnings is limited."""
 
-_reported: Final[set[str]] = set()
 
+def warning_of_untrusted_proxies(app: App) -> App:
+    """Wrap the application that uvicorn calls. uvicorn has already applied the headers of each proxy that it trusts."""
+    reported: set[str] = set()
 
-def warn_unless_trusted(app: object, peer: str) -> None:
-    """Warn once if `app`, as uvicorn has loaded it, ignores the `X-Forwarded-Proto: https` that `peer` has sent."""
-    if not isinstance(app, ProxyHeadersMiddleware) or peer in app.trusted_hosts:
-        return
-    if peer not in _reported and len(_reported) < _PEERS_MAX:
-        _reported.add(peer)
-        log.warning(
-            "ignoring `X-Forwarded-Proto: https` from %s, so the application sees http, and forms and redirects may "
-            "fail. If that is your proxy, add its address to the environment variable FORWARDED_ALLOW_IPS, and "
-            "restart `synod run`.",
-            peer,
-        )
+    async def checked(scope: Scope, receive: Receive, send: Send) -> None:
+        if scope.get("scheme") == "http" and (b"x-forwarded-proto", b"https") in scope["headers"] and scope["client"]:
+            peer = scope["client"][0]
+            if peer not in reported and len(reported) < _PEERS_MAX:
+                reported.add(peer)
+                log.warning(
+                    "ignoring `X-Forwarded-Proto: https` from %s, so the application sees http, and forms and redirects "
+                    "may fail. If that is your proxy, add its address to the environment variable FORWARDED_ALLOW_IPS, "
+                    "and restart `synod run`.",
+                    peer,
+                )
+        await app(scope, receive, send)
+
+    return checked
