@@ -84,7 +84,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         if self.path == "/stream":
             machine.finish.wait()
-        self.wfile.write(machine.address.encode())
+        self.wfile.write(machine.address.encode()[: 3 if self.path == "/cut" else None])
 
     do_POST = do_PUT = do_GET  # noqa: N815 -- the names of http.server
 

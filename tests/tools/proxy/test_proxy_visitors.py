@@ -109,6 +109,19 @@ def test_a_machine_sees_a_caller_give_up_over_http2(site, tmp_path, method):
     assert machine.paths == ["/hold"]
 
 
+@pytest.mark.requires("chromium")
+@pytest.mark.parametrize("options", [(), ("--no-http2",)])
+def test_a_broken_download_fails_unless_the_operator_was_warned(site, tmp_path, browser, options):
+    site.machine()
+    proxy = site.proxy("--cert", replica_files(tmp_path).cert, *options)
+    page = browser.chromium.new_page(ignore_https_errors=True)
+    page.goto(f"https://127.0.0.1:{proxy.port}/")
+    has_failed = page.evaluate("fetch('/cut').then(response => response.text()).then(() => false, () => true)")
+    is_warned = "pass --no-http2" in proxy.log.read_text()
+    assert has_failed or is_warned
+    assert not (options and is_warned)
+
+
 DJANGO = """
 import dataclasses, synod
 from django.conf import settings

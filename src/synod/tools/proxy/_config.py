@@ -95,7 +95,7 @@ _IS_HEALTH_CHECK: Final = "{ path /.synod/ready }"
 
 def standalone_config(machines: Machines, options: ProxyOptions, address: Address) -> str:
     """Return the configuration for an HAProxy that the user runs."""
-    binds = [f"bind {address}{_tls(options.certificate)}"]
+    binds = [f"bind {address}{_tls(options.certificate, options)}"]
     if options.redirect_port is not None:
         binds.append(f"bind {address._replace(port=options.redirect_port)}")
     return _config(machines, options, binds, spare_servers=0)
@@ -105,20 +105,21 @@ def managed_config(
     machines: Machines, options: ProxyOptions, certificate: Path | None, listeners: Listeners, control_fd: int
 ) -> str:
     """Return that configuration with inherited sockets for callers and for the runtime API, and with spare servers."""
-    binds = [f"bind fd@{listeners.main.fileno()}{_tls(certificate)}"]
+    binds = [f"bind fd@{listeners.main.fileno()}{_tls(certificate, options)}"]
     if listeners.redirect is not None:
         binds.append(f"bind fd@{listeners.redirect.fileno()}")
     runtime_api = _section("global", [f"stats socket sockpair@{control_fd} level admin"])
     return _config(machines, options, binds, SPARE_SERVERS) + runtime_api
 
 
-def _tls(certificate: Path | None) -> str:
+def _tls(certificate: Path | None, options: ProxyOptions) -> str:
     if certificate is None:
         return ""
     path = str(certificate.absolute())
     if not path.isprintable():
         raise UserError(f"HAProxy cannot use the path {path!r}, which has a control character. Rename the file.")
-    return f" ssl crt {shlex.quote(path)} alpn h2,http/1.1"  # HAProxy reads quotes as a shell does
+    protocols = "h2,http/1.1" if options.offers_http2 else "http/1.1"
+    return f" ssl crt {shlex.quote(path)} alpn {protocols}"  # HAProxy reads quotes as a shell does
 
 
 def _config(machines: Machines, options: ProxyOptions, binds: list[str], spare_servers: int) -> str:

@@ -137,6 +137,10 @@ class HAProxy:
         }
         return Status(servers, connections=int(rows["callers", "FRONTEND"]["scur"]), requests=in_flight("BACKEND"))
 
+    async def hides_broken_responses(self) -> bool:
+        """Whether this is HAProxy 2.6, which ends an HTTP/2 stream normally even if its response broke off."""
+        return "\nVersion: 2.6." in await self._request("show info")
+
     async def run(self, command: str) -> None:
         """Run a command of the runtime API, or raise `HAProxyFailed`."""
         response = (await self._request(command)).strip()

@@ -36,6 +36,7 @@ class ProxyOptions:
     fronts: tuple[Network, ...] = ()
     redirect_port: int | None = None
     acme_port: int | None = None
+    offers_http2: bool = True
 
     def __post_init__(self) -> None:
         for name, value in (("--key", self.key), ("--redirect-port", self.redirect_port)):

@@ -46,6 +46,11 @@ class Processes:
         await self.stop_accepting()
         self._current = new
         _log.info("started HAProxy as process %d", new.pid)
+        if certificate is not None and self._options.offers_http2 and await new.hides_broken_responses():
+            _log.warning(
+                "with HAProxy 2.6, a download that breaks off can look complete to an HTTP/2 caller. Install HAProxy 2.8 "
+                "or newer, or pass --no-http2."
+            )
 
     async def set_certificate(self, certificate: bytes) -> None:
         """Give the current process another certificate, or raise `HAProxyFailed`."""
