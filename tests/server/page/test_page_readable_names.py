@@ -11,7 +11,7 @@ from page_world import replica
 import synod
 from _cells import STEADY, RealCell
 from _cells import synod as typed
-from synod.framework.service.request_locks import lock_path
+from synod.framework.key_locks import lock_path
 from synod.service import AsyncDistributedSystem
 
 pytestmark = pytest.mark.slow

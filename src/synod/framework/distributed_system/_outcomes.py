@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar
 
 from synod.base import LockLost, LockNotAcquired
 from synod.client import threads
-from synod.framework.service.request_locks import Key, key_bytes
+from synod.framework.key_locks import Key, key_bytes
 
 from ._dispatch import Request, RequestOutcome, mark_checked
 

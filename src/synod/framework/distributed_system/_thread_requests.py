@@ -10,7 +10,7 @@ from collections.abc import Awaitable
 from functools import cache
 
 from synod.base import NotApplied, OutcomeUnknown
-from synod.framework.service.request_locks import Key
+from synod.framework.key_locks import Key
 
 from ._dispatch import Dispatcher, RequestDeadline, RequestOutcome
 from ._open_system import OpenSystem

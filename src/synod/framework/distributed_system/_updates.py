@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from synod.base import LockLost, NotApplied, SynodError, UserError
-from synod.framework.service.request_locks import TRY_S, Key, key_bytes
+from synod.framework.key_locks import TRY_S, Key, key_bytes
 from synod.framework.state.commit import Entry
 from synod.framework.state.models import decode
 from synod.system.background import reported

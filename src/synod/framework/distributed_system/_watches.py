@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
 from synod.base import NotApplied, OutcomeUnknown
-from synod.framework.service.request_locks import Key
+from synod.framework.key_locks import Key
 from synod.framework.state.changes import Subscription
 from synod.framework.state.models import decode
 

@@ -19,7 +19,7 @@ from framework.state.state_databases import server, url
 from releases import unpacked
 from synod.formats.state import Layout, StateValue
 from synod.framework.distributed_system.direct_writes._direct_commits import DISPOSABLE
-from synod.framework.service.request_locks import key_name
+from synod.framework.key_locks import key_name
 from synod.framework.state.commit import StoredEntry
 from synod.tools.cli import _system_keys
 

@@ -17,7 +17,7 @@ from synod.base import LockLost, LockNotAcquired
 from synod.client import Block
 from synod.client._internal import ForkGuard
 from synod.client.recipes import Lock
-from synod.framework.service.request_locks import Key, release_in_time
+from synod.framework.key_locks import Key, release_in_time
 
 from ._owners import holder_name, this_owner
 

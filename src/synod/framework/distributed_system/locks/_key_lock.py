@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from synod.base import LockLost, NotApplied, OutcomeUnknown, UserError
 from synod.client import Block, Exit, WithBlock, threads
-from synod.framework.service.request_locks import Key
+from synod.framework.key_locks import Key
 
 from ._held_lock import HeldLock
 from ._locks import Locks

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from synod.base import STATE_PATH, UserError, call_locked
 from synod.formats.state import Layout, StateValue
-from synod.framework.service.request_locks import LOCKS, key_text
+from synod.framework.key_locks import LOCKS, key_text
 from synod.framework.state.models import decode
 from synod.wire import Create, Delete, SetData
 

@@ -35,9 +35,6 @@ P = TypeVar("P", bound=asyncio.Protocol)
 LOCAL_RESOURCE_ERRORS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.EADDRNOTAVAIL})
 """Errors of this machine, which has no file descriptor, memory or port left. They tell nothing about the instance."""
 
-ATTEMPTS_MAX: Final = 3
-"""Maximum number of attempts that may have reached an instance [SRE book, chapter 22: three attempts]. Refused connections
-do not count."""
 
 CONNECT_S: Final = 1.0
 """Default of the maximum time for a new connection, TLS included: instances are near each other."""

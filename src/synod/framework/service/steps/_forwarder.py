@@ -35,12 +35,12 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
+from synod.framework._limits import ATTEMPTS_MAX
 from synod.framework.service.asgi import APPLIED_HEADER, Message, Problem, Scope, Send
 from synod.framework.service.hosting import FINALIZER_IN_SCOPE, ResponseFinalizer, expected, unreachable
 from synod.framework.service.instance import LocalInstance
 from synod.framework.service.kinds import Write, scope_for_owner
 from synod.framework.service.peers import (
-    ATTEMPTS_MAX,
     BODY_BYTES_MAX,
     FORWARD_HEADER,
     GONE_S,

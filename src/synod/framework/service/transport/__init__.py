@@ -7,7 +7,7 @@
     `synod.Service` instances      `shards.Directory`          `_owned_service`: a write goes to the owner of its key
     `Registration` entries         `_discovery`, `_registry`   `_balancers` picks an instance, and `_pools` connects
 
-`_outcomes` classifies responses and errors, and `_attempts` limits retries; `DistributedSystem` uses both as well.
+`_outcomes` classifies responses and errors; `DistributedSystem` uses it as well.
 `_retry` has the table that decides whether `_owned_service` sends a request again.
 `_tracing` and `_caller_reports` feed telemetry and the dashboard.
 `_load` has both ends of the header in which an instance reports its load.
@@ -15,19 +15,10 @@
 
 from __future__ import annotations
 
-from ._attempts import Attempts
-from ._balancers import PolicyChoice, key_bytes, make_balancer, now_micros
+from ._balancers import key_bytes
 from ._discovery import Discovery
 from ._load import LoadMeter, LoadReports, format_report, parse_report
-from ._outcomes import (
-    CONNECT_S,
-    CONNECT_SOON_S,
-    RequestProgress,
-    classify_failure,
-    http_module,
-    needs_short_connect_timeout,
-    outcome_of_status,
-)
+from ._outcomes import RequestProgress, classify_failure, http_module
 from ._pools import LOCATION, make_client
 from ._registry import (
     decode_entry,
@@ -38,14 +29,10 @@ from ._registry import (
 from ._transport import Transport
 
 __all__ = [
-    "CONNECT_S",
-    "CONNECT_SOON_S",
     "LOCATION",
-    "Attempts",
     "Discovery",
     "LoadMeter",
     "LoadReports",
-    "PolicyChoice",
     "RequestProgress",
     "Transport",
     "classify_failure",
@@ -55,11 +42,7 @@ __all__ = [
     "http_module",
     "is_address",
     "key_bytes",
-    "make_balancer",
     "make_client",
-    "needs_short_connect_timeout",
-    "now_micros",
-    "outcome_of_status",
     "parse_report",
     "registration_id_of",
 ]

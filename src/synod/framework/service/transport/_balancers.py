@@ -3,40 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import random
-import time
-from collections.abc import Callable
 from typing import TypeVar
 
-from synod.base import BadArguments, Micros, NoNode, UserError
+from synod.base import BadArguments, NoNode
 from synod.client import Cell, Unavailable, arguments
-from synod.framework.balance import Balancer, BalancerOptions, Rule, View, make_policy
+from synod.framework.balance import Balancer, View
+from synod.framework.picking import PolicyChoice, make_balancer, now_micros
 from synod.framework.service.registry import SERVICES, service_path
 
 from ._discovery import Discovery
-from ._outcomes import CONNECTIONS_MAX
 
 T = TypeVar("T")
-
-PolicyChoice = str | Callable[[], Rule]
-"""A policy's name, or a function that makes a new rule, because each service needs its own."""
-
-
-def now_micros() -> Micros:
-    """The monotonic time that balancers use."""
-    return time.monotonic_ns() // 1_000
-
-
-def make_balancer(policy: PolicyChoice, *, seed: int | None = None) -> Balancer:
-    """Make a balancer with its own random generator.
-
-    Raises:
-        UserError: there is no policy of that name, or `policy` is neither a name nor a function.
-    """
-    if not isinstance(policy, str) and not callable(policy):
-        raise UserError(f"policy must be a name or a function that returns a rule, got {policy!r}")
-    options = BalancerOptions(in_flight_max=CONNECTIONS_MAX)  # further requests would wait for a connection
-    return make_policy(policy if isinstance(policy, str) else policy(), rng=random.Random(seed), options=options)
 
 
 async def result_of_lookup(lookup: asyncio.Task[T]) -> T:

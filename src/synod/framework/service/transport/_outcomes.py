@@ -21,31 +21,20 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Awaitable, Callable
-from http import HTTPStatus
 from types import ModuleType
 from typing import Any, Final
 
 from synod.base import UserError
-from synod.framework.balance import Lease, Outcome
+from synod.framework.balance import Outcome
 from synod.framework.service.peers import LOCAL_RESOURCE_ERRORS
 
 LIBRARIES: Final = ("httpx2", "httpx")
 """The names of the HTTP client libraries, the preferred one first."""
 
-CONNECTIONS_MAX: Final = 100
-"""Maximum number of concurrent requests from one client to one instance [httpx's default]. More would wait there."""
-
 
 IDLE_S: Final = 1.0
 """How long an idle connection is kept. Servers close theirs after 2 s (gunicorn), 5 s (uvicorn, Node) or more, and a
 request that is sent at that moment is lost."""
-
-CONNECT_S: Final = 3.0  # allows for two lost packets [RFC 6298: retransmitted after 1 s, and after 2 s more]
-
-CONNECT_SOON_S: Final = 0.5
-"""Connect timeout for an instance that is on trial, and for the next one after a failed connection, while there are others
-to try. It is enough if no packet is lost. With `CONNECT_S`, the waits for several dead instances would add up, while the
-key of a write stays locked."""
 
 MEANINGS: Final[dict[str, tuple[bool, Outcome]]] = {
     # name: (a write may have been applied, what it says about the instance)
@@ -86,19 +75,6 @@ MEANINGS: Final[dict[str, tuple[bool, Outcome]]] = {
 _CAUSES_MAX: Final = 8
 
 Tracer = Callable[[str, dict[str, Any]], Awaitable[None]]
-
-
-def outcome_of_status(status: int, *, is_chosen: bool = True) -> Outcome:
-    """Return what a response says about the instance that sent it.
-
-    429 counts as an error: an instance that sheds load responds quickly, and would otherwise attract more requests.
-
-    Args:
-        status: of the response.
-        is_chosen: whether the policy chose the instance. A write goes to the owner of its key in any case.
-    """
-    is_shed = is_chosen and status == HTTPStatus.TOO_MANY_REQUESTS
-    return Outcome.ERROR if status >= 500 or is_shed else Outcome.SUCCESS
 
 
 class RequestProgress:
@@ -154,16 +130,6 @@ def classify_failure(failure: BaseException, progress: RequestProgress) -> tuple
     if outcome is Outcome.BROKEN and progress.is_reused:
         outcome = Outcome.ERROR  # perhaps it closed an idle connection; a dead instance refuses the next connection
     return is_unknown and progress.is_sent, outcome
-
-
-def needs_short_connect_timeout(lease: Lease, *, has_failed: bool) -> bool:
-    """Whether `CONNECT_SOON_S` is the timeout of a connection, in place of `CONNECT_S`.
-
-    Args:
-        lease: the pick of the instance.
-        has_failed: whether the request has failed at another instance.
-    """
-    return not lease.is_last and (has_failed or lease.reason != "healthy")
 
 
 def _found(failure: BaseException) -> tuple[bool, Outcome]:

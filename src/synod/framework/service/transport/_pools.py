@@ -24,8 +24,9 @@ from types import ModuleType, TracebackType
 from typing import Any, Final, Self
 
 from synod.base import UserError, is_ip_address
+from synod.framework.picking import CONNECTIONS_MAX
 
-from ._outcomes import CONNECTIONS_MAX, IDLE_S, RequestProgress
+from ._outcomes import IDLE_S, RequestProgress
 
 NAME_S: Final = 10.0
 """How long the connections to a host name are used. After that the name may point to another machine: resolvers cache names

@@ -11,8 +11,18 @@ crashes the instances:
 
 from __future__ import annotations
 
-from synod.framework.balance import Outcome
-from synod.framework.service.peers import ATTEMPTS_MAX
+from http import HTTPStatus
+from typing import Final
+
+from synod.framework._limits import ATTEMPTS_MAX
+from synod.framework.balance import Lease, Outcome
+
+CONNECT_S: Final = 3.0  # allows for two lost packets [RFC 6298: retransmitted after 1 s, and after 2 s more]
+
+CONNECT_SOON_S: Final = 0.5
+"""Connect timeout for an instance that is on trial, and for the next one after a failed connection, while there are others
+to try. It is enough if no packet is lost. With `CONNECT_S`, the waits for several dead instances would add up, while the
+key of a write stays locked."""
 
 
 class Attempts:
@@ -40,3 +50,26 @@ class Attempts:
         """Count a loss, and return the outcome to report to the balancer."""
         self.losses += 1
         return outcome if self.losses == 1 else Outcome.UNRELATED
+
+
+def outcome_of_status(status: int, *, is_chosen: bool = True) -> Outcome:
+    """Return what a response says about the instance that sent it.
+
+    429 counts as an error: an instance that sheds load responds quickly, and would otherwise attract more requests.
+
+    Args:
+        status: of the response.
+        is_chosen: whether the policy chose the instance. A write goes to the owner of its key in any case.
+    """
+    is_shed = is_chosen and status == HTTPStatus.TOO_MANY_REQUESTS
+    return Outcome.ERROR if status >= 500 or is_shed else Outcome.SUCCESS
+
+
+def needs_short_connect_timeout(lease: Lease, *, has_failed: bool) -> bool:
+    """Whether `CONNECT_SOON_S` is the timeout of a connection, in place of `CONNECT_S`.
+
+    Args:
+        lease: the pick of the instance.
+        has_failed: whether the request has failed at another instance.
+    """
+    return not lease.is_last and (has_failed or lease.reason != "healthy")

@@ -13,7 +13,6 @@ from urllib.parse import quote_from_bytes, unquote
 from uuid import UUID
 
 from synod.base import BadArguments
-from synod.framework.service.transport import key_bytes as text_bytes
 
 Key = str | bytes | int | UUID
 
@@ -33,8 +32,10 @@ def key_bytes(key: Key) -> bytes:
     Raises:
         BadArguments: the key has another type.
     """
-    if isinstance(key, str | bytes):
-        return text_bytes(key)
+    if isinstance(key, str):
+        return key.encode("utf-8", "surrogatepass")
+    if isinstance(key, bytes):
+        return key
     if isinstance(key, int) and not isinstance(key, bool):
         return b"%d" % key
     if isinstance(key, UUID):
