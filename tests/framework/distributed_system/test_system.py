@@ -34,7 +34,7 @@ from client.client_systems import end_raised_at, interrupted, left_in, raised_at
 from synod.balance import NoEndpoint
 from synod.base import BadArguments, NotApplied, SynodError, UserError
 from synod.client import BlockingCell
-from synod.framework.distributed_system._system_connection import _warn_unshared
+from synod.framework.distributed_system.backends._configured import _warn_unshared
 from synod.recipes import TokenGuard
 from synod.service import (
     AsyncDistributedSystem,
@@ -674,10 +674,10 @@ def test_a_service_without_instances_is_named(local_hosts, unique):
 
 def test_an_unreachable_cell_is_reported_in_bounded_time(monkeypatch):
     """This is a common first error: the address is wrong, or the cell does not run."""
-    from synod.framework.distributed_system import _system_connection
+    from synod.framework.distributed_system import _configured
 
-    connect = _system_connection.connect_or_local
-    monkeypatch.setattr(_system_connection, "connect_or_local", lambda hosts: connect(hosts, timeout=0.3))
+    connect = _configured.connect_or_local
+    monkeypatch.setattr(_configured, "connect_or_local", lambda hosts: connect(hosts, timeout=0.3))
     threads = set(threading.enumerate())
     with pytest.raises(SynodError, match=r"127\.0\.0\.1:1"):
         DistributedSystem([one], cell="127.0.0.1:1")
@@ -705,7 +705,7 @@ def test_a_write_runs_under_its_lock_and_a_read_without(system, unique):
         seen.append((fencing_token(), lock))
         return request.value
 
-    with DistributedSystem([one], cell=",".join(f"{h}:{p}" for h, p in system._connection.cell.hosts)) as other:
+    with DistributedSystem([one], cell=",".join(f"{h}:{p}" for h, p in system._connection.backend.cell.hosts)) as other:
         system._connection.nodes._handlers.update(dict.fromkeys(system._connection.nodes._handlers, handler))
         outcome = system.process_request(Request("write", unique, value=5))
         assert outcome
@@ -893,11 +893,11 @@ async def test_a_service_name_finds_its_instances(cell, local_hosts, instances, 
     async with AsyncDistributedSystem(unique, cell=local_hosts) as system, Registration(cell, unique, one_.url):
         second = Registration(cell, unique, two_.url)
         await second.start()
-        await wait_until(lambda: len(system._connection._discovery.view) == 2, "both instances")
+        await wait_until(lambda: len(system._connection.servers.discovery.view) == 2, "both instances")
         nodes = Counter([(await system.process_request(Request("write", unique))).node for _ in range(6)])
         assert nodes == {one_.url: 3, two_.url: 3}
         await second.close()
-        await wait_until(lambda: len(system._connection._discovery.view) == 1, "the end of one")
+        await wait_until(lambda: len(system._connection.servers.discovery.view) == 1, "the end of one")
         assert (await system.process_request(Request("read", unique))).node == one_.url
 
 
@@ -1018,7 +1018,7 @@ async def test_a_start_that_fails_or_is_cancelled_leaves_no_session(cell, unique
         await asyncio.Event().wait()
 
     with monkeypatch.context() as patch:
-        patch.setattr("synod.framework.distributed_system._system_connection.Discovery.start", start)
+        patch.setattr("synod.framework.distributed_system._servers.Discovery.start", start)
         starting = asyncio.create_task(system.start())
         await wait_until(lambda: started, "the start")
         starting.cancel()

@@ -165,7 +165,7 @@ def callers(history, system, hosts, seed):
 def test_threads_and_tasks_through_stopped_nodes_and_partitions(seed):
     history, rng = History(time.monotonic, trusts_leases=True), random.Random(seed)
     with synod.DistributedSystem(NODES, join=False) as system:
-        hosts = ",".join(map(str, system._connection.cell.hosts))
+        hosts = ",".join(map(str, system._connection.backend.cell.hosts))
         with callers(history, system, hosts, seed) as progress:
             for hits_leader in (True, False, True):
                 with system.isolate(node := system.leader if hits_leader else rng.choice(NODES)):

@@ -169,7 +169,7 @@ def test_bad_weights_are_refused_and_ignored_weights_are_reported(caplog):
 def test_weighted_measures_the_latency_of_listed_nodes(cell, monkeypatch):
     """Three times the weight and twelve times the latency give a quarter of the other node's share."""
     now = [0]
-    for module in ("nodes._nodes", "_dispatch"):
+    for module in ("nodes._nodes", "requests._dispatch"):
         monkeypatch.setattr(f"synod.framework.distributed_system.{module}.now_micros", lambda: now[0])
 
     def taking(micros):
@@ -187,7 +187,7 @@ def test_weighted_measures_the_latency_of_listed_nodes(cell, monkeypatch):
 def test_a_slow_first_request_does_not_starve_a_node(cell, monkeypatch):
     """A node that opens a connection or imports a module in its first request is as fast as the other one afterwards."""
     now, first = [0], [20_000]
-    for module in ("nodes._nodes", "_dispatch"):
+    for module in ("nodes._nodes", "requests._dispatch"):
         monkeypatch.setattr(f"synod.framework.distributed_system.{module}.now_micros", lambda: now[0])
 
     def warm(_request):

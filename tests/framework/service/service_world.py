@@ -55,7 +55,7 @@ def still(monkeypatch):
     """Stop the balancers' clock, so that an ejected instance stays ejected, however long a test takes."""
     for module in (
         "distributed_system.nodes._nodes",
-        "distributed_system._dispatch",
+        "distributed_system.requests._dispatch",
         "service.transport._balancers",
         "service.transport._transport",
     ):

@@ -28,10 +28,10 @@ STOP_S: Final = 5.0  # maximum time to close a system if its cell does not answe
 class SystemLoop:
     """A thread that runs the event loop of one system, from construction until `stop`."""
 
-    def __init__(self) -> None:
+    def __init__(self, after_run: Callable[[], None]) -> None:
         self.home = ForkGuard("this system")
         self._is_stopping = False
-        self.after_run: Callable[[], None] | None = None  # called in the waiting thread, to print the trace
+        self._after_run = after_run  # called in the waiting thread, to print the trace
         self._runner = threads.LoopThread("synod-system")
 
     @property
@@ -67,8 +67,7 @@ class SystemLoop:
                     "this system was closed during the call, which may or may not have been applied"
                 ) from None
             raise NotApplied(CLOSED) from None
-        if (after_run := self.after_run) is not None:
-            after_run()
+        self._after_run()
         return result
 
     def finish(self, function: Callable[[], Coroutine[Any, Any, object]]) -> None:

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import sys
 
-from ._dispatch import Request, RequestOutcome
-from ._lock_table import LockInfo, LockTable
+from .locks import LockInfo, LockTable
 from .nodes import Node, NodeError, NodeFailed, NodeLost, NodeRefused, NodeTable, NodeUnreachable
+from .requests import Request, RequestOutcome
 
 _CLASSES: dict[str, tuple[type, ...]] = {
     "_dispatch": (Request, RequestOutcome),

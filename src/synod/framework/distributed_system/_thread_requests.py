@@ -12,13 +12,11 @@ from functools import cache
 from synod.base import NotApplied, OutcomeUnknown
 from synod.framework.key_locks import Key
 
-from ._dispatch import Dispatcher, RequestDeadline, RequestOutcome
 from ._open_system import OpenSystem
-from ._request_runner import reported
-from ._system_state import RequestState
-from ._thread_locks import Taking
-from .locks import HeldLock, this_owner
+from ._thread_locks import Acquiring
+from .locks import HeldLock, Refusal, this_owner
 from .nodes import check_request, token_set
+from .requests import Dispatcher, RequestDeadline, RequestOutcome, with_loss_logged
 
 _log = logging.getLogger("synod.service._system")
 
@@ -26,46 +24,44 @@ _log = logging.getLogger("synod.service._system")
 def write_locked_in_thread(
     opened: OpenSystem, request: object, key: Key, seconds: float, deadline: RequestDeadline
 ) -> RequestOutcome:
-    """Do what `RequestRunner.write_locked` does, in a thread that a signal handler may interrupt."""
-    taking = Taking(opened.locks())
+    """Do what `NodeRequests.write_locked` does, in a thread that a signal handler may interrupt."""
+    acquiring = Acquiring(opened.locks())
     try:
-        waiting = taking.take(key, seconds, this_owner(), is_requests=True)
-        lock = opened.loop.run(waiting, undo=taking.undo)
-        if isinstance(lock, str):
-            return RequestOutcome(handled=False, reason=lock)
+        waiting = acquiring.acquire(key, seconds, this_owner(), ends_with_request=True)
+        lock = opened.loop.run(waiting, undo=acquiring.undo)
+        if isinstance(lock, Refusal):
+            return RequestOutcome(handled=False, reason=lock.reason)
         try:
             return run_in_thread(opened, request, key, lock, deadline)
         finally:
             with contextlib.suppress(NotApplied, OutcomeUnknown):  # the system was closed, which released the lock
-                opened.loop.run(taking.give_back())
+                opened.loop.run(acquiring.give_back())
     except BaseException:
-        opened.loop.finish(taking.give_back)
+        opened.loop.finish(acquiring.give_back)
         raise
 
 
 def run_in_thread(
     opened: OpenSystem, request: object, key: Key | None, lock: HeldLock | None, deadline: RequestDeadline
 ) -> RequestOutcome:
-    """Do what `RequestRunner.run` does, but call a node function in this thread."""
-    nodes, state = opened.connection.nodes, RequestState()
-    if nodes.names:  # none of the caller's code runs
-        return opened.loop.run(opened.runner.run(request, key, lock, deadline))
-    if opened.connection.has_state:
-        opened.loop.run(opened.runner.load(state, key, lock, deadline))
+    """Do what `NodeRequests.run` does, but call a node function in this thread."""
+    nodes, state = opened.connection.nodes, opened.runner.nodes.new_state()
+    if opened.connection.options.state is not None:
+        opened.loop.run(opened.runner.nodes.load(state, key, lock, deadline))
     dispatcher = Dispatcher(nodes, key, lock, deadline, is_write=check_request(request)[0])
     while True:
         with dispatcher.one() as attempt, state.for_attempt():
             handler = nodes.handler(attempt.lease)
             if handler is None:
-                opened.loop.run(attempt.send(opened.connection.sender, request))
+                opened.loop.run(attempt.send(opened.connection.servers.sender, request))
             else:
                 with token_set(attempt.token):
                     result = handler(request)
-                    attempt.value = _awaited(opened, result) if inspect.isawaitable(result) else result
+                    attempt.note_result(_awaited(opened, result) if inspect.isawaitable(result) else result)
         if dispatcher.outcome is not None and state.current is not None:
-            return opened.loop.run(opened.runner.finish(dispatcher.outcome, state, lock))
+            return opened.loop.run(opened.runner.nodes.finish(dispatcher.outcome, state, lock))
         if dispatcher.outcome is not None:
-            return reported(dispatcher.outcome, lock)
+            return with_loss_logged(dispatcher.outcome, lock)
 
 
 def _awaited(opened: OpenSystem, result: Awaitable[object]) -> object:

@@ -29,13 +29,11 @@ from synod.framework.state.commit import Entry
 from synod.framework.state.models import decode
 from synod.system.background import reported
 
-from ._dispatch import RequestDeadline
 from ._loop_thread import SystemLoop
-from ._outcomes import not_changed
 from ._system_connection import SystemConnection
-from ._system_state import confirmed, is_lost, state_key
-from .locks import HeldLock, not_acquired
-from .replicas import check_replaceable, encode_value, value_in
+from .locks import HeldLock, Refusal, not_acquired
+from .replicas import check_replaceable, encode_value, state_key, value_in
+from .requests import RequestDeadline, confirmed, not_changed
 
 _SHARE_S: Final = 0.1
 """Long enough for dozens of threads on a busy machine, and short beside the timeout of another process."""
@@ -99,7 +97,7 @@ class _Turn:
 
     waits_until: float
     lock: HeldLock | None = None  # from the start of the turn
-    old: asyncio.Future[bytes | str | Exception] = field(default_factory=_future)  # a str says why there is no lock
+    old: asyncio.Future[bytes | Refusal | Exception] = field(default_factory=_future)
     new: asyncio.Future[bytes | None] = field(default_factory=_future)  # None if the function has raised
     failure: asyncio.Future[Exception | None] = field(default_factory=_future)  # of the write
 
@@ -151,11 +149,10 @@ class _KeyUpdates:
             self._on_end(self)
 
     async def _lock_and_update(self, present: list[_Turn]) -> None:
-        locks, store = self._system.locks, self._system.store
-        assert store is not None
+        locks, store = self._system.locks, self._system.store()
         seconds = max(0.0, *(turn.waits_until - self._clock() for turn in present))
-        lock = await locks.acquire(self.key, seconds, self, is_requests=True)
-        if isinstance(lock, str):
+        lock = await locks.acquire(self.key, seconds, self, ends_with_request=True)
+        if isinstance(lock, Refusal):
             self._refuse(present, lock)
             return
         self._has_lock = True
@@ -202,7 +199,7 @@ class _KeyUpdates:
 
     async def _save(self, lock: HeldLock, entry: Entry, state: bytes | None) -> None:
         """Save a changed state. An unchanged state needs the lock too, because the callers take it for the current one."""
-        if (cell := self._system.cell) is None or not self._system.is_open:
+        if (cell := self._system.backend.cell) is None or not self._system.backend.is_open:
             raise NotApplied("this system was closed during the update. Nothing was saved.")
         lock.check()
         if state is None:
@@ -210,11 +207,11 @@ class _KeyUpdates:
         try:
             await entry.save(state, None)
         except NotApplied as error:
-            if await is_lost(lock, cell):
+            if await lock.is_lost(cell):
                 raise LockLost(f"the lock on {self.key!r} was lost. Nothing was saved.") from error
             raise
 
-    def _refuse(self, turns: list[_Turn], why: str | Exception) -> None:
+    def _refuse(self, turns: list[_Turn], why: Refusal | Exception) -> None:
         for turn in turns:
             self._waiting.pop(turn, None)
             _settle(turn.old, why)
@@ -257,7 +254,7 @@ class Update:
         try:
             lock, old = await self._begin(lock_timeout)
             try:
-                with lock.borrowed_by(self._owner):
+                with lock.access.borrowed_by(self._owner):
                     new = await self._change.apply_async(old)
                 state, _ = encode_value(state_key(self._key), new)
             except Exception:
@@ -274,7 +271,7 @@ class Update:
         try:
             lock, old = loop.run(self._begin(lock_timeout))
             try:
-                with lock.borrowed_by(self._owner):
+                with lock.access.borrowed_by(self._owner):
                     new = self._change.apply(old)
                 state, _ = encode_value(state_key(self._key), new)
             except Exception:
@@ -298,8 +295,8 @@ class Update:
                 old = await turn.old
         except TimeoutError:
             old = not_acquired(seconds, locks.obstacle(self._key))
-        if isinstance(old, str):
-            raise not_changed(self._key, old)
+        if isinstance(old, Refusal):
+            raise not_changed(self._key, old.reason)
         if isinstance(old, Exception):
             raise copy.copy(old) from old.__cause__  # a shared error would collect all tracebacks
         assert turn.lock is not None

@@ -13,8 +13,7 @@ from synod.framework.state.models import decode
 
 from ._open_system import OpenSystem
 from ._system_connection import SystemConnection
-from ._system_state import state_key
-from .replicas import value_in
+from .replicas import state_key, value_in
 
 
 class AsyncWatch(AsyncIterator[Any]):

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 
-from synod.framework.distributed_system.nodes._sender import _HttpCall
+from synod.framework.distributed_system._sender import _HttpCall
 
 
 @dataclass

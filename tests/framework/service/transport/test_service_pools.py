@@ -27,8 +27,8 @@ from synod.service import (
 @pytest.fixture
 def few(monkeypatch):
     """Allow four connections to each instance."""
-    for module in ("_pools", "_balancers"):
-        monkeypatch.setattr(f"synod.framework.service.transport.{module}.CONNECTIONS_MAX", 4)
+    for module in ("service.transport._pools", "picking._balancers"):
+        monkeypatch.setattr(f"synod.framework.{module}.CONNECTIONS_MAX", 4)
 
 
 @pytest.fixture

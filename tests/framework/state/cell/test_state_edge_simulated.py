@@ -371,7 +371,7 @@ def test_named_nodes_read_at_a_site(monkeypatch):
                 with pytest.raises(synod.Unavailable, match="can only read"):
                     await attempt()
             mend(here.world)
-            await until(lambda: system._connection.store is not None and system.age < 3)
+            await until(lambda: system._connection.backend.store is not None and system.age < 3)
             assert await system.process_request(Request("write", "tea", 4))
             assert await read() == 4
             cut(here.world, told=True)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
@@ -14,11 +13,12 @@ from synod.framework.key_locks import Key
 
 from ._held_lock import HeldLock
 from ._locks import Locks
+from ._pending_releases import Tickets
 
 _log = logging.getLogger("synod.service._locks")
 
-Leave = Callable[[HeldLock, list[object] | None], bool]
-"""Runs `Locks.take` and `Locks.release` for a thread."""
+Leave = Callable[[HeldLock, Tickets | None], bool]
+"""Runs `Locks.begin_release` and `Locks.release` for a thread."""
 
 
 class KeyLock(WithBlock):
@@ -47,12 +47,16 @@ class KeyLock(WithBlock):
 
     def __init__(self, held: HeldLock, locks: Locks, system: object, leave: Leave | None) -> None:
         super().__init__()
-        self._held, self._locks, self._running = held, locks, held.blocks
+        self._held, self._locks, self._running = held, locks, held.releases.blocks
         self.key = held.key
         self.fencing_token = held.fencing_token
-        self.owner, self.holder = held.owner, held.holder
+        self.owner, self.holder = held.access.owner, held.holder
         self.system = system  # until the release
         self.leave = leave  # None in an asyncio system
+        held.attach(self, self._forget_system)
+
+    def _forget_system(self) -> None:
+        self.system = None
 
     def __repr__(self) -> str:
         state = f"held by {self.holder}" if self.is_held else "lost" if self.count else "released"
@@ -67,7 +71,7 @@ class KeyLock(WithBlock):
             raise UserError("the lock of an AsyncDistributedSystem needs `async with`. The lock was released.")
         try:
             self._warn_unless_held()
-            self._begin_block(self._held.dues[-1:])
+            self._begin_block(self._held.releases.latest())
         except BaseException:  # a signal handler raised
             self._release_soon()
             raise
@@ -75,15 +79,15 @@ class KeyLock(WithBlock):
 
     def _exit(self, kind: type[BaseException] | None = None, *_: object, block: Block | None = None) -> None:
         block = self._block_of(block)
-        due = self._held.due_of(block)
+        tickets = self._held.releases.of_block(block)
         try:
             if threads.must_not_wait(kind):
-                self._release_soon(due)
+                self._release_soon(tickets)
             else:
-                self._release_in_thread(due)
+                self._release_in_thread(tickets)
             self._has_ended(block)
         except BaseException:  # a signal handler raised, perhaps before the release was started
-            self._release_soon(due)
+            self._release_soon(tickets)
             self._has_ended(block)
             raise
 
@@ -96,16 +100,16 @@ class KeyLock(WithBlock):
         if not self._held.fork_guard.is_forked_child:
             self._locks.check_loop()
         self._warn_unless_held()
-        self._begin_block(self._held.dues[-1:])
+        self._begin_block(self._held.releases.latest())
         return self
 
     async def __aexit__(self, *_: object) -> None:
         if not self._held.fork_guard.is_forked_child:
             self._locks.check_loop()
             block = self._own_block()
-            due = self._held.due_of(block)
+            tickets = self._held.releases.of_block(block)
             self._has_ended(block)
-            await self._release_in_task(due)
+            await self._release_in_task(tickets)
 
     def _warn_unless_held(self) -> None:
         if not self.is_held:
@@ -123,29 +127,33 @@ class KeyLock(WithBlock):
         """
         return self._release_in_thread(None)
 
-    def _release_in_thread(self, due: list[object] | None) -> bool:
+    def _release_in_thread(self, tickets: Tickets | None) -> bool:
         _system = self.system  # if nothing else refers to the system, it closes in this thread, after the release
         if not self._held.fork_guard.is_forked_child and self.leave is not None:
             with contextlib.suppress(NotApplied, OutcomeUnknown):  # the system was closed, which released the lock
-                return self.leave(self._held, due)
+                return self.leave(self._held, tickets)
         return False
 
-    async def _release_in_task(self, due: list[object] | None) -> bool:
+    async def _release_in_task(self, tickets: Tickets | None) -> bool:
         self._locks.check_loop()
-        return self._locks.take(self._held, self.owner, due=due) is not None and await self._locks.release(self._held)
+        return self._locks.begin_release(
+            self._held, self.owner, tickets=tickets
+        ) is not None and await self._locks.release(self._held)
 
     def _release_soon(self, acquired: object = None) -> None:
         if not self._held.fork_guard.is_forked_child:
-            self._locks.release_soon(self._held, acquired if isinstance(acquired, list) else self._held.dues[-1:])
+            self._locks.release_soon(
+                self._held, acquired if isinstance(acquired, list) else self._held.releases.latest()
+            )
 
     def take(self, due: list[object] | None = None) -> bool:
         """Use up one pending release. It remains for compatibility; use `release`."""
-        return self._held.take(due)
+        return self._held.releases.use(due)
 
     @property
     def count(self) -> int:
         """The number of pending releases: one for each reentrant acquisition."""
-        return len(self._held.dues)
+        return len(self._held.releases)
 
     @property
     def is_held(self) -> bool:
@@ -177,13 +185,11 @@ class _AsyncKeyLock(KeyLock):
 def key_lock_of(held: HeldLock, locks: Locks, system: object, leave: Leave | None = None) -> KeyLock:
     """Return the program's object for a lock. Reentrant acquisitions get the same object."""
     kind = _AsyncKeyLock if leave is None else KeyLock
-    lock = held.key_lock() or kind(held, locks, system, leave)
-    held.key_lock = weakref.ref(lock)
-    return lock
+    return held.key_lock() or kind(held, locks, system, leave)
 
 
 def held_or_key(key: Key | KeyLock) -> Key | HeldLock:
-    """Convert the argument of `release_lock` for `Locks.take`."""
+    """Convert the argument of `release_lock` for `Locks.begin_release`."""
     return key._held if isinstance(key, KeyLock) else key  # noqa: SLF001 -- same module
 
 

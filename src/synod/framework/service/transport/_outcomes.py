@@ -3,7 +3,7 @@
     response or exception                         a write was     the instance
     --------------------------------------------  --------------  -------------------------------------------------
     2xx                                           applied         is healthy
-    3xx, 4xx                                      not applied     is healthy (redirects: `nodes._sender`)
+    3xx, 4xx                                      not applied     is healthy (redirects: `distributed_system._sender`)
     1xx, 5xx                                      maybe applied   failed
     ConnectError, ConnectTimeout                  not applied     refused
     ReadTimeout, WriteTimeout, ...                maybe applied   timed out

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import logging
 import time
 from collections.abc import Callable
@@ -9,9 +10,10 @@ from typing import Any, Final, TypeVar
 
 from synod.base import LockLost, LockNotAcquired
 from synod.client import threads
+from synod.framework.distributed_system.locks import HeldLock, Refusal
 from synod.framework.key_locks import Key, key_bytes
 
-from ._dispatch import Request, RequestOutcome, mark_checked
+from ._dispatch import LOST_BEFORE, Request, RequestOutcome, mark_checked
 
 _log = logging.getLogger("synod.service._system")
 
@@ -59,9 +61,9 @@ def not_changed(key: Key, reason: str) -> LockNotAcquired:
     return LockNotAcquired(f"{key!r} was not changed, because {reason}")
 
 
-def not_locked(key: Key, reason: str) -> LockNotAcquired:
+def not_locked(key: Key, refusal: Refusal) -> LockNotAcquired:
     """Return the error of a block that has not got its lock."""
-    return LockNotAcquired(f"cannot lock {key!r}, because {reason}")
+    return LockNotAcquired(f"cannot lock {key!r}, because {refusal.reason}")
 
 
 class UnsavedWrites:
@@ -89,3 +91,26 @@ class UnsavedWrites:
             hint,
             _KEYS_MAX,
         )
+
+
+def with_loss_logged(outcome: RequestOutcome, lock: HeldLock | None) -> RequestOutcome:
+    """Return an outcome, and log a lost lock: a caller that only tests the outcome's truth would not notice it."""
+    if outcome.lock_lost and lock is not None:
+        _log.warning(
+            "a write lost the lock on its key %r: %s. With state, nothing was saved. Without state, another "
+            "write to the key may have overlapped.",
+            lock.key,
+            outcome.reason,
+        )
+    return outcome
+
+
+def lost_before(lock: HeldLock) -> RequestOutcome:
+    """Return the outcome of a write whose caller had locked the key, and has lost that lock."""
+    return with_loss_logged(RequestOutcome(handled=False, reason=LOST_BEFORE, lock_lost=True), lock)
+
+
+def lost_unsaved(outcome: RequestOutcome) -> RequestOutcome:
+    """Return the outcome of a write that a node has handled, and that was not saved because its lock was lost."""
+    reason = "the lock was lost while the node ran, so the write was not saved. It is safe to retry"
+    return dataclasses.replace(outcome, handled=False, value=None, reason=reason, lock_lost=True)

@@ -21,7 +21,7 @@ from types import ModuleType
 from typing import Any, Final
 from urllib.parse import quote_from_bytes, unquote
 
-from synod.base import BadArguments, NotApplied, OutcomeUnknown, SynodError, UserError
+from synod.base import BadArguments, SynodError, UserError
 from synod.framework._limits import ATTEMPTS_MAX
 from synod.framework.balance import LoadReport, Outcome
 from synod.framework.key_locks import key_bytes
@@ -36,75 +36,13 @@ from synod.framework.service.transport import (
     parse_report,
 )
 
-REQUEST_TIMEOUT_S: Final = 10.0  # equal to the default timeout of a lock
+from .nodes import NodeFailed, NodeLost, NodeRefused, NodeUnreachable
+
 LOCATION_SHOWN: Final = 200  # characters of a redirect's location in an error message
 
 REDIRECTS_MAX: Final = 5  # one for a missing slash and one for a moved resource are usual; more are probably a loop
 
 _JSON: Final = re.compile(r"[/+.-]json\s*(;|$)", re.IGNORECASE)  # but no sequences of documents, such as x-ndjson
-
-
-class NodeError(SynodError):
-    """An HTTP node responded with an error status. This is the base class of `NodeRefused` and `NodeFailed`.
-
-    Attributes:
-        status: The HTTP status code.
-        value: The response body: decoded if it is JSON, else bytes.
-
-    Example:
-        ```python
-        try:
-            system.process_request(Request("read", "sku-17"))
-        except NodeError as error:
-            print(error.status, error.value)
-        ```
-    """
-
-    def __init__(self, message: str, status: int, value: object) -> None:
-        super().__init__(message)
-        self.status = status
-        self.value = value
-
-
-class NodeRefused(NodeError, NotApplied):
-    """An HTTP node rejected the request (4xx), or sent a redirect that cannot be followed. Nothing was applied."""
-
-
-class NodeFailed(NodeError, OutcomeUnknown):
-    """An HTTP node responded with a server error (5xx) or an ambiguous redirect. A write may have been applied.
-
-    Query the service before you retry a write.
-
-    A 302 is ambiguous, because some applications send it after their work and others before. Have your application
-    respond with 303 or 307. Up to five redirects within the same instance are followed. A 301, 307 or 308 to another
-    host raises `NodeRefused`.
-    """
-
-
-class NodeUnreachable(NotApplied):
-    """No node could be reached, so the request was not applied and is safe to retry.
-
-    Raise this error in a node function, before it changes anything, to have the request retried on another node.
-
-    Attributes:
-        outcome: What the failure means for the node's health. It is `Outcome.UNRELATED` if the cause is on the calling
-            machine.
-    """
-
-    def __init__(self, message: str = "", outcome: Outcome = Outcome.REFUSED) -> None:
-        super().__init__(message)
-        self.outcome = outcome
-
-
-class NodeLost(OutcomeUnknown):
-    """A node timed out, or its connection broke during the request. A write may have been applied.
-
-    Query the service before you retry a write.
-    """
-
-    def __init__(self, message: str, outcome: Outcome) -> None:
-        super().__init__(message)
-        self.outcome = outcome
 
 
 class HttpSender:
@@ -122,10 +60,11 @@ class HttpSender:
         timeout: seconds from getting a connection to the last byte of the response; None is no limit. If all connections
             are in use, a request waits for one for the same time, and is then not sent. With a `transport`, a read may
             take `ATTEMPTS_MAX` times as long in all, and an instance may be silent for this time.
+        transport: a `Transport` that picks the instances itself; None sends to the address.
     """
 
-    def __init__(self, http: ModuleType | None, timeout: float | None) -> None:
-        self.transport: Any = None  # a `Transport` that picks the instances itself; None sends to the address
+    def __init__(self, http: ModuleType | None, timeout: float | None, transport: object = None) -> None:
+        self._transport = transport
         self._module = http
         self._timeout = timeout
         self._client: Any = None
@@ -160,7 +99,7 @@ class HttpSender:
         http: Any = self._module or http_module()
         loop = asyncio.get_running_loop()
         if self._client is None or (self._loop is not None and self._loop.is_closed()):
-            self._client, self._loop = make_client(http, self.transport), loop
+            self._client, self._loop = make_client(http, self._transport), loop
         if self._loop not in (None, loop):
             raise UserError("this system belongs to another event loop. Create a separate system for each loop.")
         headers = http.Headers(getattr(request, "headers", None) or {})
@@ -171,7 +110,7 @@ class HttpSender:
         path, body = _path_of(request, http), _body_of(request, headers)
         method = (getattr(request, "method", None) or ("PUT" if is_write else "GET")).upper()
         call = _HttpCall(self._client, http, address, self._timeout, connect, longest, is_write=is_write)
-        if self.transport is not None and not is_write:
+        if self._transport is not None and not is_write:
             call.leave_attempts_to_transport(_key_of(request))
         if getattr(request, "path", None) is None and "%" in path:
             call.quoted_key = unquote(path)

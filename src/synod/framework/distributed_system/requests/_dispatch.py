@@ -10,11 +10,14 @@ import time
 import weakref
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from synod.base import SECOND, BadArguments, UserError
 from synod.client import arguments, clock_here
-from synod.framework.balance import Lease, NoEndpoint, Outcome
+from synod.framework.balance import Lease, LoadReport, NoEndpoint, Outcome
+from synod.framework.distributed_system.locks import HeldLock
+from synod.framework.distributed_system.nodes import Handler, NodeError, NodeLost, Nodes, NodeUnreachable, label
+from synod.framework.distributed_system.replicas import NO_VALUE, KnowsIfValueWasGiven
 from synod.framework.key_locks import TRY_S, Key, key_bytes
 from synod.framework.picking import (
     CONNECT_S,
@@ -24,10 +27,6 @@ from synod.framework.picking import (
     now_micros,
     outcome_of_status,
 )
-
-from .locks import HeldLock
-from .nodes import Handler, HttpSender, NodeError, NodeLost, Nodes, NodeUnreachable, label
-from .replicas import NO_VALUE, KnowsIfValueWasGiven
 
 FOREVER_S: Final = 1e9  # maximum timeout: a huge int would overflow a float
 
@@ -225,6 +224,15 @@ class RequestDeadline:
         return None if self._lock_wait_s is None else max(self.left or 0.0, TRY_S)
 
 
+class Sender(Protocol):
+    """Sends requests to HTTP nodes."""
+
+    async def send(
+        self, address: str, request: object, *, is_write: bool, token: int | None, connect: float, longest: float | None
+    ) -> tuple[object, LoadReport | None]:
+        """Return the decoded response, and the load report that came with it."""
+
+
 class Attempt:
     """One attempt at one node."""
 
@@ -241,7 +249,11 @@ class Attempt:
         self.value: Any = None
         self.report: Any = None
 
-    async def send(self, sender: HttpSender, request: Any) -> None:  # noqa: ANN401
+    def note_result(self, value: object) -> None:
+        """Keep what the node has returned."""
+        self.value = value
+
+    async def send(self, sender: Sender, request: Any) -> None:  # noqa: ANN401
         """Send the request to the instance."""
         self.value, self.report = await sender.send(
             self.lease.endpoint.address,

@@ -10,10 +10,10 @@ from typing import Any, Final
 
 from synod.base import BadArguments, NoNode
 from synod.client import Cell
+from synod.framework.distributed_system.nodes import text_table
 from synod.framework.key_locks import LOCKS, Key, key_bytes, key_name, key_text, queue_of
 
-from .locks import Locks
-from .nodes import text_table
+from ._locks import Locks
 
 _READS_MAX: Final = 100  # at one time, so that a listing does not crowd out requests
 

@@ -1,0 +1,20 @@
+"""Where a system keeps its locks and values. `_choice` is the only place that decides this, from the `_options`.
+
+    the backend      its cell
+    ---------------  --------------------------------------------------------------
+    `_in_process`    one replica for each name, inside this process
+    `_machines`      one replica on each named machine
+    `_configured`    an existing cell, or Apache ZooKeeper
+    `_edge`          an existing cell, of which this edge site has a copy for reads
+
+`_backend` has what they share. The rest of the package asks a `Backend`, and never which kind it is.
+"""
+
+from __future__ import annotations
+
+from ._backend import NOT_STARTED
+from ._choice import choose_backend
+from ._in_process import InProcessBackend
+from ._options import LOCK_TIMEOUT_S, REQUEST_TIMEOUT_S, SystemOptions
+
+__all__ = ["LOCK_TIMEOUT_S", "NOT_STARTED", "REQUEST_TIMEOUT_S", "InProcessBackend", "SystemOptions", "choose_backend"]

@@ -1,0 +1,185 @@
+"""What every backend has: a client of its cell, a store and locks. The defaults are those of a cell that runs elsewhere."""
+
+from __future__ import annotations
+
+import json
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING, ClassVar, Final
+
+from synod.base import NotApplied, UserError
+from synod.client import Cell
+from synod.framework.distributed_system.direct_writes import KeyTurns
+from synod.framework.distributed_system.locks import Locks, LockTable, read_locks
+from synod.framework.distributed_system.nodes import NodeTable
+from synod.framework.distributed_system.replicas import MachineCell, OwnCell, TracePrinter, state_key, value_in
+from synod.framework.distributed_system.requests import Dispatcher, RequestDeadline, RequestOutcome, loaded
+from synod.framework.key_locks import Key, key_bytes
+from synod.framework.state.commit import Store
+from synod.framework.state.location import LocatedStore, StateReader, open_store
+from synod.framework.state.models import decode
+
+from ._options import SystemOptions
+
+if TYPE_CHECKING:
+    from ._in_process import InProcessBackend
+
+NOT_STARTED: Final = "this system is not started, or is closed. Use it inside `async with`."
+
+
+class Backend(ABC):
+    """Serves one system from a start to the next `close`.
+
+    Its coroutines run on the system's event loop. Any thread may call its other methods.
+
+    Attributes:
+        is_open: true from the end of `open` until `refuse_calls`.
+        locks: None outside of that time.
+        cell: the client that holds the locks. It outlasts them, so that the writes in flight can finish.
+        store: of the keys' values or state, likewise. None in a system without either.
+        directory: the absolute `data_dir` of replicas inside this process.
+        printer: prints the trace, while it is on.
+    """
+
+    where: ClassVar[str] = ""
+    """Follows the names of the nodes in the system's `repr`."""
+
+    def __init__(self, options: SystemOptions) -> None:
+        self._options, self._nodes = options, options.nodes
+        self.is_open = False
+        self.locks: Locks | None = None
+        self.cell: Cell | None = None
+        self.store: LocatedStore | None = None
+        self.directory: str | None = None
+        self.printer: TracePrinter | None = None
+
+    # -- opening and closing --------------------------------------------------------------------------
+
+    @abstractmethod
+    async def open(self, closing: AsyncExitStack) -> None:
+        """Connect. Each part puts its end on `closing` before it starts, so the parts close in reverse order."""
+
+    async def _serve_from(self, cell: Cell, closing: AsyncExitStack) -> None:
+        """Open the store and the locks in a started cell."""
+        options, turns = self._options, None
+        self.cell = cell
+        closing.push_async_callback(self._close_store)
+        if options.state is not None:
+            self.store = await open_store(options.state, cell, options.state_name)
+            if self._nodes.names:
+                turns = KeyTurns(self.store)
+        self.locks, self.is_open = Locks(cell, options.namespace, turns), True
+
+    async def _close_store(self) -> None:
+        store, self.store, self.cell = self.store, None, None
+        if store is not None:
+            await store.close()
+
+    def refuse_calls(self, closing: AsyncExitStack) -> None:
+        """Begin to close. The release of all locks becomes the first step of `closing`."""
+        locks, self.locks, self.is_open = self.locks, None, False
+        if locks is not None:
+            closing.push_async_callback(locks.close)
+
+    @property
+    def child_can_connect(self) -> bool:
+        """Whether a forked child would reach the same cell, and that cell does not depend on the parent's threads."""
+        return False
+
+    # -- requests -------------------------------------------------------------------------------------
+
+    def usable_locks(self) -> Locks:
+        """Return the locks for a caller, or raise `NotApplied`."""
+        if (locks := self.locks) is None:
+            raise NotApplied(NOT_STARTED)
+        return locks
+
+    def check_majority(self) -> None:  # noqa: B027 -- most backends cannot know
+        """Raise `Unavailable` if too many replicas are known to be stopped."""
+
+    def check_online(self) -> None:  # noqa: B027 -- most backends cannot know
+        """Raise `Unavailable` if writes are known not to reach the cell."""
+
+    def reader(self) -> Store | StateReader:
+        """Return what reads the values of named nodes at any replica, or raise `NotApplied`."""
+        if not self.is_open or (store := self.store) is None:
+            raise NotApplied(NOT_STARTED)
+        return store
+
+    async def read(self, key: Key, deadline: RequestDeadline) -> RequestOutcome:
+        """Read a value. All names stand for the same cell, so there is no other node to try."""
+        name = state_key(key)
+        state = await loaded(self.reader().read(name), name, deadline)
+        return RequestOutcome(handled=True, value=value_in(decode(state)), node=self._nodes.count(key_bytes(key)))
+
+    async def _read_at_replica(
+        self, replicas: OwnCell | MachineCell, key: Key, deadline: RequestDeadline
+    ) -> RequestOutcome:
+        """Read a value from the copy of the node that the balancer picks, or else from the next one."""
+        dispatcher = Dispatcher(self._nodes, key, None, deadline, is_write=False)
+        while dispatcher.outcome is None:
+            with dispatcher.one() as attempt:
+                state = await replicas.read(attempt.lease.endpoint.address, state_key(key), deadline.left)
+                attempt.note_result(value_in(json.loads(state)))
+        return dispatcher.outcome
+
+    def retries_read(self, _deadline: RequestDeadline, /) -> bool:
+        """Whether a failed read keeps trying through `reader`."""
+        return False
+
+    @property
+    def age(self) -> float | None:
+        """How old a value that a read returns is at most, in seconds."""
+        return 0.0
+
+    # -- nodes ----------------------------------------------------------------------------------------
+
+    def known_nodes(self) -> NodeTable:
+        """Return what is known of the nodes without a request."""
+        return self._nodes.shown({})
+
+    @property
+    def asks_nodes(self) -> bool:
+        """Whether `read_nodes` knows more than `known_nodes`."""
+        return False
+
+    async def read_nodes(self) -> NodeTable:
+        """Return the nodes, after asking those that can tell more."""
+        return self.known_nodes()
+
+    async def read_locks(self, locks: Locks) -> LockTable:
+        """Return the locks of all clients in this namespace."""
+        assert self.cell is not None
+        return await read_locks(self.cell, self._options.namespace, locks)
+
+    def check_changeable(self) -> None:
+        """Raise `NotApplied` unless this process can add and remove nodes now."""
+        if self.locks is None:
+            raise NotApplied(NOT_STARTED)
+
+    async def add_node(self, _name: str, change_list: Callable[[], None], /) -> None:
+        """Start a node, if it needs that, and then change the list of nodes."""
+        change_list()
+
+    async def remove_node(self, _name: str, change_list: Callable[[], None], /) -> None:
+        """Change the list of nodes, and then stop the node, if it needs that."""
+        change_list()
+
+    # -- only for replicas inside this process --------------------------------------------------------
+
+    def in_process(self, purpose: str) -> InProcessBackend:
+        """Return this backend, or raise `NotApplied` unless it is open and its replicas run inside this process."""
+        raise NotApplied(NOT_STARTED) if self.locks is None else _only_in_process(purpose)
+
+    def set_trace(self, *, on: bool) -> None:
+        """Switch the trace on or off, or raise `UserError`."""
+        if on:
+            raise _only_in_process("be traced")
+
+
+def _only_in_process(purpose: str) -> UserError:
+    return UserError(
+        f"only named nodes that run inside this process can {purpose}. Pass names as `nodes`, without the `cell` "
+        "argument, SYNOD_CELL, SYNOD_SECRET or a client.toml."
+    )

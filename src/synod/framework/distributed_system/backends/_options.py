@@ -1,0 +1,106 @@
+"""The arguments of a system, after their checks."""
+
+from __future__ import annotations
+
+import os
+from types import ModuleType
+from typing import Final
+
+from synod.base import UserError
+from synod.client import Cell, arguments
+from synod.framework.distributed_system.nodes import Handler, NodeChoice, Nodes, is_url
+from synod.framework.distributed_system.replicas import place
+from synod.framework.key_locks import key_name
+from synod.framework.picking import PolicyChoice
+from synod.framework.state.location import options_of
+
+LOCK_TIMEOUT_S: Final = 15.0
+"""Outlasts the 10 s session of a holder that has crashed, and the election that the crash may cause."""
+
+REQUEST_TIMEOUT_S: Final = 10.0
+
+_STATE_NEEDS_FUNCTIONS: Final = (
+    "state is only available to nodes that are functions. For HTTP servers, pass state=True to their synod.Service."
+)
+
+
+class SystemOptions:
+    """For the arguments see `DistributedSystem`.
+
+    Attributes:
+        owned: the name of the service whose instances own their keys, if the system sends to one.
+        service: the name of the service whose instances are the nodes, with or without `owned`.
+        state: None unless keys have state or values.
+        state_name: under which those are stored.
+
+    Raises:
+        UserError: an argument is not valid, or would have no effect.
+    """
+
+    def __init__(
+        self,
+        nodes: NodeChoice,
+        cell: str | Cell | None,
+        policy: PolicyChoice | None,
+        *,
+        namespace: str,
+        request_timeout: float,
+        http: ModuleType | None,
+        seed: int | None,
+        owned: bool,
+        data_dir: str | os.PathLike[str] | None,
+        state: bool | str,
+        state_ttl_s: float | None,
+        join: bool | None,
+    ) -> None:
+        arguments.seconds_or_none(request_timeout, "a request's timeout")
+        self.owned = _service_name(nodes) if owned else None
+        self.nodes = Nodes(f"http://{self.owned}" if self.owned else nodes, policy, seed=seed)
+        self.service = self.owned or self.nodes.service
+        self.state = options_of(True if self.nodes.names and state is False else state, state_ttl_s)
+        self.ttl_s = None if self.state is None else self.state.ttl_s
+        self.data_dir = _checked_data_dir(data_dir)
+        _check_state(self.nodes, state)
+        self.cell, self.join, self.namespace = cell, join, namespace
+        self.policy, self.seed, self.http, self.request_timeout = policy, seed, http, request_timeout
+        self.state_name = f"system:{key_name(namespace)}"
+
+    def check_new_node(self, node: Handler | str) -> None:
+        """Raise `UserError` if the constructor would have refused this node."""
+        if is_url(node) and self.state is not None:
+            raise UserError(_STATE_NEEDS_FUNCTIONS)
+        if self.nodes.names:  # rejects a name that looks like an address
+            place([str(node)], self.cell, join=self.join, data_dir=self.data_dir)
+
+
+def _checked_data_dir(data_dir: object) -> str | None:
+    if data_dir is None:
+        return None
+    if not isinstance(data_dir, str | os.PathLike) or not os.fspath(data_dir):
+        raise UserError(f"data_dir must be the path of a directory, got {data_dir!r}")
+    return os.fsdecode(data_dir)
+
+
+def _check_state(nodes: Nodes, state: object) -> None:
+    """Check that these nodes can use this state.
+
+    Raises:
+        UserError: the argument would have no effect.
+    """
+    if state and nodes.has_servers:
+        raise UserError(_STATE_NEEDS_FUNCTIONS)
+    if nodes.names and isinstance(state, str):
+        raise UserError(
+            "named nodes keep their values in the cell. To keep state in PostgreSQL, pass functions as nodes."
+        )
+
+
+def _service_name(nodes: NodeChoice) -> str:
+    """Return the name of a service whose instances own keys.
+
+    Raises:
+        UserError: the nodes are something else.
+    """
+    if not isinstance(nodes, str) or "/" in nodes:
+        raise UserError("owned=True needs the name of a synod.Service as `nodes`")
+    return nodes

@@ -1,0 +1,69 @@
+"""The errors of a request to a node. Each tells whether a write may have been applied."""
+
+from __future__ import annotations
+
+from synod.base import NotApplied, OutcomeUnknown, SynodError
+from synod.framework.balance import Outcome
+
+
+class NodeError(SynodError):
+    """An HTTP node responded with an error status. This is the base class of `NodeRefused` and `NodeFailed`.
+
+    Attributes:
+        status: The HTTP status code.
+        value: The response body: decoded if it is JSON, else bytes.
+
+    Example:
+        ```python
+        try:
+            system.process_request(Request("read", "sku-17"))
+        except NodeError as error:
+            print(error.status, error.value)
+        ```
+    """
+
+    def __init__(self, message: str, status: int, value: object) -> None:
+        super().__init__(message)
+        self.status = status
+        self.value = value
+
+
+class NodeRefused(NodeError, NotApplied):
+    """An HTTP node rejected the request (4xx), or sent a redirect that cannot be followed. Nothing was applied."""
+
+
+class NodeFailed(NodeError, OutcomeUnknown):
+    """An HTTP node responded with a server error (5xx) or an ambiguous redirect. A write may have been applied.
+
+    Query the service before you retry a write.
+
+    A 302 is ambiguous, because some applications send it after their work and others before. Have your application
+    respond with 303 or 307. Up to five redirects within the same instance are followed. A 301, 307 or 308 to another
+    host raises `NodeRefused`.
+    """
+
+
+class NodeUnreachable(NotApplied):
+    """No node could be reached, so the request was not applied and is safe to retry.
+
+    Raise this error in a node function, before it changes anything, to have the request retried on another node.
+
+    Attributes:
+        outcome: What the failure means for the node's health. It is `Outcome.UNRELATED` if the cause is on the calling
+            machine.
+    """
+
+    def __init__(self, message: str = "", outcome: Outcome = Outcome.REFUSED) -> None:
+        super().__init__(message)
+        self.outcome = outcome
+
+
+class NodeLost(OutcomeUnknown):
+    """A node timed out, or its connection broke during the request. A write may have been applied.
+
+    Query the service before you retry a write.
+    """
+
+    def __init__(self, message: str, outcome: Outcome) -> None:
+        super().__init__(message)
+        self.outcome = outcome

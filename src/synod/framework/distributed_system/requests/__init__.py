@@ -1,0 +1,40 @@
+"""What every request has, whichever nodes serve it.
+
+`_dispatch` has the request, its outcome, its deadline, and whether to try another node. `_outcomes` turns a false outcome into an
+error or a warning. `_store_waits` limits the waits for the store.
+"""
+
+from __future__ import annotations
+
+from ._dispatch import Attempt, Dispatcher, Request, RequestDeadline, RequestOutcome, as_request, is_checked
+from ._outcomes import (
+    UnsavedWrites,
+    lost_before,
+    lost_unsaved,
+    not_changed,
+    not_locked,
+    send_checked,
+    value_of,
+    with_loss_logged,
+)
+from ._store_waits import confirmed, loaded
+
+__all__ = [
+    "Attempt",
+    "Dispatcher",
+    "Request",
+    "RequestDeadline",
+    "RequestOutcome",
+    "UnsavedWrites",
+    "as_request",
+    "confirmed",
+    "is_checked",
+    "loaded",
+    "lost_before",
+    "lost_unsaved",
+    "not_changed",
+    "not_locked",
+    "send_checked",
+    "value_of",
+    "with_loss_logged",
+]
