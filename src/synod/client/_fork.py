@@ -24,13 +24,14 @@ class ForkGuard:
 
     Args:
         what: names the object in the error message, such as "this system".
+        advice: ends that message.
     """
 
-    __slots__ = ("_pid", "_what")
+    __slots__ = ("_advice", "_pid", "_what")
 
-    def __init__(self, what: str = "this object") -> None:
+    def __init__(self, what: str = "this object", advice: str = "Create a new one in the child process.") -> None:
         self._pid = os.getpid()
-        self._what = what
+        self._what, self._advice = what, advice
 
     @property
     def is_forked_child(self) -> bool:
@@ -40,10 +41,7 @@ class ForkGuard:
     def check(self) -> None:
         """Raise `UserError` in a forked child."""
         if self._pid != os.getpid():
-            raise UserError(
-                f"{self._what} was started before a fork and belongs to the parent process. Create a new one in the "
-                "child process."
-            )
+            raise UserError(f"{self._what} was started before a fork and belongs to the parent process. {self._advice}")
 
 
 class Owned(Protocol):

@@ -387,7 +387,7 @@ class Lock:
             self._report_loss()
         if hook.sink is not None:
             self._held_since = asyncio.get_running_loop().time()
-            lease.on_lost(lambda: measure("lock.lost", namespace=parent_of(self.path)))
+            lease.on_lost(self._measure_loss)
         if self.STAYS_WITH_CALLER:
             self.stay_with(caller())
 
@@ -407,6 +407,9 @@ class Lock:
     async def _wait_gone(self, name: str) -> None:
         """Wait until a contender's znode is changed or deleted, or the session ends."""
         await wait_changed(self._cell, child_of(self.path, name))
+
+    def _measure_loss(self) -> None:
+        measure("lock.lost", namespace=parent_of(self.path))
 
     def _measure_wait(self, seconds: float) -> None:
         """Record how long `acquire` took. The wait becomes a span only if there was another holder."""
