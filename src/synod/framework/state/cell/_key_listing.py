@@ -13,7 +13,7 @@ from synod.wire import GetChildren, Reader
 
 async def list_keys(cell: Cell, bucket: str, prefix: str) -> list[str]:
     """Return the sorted znode names of the keys in a bucket that start with a prefix."""
-    if not prefix.startswith("/"):  # the names of such keys need not start with the name of their prefix
+    if not prefix.strip("."):  # the names of such keys need not start with the name of their prefix
         return [name for name in await cell.children(bucket) if not prefix or Layout.key_of(name).startswith(prefix)]
     take = partial(take_names, state_znode_name(prefix))
     return await cell.submit(GetChildren(bucket), bucket, take, repeatable=True)

@@ -13,7 +13,7 @@ stored calls, and why each is applied once     `_calls`
 from __future__ import annotations
 
 from ._calls import CALL_BYTES_MAX, CALLS_MAX, NEVER_MS, CallSender, CallTable, Delivery, read_functions
-from ._committer import Collision, Commit, Committer, TableContended
+from ._committer import COMMIT_BYTES_MAX, Collision, Commit, Committer, TableContended
 from ._entry import StoredEntry
 from ._plan import (
     GUARDS,
@@ -47,6 +47,7 @@ from ._store import RESPONSE_KEPT_S, Borrowed, Entry, EntryLoader, Holder, Ident
 __all__ = [
     "CALLS_MAX",
     "CALL_BYTES_MAX",
+    "COMMIT_BYTES_MAX",
     "GUARDS",
     "NEVER_MS",
     "RESPONSE_KEPT_S",

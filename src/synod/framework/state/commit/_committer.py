@@ -100,6 +100,7 @@ class Commit:
     Attributes:
         reads: include every key of `writes`.
         holder: of the transaction's own key, if it has one. Its fence is a condition, and so are `fences`.
+        released: the paths of fences that the commit deletes, which releases their locks. Only the cell can do that.
         is_followed: whether another commit is about to be submitted, for which its group should wait.
         on_sent: see `Plan.on_sent`. A group with queries omits it, because the store refuses those more often.
     """
@@ -113,6 +114,7 @@ class Commit:
         "is_followed",
         "on_sent",
         "reads",
+        "released",
         "responses",
         "searches",
         "size",
@@ -131,11 +133,14 @@ class Commit:
         calls: Sequence[StoredCall] = (),
         delivered: Sequence[str] = (),
         holder: Holder | None = None,
+        *,
+        fences: tuple[Fence, ...] = (),
+        released: Sequence[str] = (),
     ) -> None:
         self.reads, self.writes, self.searches = reads, writes, searches
         self.responses, self.calls, self.delivered = responses, calls, delivered
         self.holder = holder
-        self.fences: tuple[Fence, ...] = ()
+        self.fences, self.released = fences, released
         self.is_followed = False
         self.on_sent: Callable[[], None] | None = None
 
@@ -392,7 +397,8 @@ def _merge_commits(
 ) -> tuple[Plan, list[Commit], _Outcomes]:
     """Return the net result of a group, its winners and its losers. `stored` has newer states than those that were read."""
     on_sent: list[Callable[[], None]] = []
-    plan, winners, losers = Plan({}, {}, [], [], [], [], set(), on_sent), [], _Outcomes()
+    released: list[str] = []
+    plan, winners, losers = Plan({}, {}, [], [], [], [], set(), on_sent, released), [], _Outcomes()
     for commit in group:
         if commit in decided:
             continue
@@ -413,6 +419,7 @@ def _merge_commits(
         plan.calls.extend(commit.calls)
         plan.delivered.extend(commit.delivered)
         plan.fences.update(fences)
+        released += commit.released
         if commit.on_sent is not None:
             on_sent.append(commit.on_sent)
         winners.append(commit)

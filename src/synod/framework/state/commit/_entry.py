@@ -22,7 +22,7 @@ from synod.framework.state import conflict_of, unsaved
 from synod.framework.state.models import EMPTY
 
 from ._committer import Collision, Commit, Committer, FenceLost, TableContended
-from ._plan import Versioned
+from ._plan import Fence, Versioned
 from ._store import Borrowed, Holder, Loan, Slot
 
 _RETRIES_MAX: Final = 8
@@ -38,7 +38,7 @@ class StoredEntry:
         delivered: the name of the stored call that the write runs. Its first save deletes the call.
     """
 
-    __slots__ = ("committer", "delivered", "holder", "key", "response", "slot", "state", "versioned")
+    __slots__ = ("_fences", "committer", "delivered", "holder", "key", "response", "slot", "state", "versioned")
 
     def __init__(
         self,
@@ -53,12 +53,17 @@ class StoredEntry:
         self.versioned, self.slot, self.delivered = versioned, slot, delivered
         self.state = EMPTY if versioned is None else versioned.state
         self.response = None if slot is None else slot.value
+        self._fences: tuple[Fence, ...] = ()
+
+    def add_fences(self, paths: Sequence[str]) -> None:
+        """Let each save also depend on the znodes of other locks."""
+        self._fences += tuple((path, -1) for path in paths)
 
     def commit_of(
         self, state: bytes | None, response: bytes | None, calls: Sequence[StoredCall], borrowed: Borrowed
     ) -> Commit:
         """Return what a save asks for. Without another key or a change, the write takes effect at its load."""
-        commit = Commit({}, {}, (), (), calls, self.delivered, self.holder)
+        commit = Commit({}, {}, (), (), calls, self.delivered, self.holder, fences=self._fences)
         # Only the attempts of one request use a creation's key, and its stored response keeps those apart.
         is_read = borrowed and not (is_creation_key(self.key) and self.versioned and self.versioned.state == EMPTY)
         if self.versioned is not None and (state is not None or is_read):

@@ -53,9 +53,16 @@ class Versioned:
 
     __slots__ = ("fresh_until", "state", "ttl_s", "version")
 
-    def __init__(self, state: bytes, version: Any = None, fresh_until: float = math.inf) -> None:  # noqa: ANN401 -- each store has its own
+    def __init__(
+        self,
+        state: bytes,
+        version: Any = None,  # noqa: ANN401 -- each store has its own
+        fresh_until: float = math.inf,
+        *,
+        ttl_s: float | None = None,
+    ) -> None:
         self.state, self.version, self.fresh_until = state, version, fresh_until
-        self.ttl_s: float | None = None
+        self.ttl_s = ttl_s
 
 
 class Plan(NamedTuple):
@@ -70,6 +77,7 @@ class Plan(NamedTuple):
         delivered: the names of the calls to delete, which must all exist.
         fences: by which the commits hold their keys.
         on_sent: the cell's backend calls these whenever the write is on its connection, so that later requests follow it.
+        released: the paths of the fences to delete.
     """
 
     base: dict[str, Versioned]
@@ -80,6 +88,7 @@ class Plan(NamedTuple):
     delivered: list[str]
     fences: set[Fence]
     on_sent: Sequence[Callable[[], None]] = ()
+    released: Sequence[str] = ()
 
 
 class Backend(Protocol):
