@@ -16,6 +16,8 @@ import synod
 from synod import Request
 
 KEYS = ("a", "b")
+GUARDED = "c"
+"""This key is written only under the lock of another key."""
 ANYTHING, SOME_VALUE, NOTHING = "<anything>", "<some value>", "<nothing>"
 
 
@@ -67,6 +69,8 @@ class History:
         self._steps, self._holds = defaultdict(list), defaultdict(list)
         self._operations = [self.read, self.write, self.delete, self.keys, self.watch, self.refuse]
         self._operations += [self.lock, self.get_lock, *[self.update] * 4]
+        self._operations += [self.update_both, self.read_both, self.write_with_a_lifetime, self.write_guarded]
+        self._snapshots, self._joint_updates = set(), {}
         self.results = []
 
     async def call(self, system, rng):
@@ -93,7 +97,10 @@ class History:
 
     def verify(self):
         assert self.is_varied, Counter(self.results)
-        for key in KEYS:
+        for new, (old_a, old_b) in self._joint_updates.items():  # a value occurs only once, but None may return
+            halves = {half for half in ((new, old_b), (old_a, new)) if None not in half}
+            assert self._snapshots.isdisjoint(halves), "a caller has seen half of an update"
+        for key in (*KEYS, GUARDED):
             assert is_linearizable(self._steps[key]), self._steps[key]
             holds = sorted(self._holds[key], key=lambda hold: hold[:2])
             assert all(first[1] <= second[0] for first, second in itertools.pairwise(holds)), "two holders at once"
@@ -150,6 +157,36 @@ class History:
         if not is_locked:
             self._holds[key].append((*times, None))
 
+    async def update_both(self, system, _key, rng):
+        value, keys, seen = next(self._values), rng.sample(KEYS, 2), {key: [] for key in KEYS}
+
+        def change(*olds):
+            for key, old in zip(keys, olds, strict=True):
+                seen[key].append(old)
+            self._joint_updates[value] = (*seen["a"], *seen["b"])
+            return value, value
+
+        with self._writing("a", value, seen["a"]), self._writing("b", value, seen["b"]):
+            assert await system.update(keys, change, ttl_s=rng.choice([None, 3600])) == [value, value]
+        self._snapshots.add(self._joint_updates[value])
+
+    async def read_both(self, system, *_):
+        called, values = self._clock(), await system.read([*KEYS])
+        self._snapshots.add(tuple(self._saw(key, called, value) for key, value in zip(KEYS, values, strict=True)))
+
+    async def write_with_a_lifetime(self, system, key, _):
+        with self._writing(key, value := next(self._values), [ANYTHING]):
+            await system.write(key, value, ttl_s=3600)
+
+    async def write_guarded(self, system, *_):
+        """Then see it through a prefix, which would wait if the key had no value."""
+        async with system.lock(KEYS[0]):
+            old = await self.read(system, GUARDED)
+            with self._writing(GUARDED, value := next(self._values), [old]):
+                await system.write(GUARDED, value)
+        called, (key, value) = self._clock(), await anext(system.watch(prefix=GUARDED))
+        self._saw(key, called, value)
+
     async def refuse(self, system, key, _):
         async def change(old):
             raise RefusedError(old)
@@ -190,7 +227,7 @@ class History:
         """Read under a lock, await `freeze()`, and write. Returns whether the write was refused for its lost lock."""
         is_refused = False
         with contextlib.suppress(synod.NotApplied, synod.OutcomeUnknown, synod.LockLost):
-            async with system.lock(key):
+            async with system.lock(KEYS[0] if key == GUARDED else key):
                 old = await self.read(system, key)
                 await freeze()
                 try:

@@ -40,11 +40,11 @@ class Blocking:
         return block if name in ("lock", "isolate") else call if callable(found) else found
 
     async def update(self, key, change, **options):
-        plain = (lambda old: run_blocking(change(old))) if inspect.iscoroutinefunction(change) else change
+        plain = (lambda *old: run_blocking(change(*old))) if inspect.iscoroutinefunction(change) else change
         return self.system.update(key, plain, **options)
 
-    def watch(self, key):
-        return _Values(self.system.watch(key))
+    def watch(self, *key, **options):
+        return _Values(self.system.watch(*key, **options))
 
 
 class _Values:

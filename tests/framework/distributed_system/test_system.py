@@ -674,7 +674,7 @@ def test_a_service_without_instances_is_named(local_hosts, unique):
 
 def test_an_unreachable_cell_is_reported_in_bounded_time(monkeypatch):
     """This is a common first error: the address is wrong, or the cell does not run."""
-    from synod.framework.distributed_system import _configured
+    from synod.framework.distributed_system.backends import _configured
 
     connect = _configured.connect_or_local
     monkeypatch.setattr(_configured, "connect_or_local", lambda hosts: connect(hosts, timeout=0.3))

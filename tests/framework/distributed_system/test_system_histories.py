@@ -18,7 +18,7 @@ import pytest
 
 import synod
 from _waiting import PATIENCE_S, wait_for
-from framework.distributed_system.system_history import KEYS, SOME_VALUE, History, Step, is_linearizable
+from framework.distributed_system.system_history import GUARDED, KEYS, SOME_VALUE, History, Step, is_linearizable
 from framework.distributed_system.system_twins import NODES, Blocking, run_blocking
 from synod.service import lock_path
 from synod.sim import Plan, check
@@ -65,7 +65,7 @@ def test_tasks_through_crashes_partitions_and_lost_sessions(seeds):
             """The simulator fails the run if this does not finish."""
             while True:
                 await asyncio.sleep(world.rng.uniform(0, 2))
-                if await history.write_after_a_freeze(system, world.rng.choice(KEYS), freeze):
+                if await history.write_after_a_freeze(system, world.rng.choice([*KEYS, GUARDED]), freeze):
                     return
 
         async def process(number):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from functools import partial
+from unittest import mock
 
 import pytest
 
@@ -127,11 +128,13 @@ async def test_closing_ends_the_waiting_updates(hosts):
 
 
 @pytest.mark.filterwarnings("ignore:coroutine", "ignore::pytest.PytestUnraisableExceptionWarning")
-@pytest.mark.parametrize("method", ["update", "lock"])
+@pytest.mark.parametrize("method", ["update", "list", "lock"])
 def test_a_signal_handler_may_raise_at_any_step(local_hosts, unique, method):
     def call(key):
         if method == "update":
             system.update(key, str)
+        elif method == "list":
+            system.update([key, "shared"], lambda *_: (key, key))
         else:
             with system.lock(key):
                 pass
@@ -145,3 +148,48 @@ def test_a_signal_handler_may_raise_at_any_step(local_hosts, unique, method):
                 break
             other.write(step, 1, timeout=PATIENCE_S)
         assert step > 50
+
+
+@simulated
+async def test_the_commit_releases_the_lock_even_if_its_request_or_response_is_lost(hosts):
+    async def lose_request(_send):
+        raise synod.OutcomeUnknown("the connection was lost")
+
+    async def lose_response(send):
+        await send()
+        await asyncio.sleep(1)  # the holder's watch sees the deletion first
+        raise synod.OutcomeUnknown("the connection was lost")
+
+    async with client(hosts) as ours:
+        await increment(ours)
+        ours.sent.clear()
+        assert (await increment(ours), "Delete" in ours.sent, "Sync" in ours.sent) == (2, False, False)
+        with mock.patch("synod.base.hook.sink") as sink:
+            for value, fault in enumerate((lose_request, lose_response), 3):
+                ours.intercepts = [fault]
+                assert await ours.system.update("n", slowly) == await ours.read("n") == value
+                assert not await ours.system.locks
+        measured = {call.args[0] for call in sink.measure.call_args_list}
+        assert measured & {"lock.hold", "lock.lost"} == {"lock.hold"}
+
+
+@simulated
+async def test_an_update_that_has_waited_sees_the_former_holders_write(hosts):
+    async with client(hosts) as ours, client(hosts) as other:
+        async with other.system.lock("n"):
+            waiting = asyncio.ensure_future(increment(ours))
+            await wait_until(lambda: "MultiRead" in ours.sent)
+            await asyncio.sleep(1)
+            await other.system.write("n", 10)
+        assert await waiting == 11
+
+
+@simulated
+async def test_a_read_inside_a_shared_update_has_the_earlier_results(hosts):
+    async def by_reading(old):
+        assert await ours.system.read(["n"], 0) == [old]
+        return await ours.system.read("n", 0) + 1
+
+    async with client(hosts) as ours:
+        await asyncio.gather(*(ours.system.update("n", by_reading, default=0) for _ in range(20)))
+        assert await ours.read("n") == 20

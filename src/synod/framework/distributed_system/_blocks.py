@@ -5,16 +5,17 @@ Unlike `get_lock`, these calls do nothing by themselves. So `if system.lock(key)
 
 from __future__ import annotations
 
+import contextlib
 import logging
-from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack
 from types import TracebackType
 from typing import TYPE_CHECKING, Generic, NoReturn, TypeVar
 
 from synod.base import UserError
 from synod.client import Exit, WithBlock
 
-from .locks import KeyLock, check_held_to_end
+from .locks import KeyLock, check_held_to_end, fence_writes
 
 _log = logging.getLogger("synod.service._system")
 
@@ -73,6 +74,7 @@ class LockBlock(_MustEnter, WithBlock):
         try:
             self._lock = self._acquire()
             self._begin_block()
+            fence_writes(self._lock)
             return self._lock.__enter__()
         except BaseException:
             self._release_soon(None)
@@ -112,3 +114,12 @@ class AsyncBlock(_MustEnter, Generic[T]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self._manager.__aexit__(kind, error, trace)
+
+
+@contextlib.asynccontextmanager
+async def all_of(blocks: list[AbstractAsyncContextManager[None]]) -> AsyncIterator[None]:
+    """Enter several blocks, in their order."""
+    async with AsyncExitStack() as stack:
+        for block in blocks:
+            await stack.enter_async_context(block)
+        yield

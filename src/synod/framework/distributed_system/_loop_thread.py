@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import weakref
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeVar
 
 from synod.base import NotApplied, OutcomeUnknown, UserError
-from synod.client import threads
-from synod.client._internal import ForkGuard
+from synod.client import BlockingCell, Cell, threads
+from synod.client._internal import BorrowedCell, ForkGuard
 
 T = TypeVar("T")
 
@@ -28,11 +29,19 @@ STOP_S: Final = 5.0  # maximum time to close a system if its cell does not answe
 class SystemLoop:
     """A thread that runs the event loop of one system, from construction until `stop`."""
 
-    def __init__(self, after_run: Callable[[], None]) -> None:
-        self.home = ForkGuard("this system")
+    def __init__(self, after_run: Callable[[], None], advice_for_children: str) -> None:
+        self.home = ForkGuard("this system", advice_for_children)
         self._is_stopping = False
         self._after_run = after_run  # called in the waiting thread, to print the trace
         self._runner = threads.LoopThread("synod-system")
+        self._borrowed: Callable[[], BlockingCell | None] = lambda: None
+
+    def blocking(self, cell: Cell, system: object) -> BlockingCell:
+        """Return the blocking form of a client on this loop. It keeps the system open, so the loop refers to it weakly."""
+        if (borrowed := self._borrowed()) is None:
+            borrowed = BorrowedCell(cell, self._runner, system)
+            self._borrowed = weakref.ref(borrowed)
+        return borrowed
 
     @property
     def is_current(self) -> bool:

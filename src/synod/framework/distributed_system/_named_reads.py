@@ -7,23 +7,28 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from synod.base import OutcomeUnknown, SessionExpired
+from synod.base import OutcomeUnknown, SessionExpired, UserError, state_znode_name
 from synod.client import Unavailable, arguments
 from synod.framework.balance import NoEndpoint
 from synod.framework.key_locks import Key, key_bytes
 from synod.framework.state.commit import Store
 from synod.framework.state.location import StateReader
-from synod.framework.state.models import decode
+from synod.framework.state.models import EMPTY, decode
 
 from ._system_connection import SystemConnection
+from ._updates import state_in_update
 from .nodes import NodeUnreachable
-from .replicas import state_key, value_in
+from .replicas import key_of, state_key, state_keys, value_in
 from .requests import RequestDeadline, RequestOutcome, loaded
 
 T = TypeVar("T")
 
 _PATIENCE_S: Final = 10.0  # an election, and then a new session
 _RETRY_S: Final = 0.05
+
+_SNAPSHOT_BYTES_MAX: Final = 900_000
+_KEY_BYTES: Final = 200
+"""A snapshot must fit into one request and one response, in which a key takes this much beside its name and value."""
 
 
 async def read_value(system: SystemConnection, key: Key | None, deadline: RequestDeadline) -> RequestOutcome:
@@ -33,25 +38,64 @@ async def read_value(system: SystemConnection, key: Key | None, deadline: Reques
     backend.reader()  # raises unless the system is open
     if key is None:
         return RequestOutcome(handled=True, node=system.nodes.count(None))
-    await _wait_for_own_writes(system, key, deadline)
+    if (state := await _own_writes(system, key, deadline)) is not None:
+        return _outcome(system, key, state)
     try:
         return await backend.read(key, deadline)
     except (NodeUnreachable, NoEndpoint, Unavailable):
         if backend.retries_read(deadline):
             with contextlib.suppress(Unavailable):
                 state = await _read_patiently(system, lambda store: store.read(state_key(key)), deadline.left)
-                node = system.nodes.count(key_bytes(key), is_applied=True)
-                return RequestOutcome(handled=True, value=value_in(decode(state)), node=node)
+                return _outcome(system, key, state)
         raise
 
 
-async def _wait_for_own_writes(system: SystemConnection, key: Key, deadline: RequestDeadline) -> None:
+def _outcome(system: SystemConnection, key: Key, state: bytes) -> RequestOutcome:
+    node = system.nodes.count(key_bytes(key), is_applied=True)
+    return RequestOutcome(handled=True, value=value_in(decode(state)), node=node)
+
+
+async def read_values(
+    system: SystemConnection, keys: list[Key], default: object, deadline: RequestDeadline
+) -> list[object]:
+    """Read keys as they were at one moment."""
+    names = state_keys(keys)
+    if not names:
+        return []
+    states, unsaved = dict.fromkeys(names, EMPTY), {}
+    _check_snapshot(states)
+    for key in keys:
+        if (state := await _own_writes(system, key, deadline)) is not None:
+            unsaved[state_key(key)] = state
+    states.update(await _read_patiently(system, lambda store: store.read_many([*states]), deadline.left))
+    _check_snapshot(states)
+    states.update(unsaved)
+    system.nodes.count(key_bytes(keys[0]), is_applied=True)
+    return [default if states[name] == EMPTY else value_in(decode(states[name])) for name in names]
+
+
+def _check_snapshot(states: dict[str, bytes]) -> None:
+    if (
+        sum(_KEY_BYTES + len(state_znode_name(name)) + len(state) for name, state in states.items())
+        > _SNAPSHOT_BYTES_MAX
+    ):
+        raise UserError(
+            f"one read may have {_SNAPSHOT_BYTES_MAX:,} bytes of keys and values, with {_KEY_BYTES} more for each key. "
+            "Read fewer keys at once."
+        )
+
+
+async def _own_writes(system: SystemConnection, key: Key, deadline: RequestDeadline) -> bytes | None:
+    """Wait for this system's abandoned writes to a key. Inside a shared update, return the state that is not saved yet."""
     for lock in system.locks_on(key):
         lock.note_read()
+        if (state := state_in_update(lock)) is not None:
+            return state
         if lock.has_abandoned_write:  # it must not arrive between its holder's next read and write
             await loaded(
                 system.store().load(state_key(key), lock, None), state_key(key), deadline
             )  # which waits for it
+    return None
 
 
 async def _read_patiently(
@@ -80,16 +124,9 @@ async def list_keys(system: SystemConnection, prefix: str) -> list[str | bytes]:
     start = state_key(arguments.text(prefix, "a prefix"))
 
     async def read(store: Store | StateReader) -> list[str]:
-        if system.options.ttl_s is not None:  # only the value tells whether a key has expired
+        if system.backend.keeps_expired_keys:  # only the value tells whether a key has expired
             return [key async for page in store.pages(start) for key, _ in page]
         return [key async for page in store.keys(start) for key in page]
 
     keys = await _read_patiently(system, read, None)
-    return [_text_if_possible(key) for key in sorted(key.encode(errors="surrogateescape") for key in keys)]
-
-
-def _text_if_possible(key: bytes) -> str | bytes:
-    try:
-        return key.decode()
-    except UnicodeDecodeError:
-        return key
+    return [*map(key_of, sorted(keys, key=lambda name: name.encode(errors="surrogateescape")))]

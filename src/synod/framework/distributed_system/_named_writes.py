@@ -5,44 +5,63 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
-from synod.base import LockLost, NotApplied, OutcomeUnknown, UserError
+from synod.base import LockLost, NotApplied, UserError
 from synod.framework.key_locks import Key, key_bytes
-from synod.framework.state.models import decode, encode_and_copy
 
+from ._locked_keys import KeyExpired, LockedKey, lock_key, save_keys
 from ._system_connection import SystemConnection
 from .backends import NOT_STARTED
 from .direct_writes import GRACE_S, Verdict, measure_turn
-from .locks import HeldLock, Refusal, not_acquired
+from .locks import Refusal, not_acquired
 from .replicas import encode_value, may_lack_value, state_key, store_value, value_in
-from .requests import Dispatcher, RequestDeadline, RequestOutcome, confirmed, loaded, lost_unsaved, with_loss_logged
+from .requests import (
+    Dispatcher,
+    RequestDeadline,
+    RequestOutcome,
+    Terms,
+    confirmed,
+    fenced_off,
+    loaded,
+    lost_unsaved,
+    with_loss_logged,
+)
 
 _TIMEOUT_S_MIN: Final = 0.05
 """A write with a shorter timeout takes the lock, which has rules for a timeout that ends during a round trip."""
 
 
 async def write_value(
-    system: SystemConnection, request: object, key: Key, owner: object, lock_timeout: float, deadline: RequestDeadline
+    system: SystemConnection,
+    request: object,
+    key: Key,
+    owner: object,
+    lock_timeout: float,
+    deadline: RequestDeadline,
+    terms: Terms,
 ) -> RequestOutcome:
     """Write a key that the caller has not locked: in one transaction if possible, and otherwise under its lock."""
     locks, name, seconds = system.locks, state_key(key), deadline.lock_wait(lock_timeout)
     if (turns := locks.turns) is None:
         raise NotApplied(NOT_STARTED)
-    is_direct = seconds >= _TIMEOUT_S_MIN and system.nodes.can_pick
+    is_direct = seconds >= _TIMEOUT_S_MIN and system.nodes.can_pick and terms.ttl_s is None
     state, stored = _encoded(name, request) if is_direct else (None, {})
-    turn = turns.enter(locks.path_of(key), seconds, name, state)
+    try:
+        turn = turns.enter(locks.path_of(key), seconds, name, state, terms.fences.paths())
+    except LockLost:
+        return fenced_off(terms.fences)
     limit = None
     try:
         if (left := deadline.left) is not None:
             limit = asyncio.get_running_loop().call_later(left + GRACE_S, turn.end_unconfirmed)
         result = await turn.result
         if result is Verdict.USE_LOCK:
-            lock = await system.locks.acquire(key, seconds, owner, ends_with_request=True, turn=turn)
-            if isinstance(lock, Refusal):
-                return RequestOutcome(handled=False, reason=lock.reason)
+            locked = await lock_key(system, key, seconds, owner, turn)
+            if isinstance(locked, Refusal):
+                return RequestOutcome(handled=False, reason=locked.reason)
             try:
-                return await write_under(system, lock, request, deadline)
+                return await write_under(system, locked, request, deadline, terms, releases=True)
             finally:
-                await locks.force_release(lock)
+                await locks.force_release(locked.lock)
         measure_turn(turn)
         if isinstance(result, Verdict):
             return RequestOutcome(handled=False, reason=not_acquired(seconds, result).reason)
@@ -55,32 +74,44 @@ async def write_value(
 
 
 async def write_under(
-    system: SystemConnection, lock: HeldLock, request: object, deadline: RequestDeadline
+    system: SystemConnection,
+    key: LockedKey,
+    request: object,
+    deadline: RequestDeadline,
+    terms: Terms,
+    *,
+    releases: bool = False,
 ) -> RequestOutcome:
-    """Load a locked key, replace its value, and save it with the lock as the fence."""
-    name = state_key(lock.key)
-    entry = await loaded(system.store().load(name, lock, None), name, deadline)
-    stored = decode(entry.state)
-    dispatcher = Dispatcher(system.nodes, lock.key, lock, deadline, is_write=True)
+    """Load a locked key, replace its value, and save it."""
+    stored = await loaded(key.load(), key.name, deadline)
+    dispatcher = Dispatcher(system.nodes, key.lock.key, key.lock, deadline, is_write=True)
     with dispatcher.one() as attempt:
-        store_value(stored, name, request)
+        state = store_value(stored, key.name, request)
         attempt.note_result(value_in(stored))
-    outcome = dispatcher.outcome
-    assert outcome is not None
-    if (cell := system.backend.cell) is None:
-        raise NotApplied("this system was closed during the write. Nothing was saved.")
+    assert dispatcher.outcome is not None
     try:
-        lock.check()
-        if (state := encode_and_copy(name, stored)[0]) != entry.state:
-            await confirmed(entry.save(state, None), deadline)
-    except (OutcomeUnknown, asyncio.CancelledError):
-        lock.note_abandoned_write()
-        raise
-    except (LockLost, NotApplied) as error:
-        if not (isinstance(error, LockLost) or await lock.is_lost(cell)):
-            raise
-        return with_loss_logged(lost_unsaved(outcome), lock)
-    return outcome
+        await confirmed(_replace(system, key, state, terms, releases=releases), deadline)
+    except LockLost:
+        if terms.fences.lost() not in (None, key.lock):
+            return fenced_off(terms.fences)
+        return with_loss_logged(lost_unsaved(dispatcher.outcome), key.lock)
+    return dispatcher.outcome
+
+
+async def _replace(
+    system: SystemConnection, key: LockedKey, state: bytes | None, terms: Terms, *, releases: bool
+) -> None:
+    """Save a state, or check only the locks for None. An equal state is saved only to set or remove the key's own lifetime."""
+
+    async def save() -> None:
+        is_change = state != key.versioned.state or terms.ttl_s is not None or key.has_own_lifetime
+        await save_keys(system, {key: state if is_change else None}, terms, released=[key] if releases else [])
+
+    try:
+        await save()
+    except KeyExpired:  # a write does not depend on the earlier value
+        await key.load()
+        await save()
 
 
 def _encoded(key: str, request: Any) -> tuple[bytes | None, dict[str, Any]]:  # noqa: ANN401 - any object with type and key

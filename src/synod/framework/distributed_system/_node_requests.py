@@ -13,27 +13,38 @@ from synod.client import Cell
 from synod.framework.key_locks import Key
 from synod.framework.keys.state import saves_of
 from synod.framework.service.transactions import Saves, without_saves
-from synod.framework.state.commit import Entry, Store
+from synod.framework.state.commit import StoredEntry
+from synod.framework.state.location import LocatedStore
 
 from ._system_connection import SystemConnection
 from .backends import NOT_STARTED
-from .locks import HeldLock, Refusal
+from .locks import Fences, HeldLock, Refusal, fences_of_caller
 from .nodes import check_request, token_set
 from .replicas import state_key
-from .requests import Dispatcher, RequestDeadline, RequestOutcome, confirmed, loaded, lost_unsaved, with_loss_logged
+from .requests import (
+    Dispatcher,
+    RequestDeadline,
+    RequestOutcome,
+    confirmed,
+    loaded,
+    lost_unsaved,
+    terms_of,
+    with_loss_logged,
+)
 
 
 class RequestState:
     """The state of one request's key. Without `load`, the request has no state."""
 
-    __slots__ = ("_key", "_loaded", "current")
+    __slots__ = ("_fences", "_key", "_loaded", "current")
 
-    def __init__(self) -> None:
+    def __init__(self, fences: Fences) -> None:
+        self._fences = fences
         self._key = ""
-        self._loaded: Entry | bytes | None = None
+        self._loaded: StoredEntry | bytes | None = None
         self.current: Saves | None = None
 
-    async def load(self, store: Store, key: Key, lock: HeldLock | None, deadline: RequestDeadline) -> None:
+    async def load(self, store: LocatedStore, key: Key, lock: HeldLock | None, deadline: RequestDeadline) -> None:
         """Load the key: for a write if there is a lock, otherwise for a read.
 
         Raises:
@@ -65,11 +76,14 @@ class RequestState:
             OutcomeUnknown: the store did not confirm the write.
         """
         assert self.current is not None
+        assert isinstance(self._loaded, StoredEntry)
         if not outcome.lock_lost:
             try:
+                self._loaded.add_fences(self._fences.paths())
                 await self.current.save()
             except (LockLost, NotApplied) as error:
-                if not (isinstance(error, LockLost) or await lock.is_lost(cell)):
+                are_lost = [await each.is_lost(cell) for each in (lock, *self._fences.locks())]
+                if not (isinstance(error, LockLost) or any(are_lost)):
                     raise
             else:
                 return outcome
@@ -99,7 +113,7 @@ class NodeRequests:
         self, request: object, key: Key | None, lock: HeldLock | None, deadline: RequestDeadline
     ) -> RequestOutcome:
         """Load the key's state, try nodes on the event loop until one handles the request, and save the state."""
-        system, state = self._system, self.new_state()
+        system, state = self._system, self.new_state(request)
         if system.options.state is not None:
             await self.load(state, key, lock, deadline)
         dispatcher = Dispatcher(system.nodes, key, lock, deadline, is_write=check_request(request)[0])
@@ -117,9 +131,10 @@ class NodeRequests:
                         attempt.note_result(await result if inspect.isawaitable(result) else result)
         return await confirmed(self.finish(dispatcher.outcome, state, lock), deadline)
 
-    def new_state(self) -> RequestState:
-        """Return the state of a new request."""
-        return RequestState()
+    def new_state(self, request: object) -> RequestState:
+        """Return the state of a new request, in its caller's task or thread."""
+        terms = terms_of(request)
+        return RequestState(fences_of_caller(self._system.backend.locks) if terms is None else terms.fences)
 
     async def load(
         self, state: RequestState, key: Key | None, lock: HeldLock | None, deadline: RequestDeadline

@@ -1,17 +1,33 @@
-"""Keeps subclasses working that had their own `read`, `lock` or `leader` before 0.8.0 gave the systems those names.
+"""Keeps subclasses working that had their own `read`, `leader` or `cell` before the systems got those names.
 
 For the same reason, no method of a system looks up one of these names on `self`.
 """
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Iterator
 from typing import Final, Protocol, TypeVar
 
 from synod.base import NotApplied, UserError
 
+from .locks import HeldLock
+
 T = TypeVar("T")
 
-_NEW_NAMES: Final = ("read", "write", "delete", "update", "keys", "watch", "lock", "leader", "copies", "isolate")
+_NEW_NAMES: Final = (
+    "read",
+    "write",
+    "delete",
+    "update",
+    "keys",
+    "watch",
+    "lock",
+    "leader",
+    "copies",
+    "isolate",
+    "cell",
+)
 
 
 class _NoSuchProperty(UserError, AttributeError):
@@ -31,9 +47,23 @@ class _AssignableProperty:
             raise _NoSuchProperty(*error.args) from None
 
 
-def with_assignable_leader(system: type[T]) -> type[T]:
-    """Decorate the class of a system, so that a subclass can assign `self.leader`."""
-    setattr(system, "leader", _AssignableProperty(vars(system)["leader"]))  # noqa: B010 -- `T` has no such attribute
+class _CellProperty(_AssignableProperty):
+    """It has a value in every system, so it must also give way to a subclass's `__getattr__` and to a dataclass's field."""
+
+    def __get__(self, system: object, kind: type | None = None) -> object:
+        if system is None:
+            if "cell" not in vars(kind):
+                raise AttributeError("cell")  # otherwise a dataclass would take the property for its field's default
+        elif (fallback := getattr(type(system), "__getattr__", None)) is not None:
+            with contextlib.suppress(AttributeError, KeyError):
+                return fallback(system, "cell")
+        return super().__get__(system, kind)
+
+
+def with_assignable_properties(system: type[T]) -> type[T]:
+    """Decorate the class of a system, so that a subclass can assign `self.leader` and `self.cell`."""
+    for name, kind in (("leader", _AssignableProperty), ("cell", _CellProperty)):
+        setattr(system, name, kind(vars(system)[name]))
     return system
 
 
@@ -50,3 +80,24 @@ def keep_names_of_mixins(subclass: type, system: type) -> None:
 def is_overridden(method: object, original: object) -> bool:
     """Whether a subclass or the instance has replaced a method."""
     return getattr(method, "__func__", None) is not original
+
+
+@contextlib.contextmanager
+def must_read(lock: HeldLock) -> Iterator[None]:
+    """Check that a block reads the locked key. The lock protects neither a cached value nor another key."""
+    before = lock.reads
+    yield
+    if lock.reads == before:
+        raise UserError(
+            f"update cannot protect {lock.key!r}, because your process_request did not pass its read on with that key. "
+            "Nothing was saved. Do not cache reads there, and use `namespace` instead of changing keys."
+        )
+
+
+def refuse_bypass(method: object, original: object) -> None:
+    """Raise `UserError` if a call would bypass a `process_request` that may check, rename or encrypt."""
+    if is_overridden(method, original):
+        raise UserError(
+            "a list of keys and ttl_s would bypass your process_request, because a request cannot express them. Nothing "
+            "was changed. Override read, write and update instead."
+        )

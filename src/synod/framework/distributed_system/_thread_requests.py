@@ -45,7 +45,7 @@ def run_in_thread(
     opened: OpenSystem, request: object, key: Key | None, lock: HeldLock | None, deadline: RequestDeadline
 ) -> RequestOutcome:
     """Do what `NodeRequests.run` does, but call a node function in this thread."""
-    nodes, state = opened.connection.nodes, opened.runner.nodes.new_state()
+    nodes, state = opened.connection.nodes, opened.runner.nodes.new_state(request)
     if opened.connection.options.state is not None:
         opened.loop.run(opened.runner.nodes.load(state, key, lock, deadline))
     dispatcher = Dispatcher(nodes, key, lock, deadline, is_write=check_request(request)[0])

@@ -1,9 +1,10 @@
-"""`update`: the callers of one system that wait for the same key share one lock, one read and one write.
+"""A plain `update`: the callers of one system that wait for the same key share one lock, one read and one write.
 
     guarantee                                  mechanism
     -----------------------------------------  -------------------------------------------------------------------
     a function runs once, in its caller        the key's task hands each caller its predecessor's result, and waits
     nobody acts on a value that may not exist  no caller returns or raises before the shared write is confirmed
+    a `read` in a function is not stale        it returns that function's argument
     a former holder saves nothing              the write is fenced by the lock
     no caller waits long for a later function  after `_SHARE_S`, the results so far are saved, and their callers return
     other processes get the key                after `_SHARE_S`, no further function starts under the same lock
@@ -16,75 +17,27 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
-import inspect
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from contextvars import Context
+from contextvars import Context, ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from synod.base import LockLost, NotApplied, SynodError, UserError
+from synod.base import NotApplied, SynodError
 from synod.framework.key_locks import TRY_S, Key, key_bytes
-from synod.framework.state.commit import Entry
 from synod.framework.state.models import decode
 from synod.system.background import reported
 
+from ._changes import Change
+from ._locked_keys import LockedKey, lock_key, save_keys
 from ._loop_thread import SystemLoop
 from ._system_connection import SystemConnection
 from .locks import HeldLock, Refusal, not_acquired
-from .replicas import check_replaceable, encode_value, state_key, value_in
-from .requests import RequestDeadline, confirmed, not_changed
+from .replicas import encode_value, state_key, value_in
+from .requests import RequestDeadline, Terms, confirmed, not_changed
 
 _SHARE_S: Final = 0.1
 """Long enough for dozens of threads on a busy machine, and short beside the timeout of another process."""
-
-
-class Change:
-    """The function of one `update`, with the rules for its argument and its result."""
-
-    def __init__(self, key: Key, function: Callable[[Any], Any], default: object) -> None:
-        if not callable(function):
-            raise UserError(
-                f"update needs a function that returns the new value, got {type(function).__name__}. To store a value, "
-                "call write."
-            )
-        self.key, self._function, self._default = key, function, default
-
-    def apply(self, value: object) -> object:
-        """Call the function with the key's value, and return the new value."""
-        result = self._call(value)
-        if inspect.iscoroutine(result):
-            result.close()
-            raise UserError("update cannot await your function. Nothing was saved. Use AsyncDistributedSystem.")
-        return self._checked(result)
-
-    async def apply_async(self, value: object) -> object:
-        """Do what `apply` does, for a function that may be a coroutine function."""
-        result = self._call(value)
-        return self._checked(await result if inspect.isawaitable(result) else result)
-
-    def _call(self, value: object) -> object:
-        return self._function(copy.deepcopy(self._default) if value is None else value)
-
-    def _checked(self, result: object) -> object:
-        if result is None:
-            raise UserError(
-                f"the function that updates {self.key!r} returned None. Nothing was saved. Return the new value, or "
-                "call delete to remove the key."
-            )
-        return result
-
-
-@contextlib.contextmanager
-def must_read(lock: HeldLock) -> Iterator[None]:
-    """Check that a block reads the locked key. The lock protects neither a cached value nor another key."""
-    before = lock.reads
-    yield
-    if lock.reads == before:
-        raise UserError(
-            f"update cannot protect {lock.key!r}, because your process_request did not pass its read on with that key. "
-            "Nothing was saved. Do not cache reads there, and use `namespace` instead of changing keys."
-        )
 
 
 def _future() -> asyncio.Future[Any]:
@@ -100,6 +53,17 @@ class _Turn:
     old: asyncio.Future[bytes | Refusal | Exception] = field(default_factory=_future)
     new: asyncio.Future[bytes | None] = field(default_factory=_future)  # None if the function has raised
     failure: asyncio.Future[Exception | None] = field(default_factory=_future)  # of the write
+
+
+_running: Final[ContextVar[tuple[_Turn, ...]]] = ContextVar("synod_updates", default=())
+
+
+def state_in_update(lock: HeldLock) -> bytes | None:
+    """Return the input of the caller's running function under a lock. The store may lack the results of its predecessors."""
+    for turn in _running.get():
+        if turn.lock is lock and not turn.new.done() and isinstance(state := turn.old.result(), bytes):
+            return state
+    return None
 
 
 def _settle(future: asyncio.Future[Any], result: object) -> None:
@@ -149,23 +113,22 @@ class _KeyUpdates:
             self._on_end(self)
 
     async def _lock_and_update(self, present: list[_Turn]) -> None:
-        locks, store = self._system.locks, self._system.store()
+        locks = self._system.locks
         seconds = max(0.0, *(turn.waits_until - self._clock() for turn in present))
-        lock = await locks.acquire(self.key, seconds, self, ends_with_request=True)
-        if isinstance(lock, Refusal):
-            self._refuse(present, lock)
+        key = await lock_key(self._system, self.key, seconds, self)
+        if isinstance(key, Refusal):
+            self._refuse(present, key)
             return
         self._has_lock = True
         try:
-            entry = await store.load(state_key(self.key), lock, None)
-            check_replaceable(decode(entry.state), state_key(self.key))
-            await self._run_functions(lock, entry)
+            await key.load()
+            await self._run_functions(key)
         finally:
-            await locks.force_release(lock)
+            await locks.force_release(key.lock)
             self._has_lock = False
 
-    async def _run_functions(self, lock: HeldLock, entry: Entry) -> None:
-        latest, is_changed = entry.state, False
+    async def _run_functions(self, key: LockedKey) -> None:
+        lock, latest, is_changed = key.lock, key.versioned.state, False
         until = self._clock() + _SHARE_S
         while self._waiting and lock.is_valid and self._clock() < until:
             turn, _ = self._waiting.popitem(last=False)
@@ -175,7 +138,7 @@ class _KeyUpdates:
             if self._unconfirmed:
                 await asyncio.wait([turn.new], timeout=until - self._clock())
                 if not turn.new.done():  # this function may even be waiting for one of the earlier callers
-                    failure = await self._save_early(lock, entry, latest if is_changed else None)
+                    failure = await self._save_early(key, latest if is_changed else None)
                     is_changed = False
             new = await turn.new
             self._unconfirmed.append(turn)
@@ -185,31 +148,17 @@ class _KeyUpdates:
             if new is not None and new != latest:
                 latest, is_changed = new, True
         if self._unconfirmed:
-            await self._save(lock, entry, latest if is_changed else None)
+            await save_keys(self._system, {key: latest if is_changed else None}, Terms(), released=[key])
 
-    async def _save_early(self, lock: HeldLock, entry: Entry, state: bytes | None) -> SynodError | None:
+    async def _save_early(self, key: LockedKey, state: bytes | None) -> SynodError | None:
         """Let the earlier callers return. An error is returned, because a running function still needs the lock."""
         failure = None
         try:
-            await self._save(lock, entry, state)
+            await save_keys(self._system, {key: state}, Terms())
         except SynodError as error:
             failure = error
         self._confirm(failure)
         return failure
-
-    async def _save(self, lock: HeldLock, entry: Entry, state: bytes | None) -> None:
-        """Save a changed state. An unchanged state needs the lock too, because the callers take it for the current one."""
-        if (cell := self._system.backend.cell) is None or not self._system.backend.is_open:
-            raise NotApplied("this system was closed during the update. Nothing was saved.")
-        lock.check()
-        if state is None:
-            return
-        try:
-            await entry.save(state, None)
-        except NotApplied as error:
-            if await lock.is_lost(cell):
-                raise LockLost(f"the lock on {self.key!r} was lost. Nothing was saved.") from error
-            raise
 
     def _refuse(self, turns: list[_Turn], why: Refusal | Exception) -> None:
         for turn in turns:
@@ -246,7 +195,7 @@ class Update:
 
     def __init__(self, updates: Updates, change: Change, owner: object, deadline: RequestDeadline) -> None:
         self._updates, self._system = updates, updates.system
-        self._key, self._change, self._owner, self._deadline = change.key, change, owner, deadline
+        self._key, self._change, self._owner, self._deadline = change.keys[0], change, owner, deadline
         self._joined: tuple[_KeyUpdates, _Turn] | None = None
 
     async def run(self, lock_timeout: float) -> object:
@@ -254,8 +203,8 @@ class Update:
         try:
             lock, old = await self._begin(lock_timeout)
             try:
-                with lock.access.borrowed_by(self._owner):
-                    new = await self._change.apply_async(old)
+                with lock.access.borrowed_by(self._owner), self._as_running():
+                    [new] = await self._change.apply_async([old])
                 state, _ = encode_value(state_key(self._key), new)
             except Exception:
                 await self._finish(None)
@@ -271,8 +220,8 @@ class Update:
         try:
             lock, old = loop.run(self._begin(lock_timeout))
             try:
-                with lock.access.borrowed_by(self._owner):
-                    new = self._change.apply(old)
+                with lock.access.borrowed_by(self._owner), self._as_running():
+                    [new] = self._change.apply([old])
                 state, _ = encode_value(state_key(self._key), new)
             except Exception:
                 loop.run(self._finish(None))
@@ -282,6 +231,16 @@ class Update:
             loop.finish(self._abandon)
             raise
         return new
+
+    @contextlib.contextmanager
+    def _as_running(self) -> Iterator[None]:
+        assert self._joined is not None
+        token = _running.set((*_running.get(), self._joined[1]))
+        try:
+            yield
+        finally:
+            with contextlib.suppress(ValueError):  # after a signal handler has raised, this may run in another context
+                _running.reset(token)
 
     async def _begin(self, lock_timeout: float) -> tuple[HeldLock, object]:
         """Wait for the caller's turn, and return the shared lock and the key's value."""

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from synod.base import NotApplied, UserError
 from synod.client import Cell
+from synod.client._internal import lent
 from synod.framework.distributed_system.direct_writes import KeyTurns
 from synod.framework.distributed_system.locks import Locks, LockTable, read_locks
 from synod.framework.distributed_system.nodes import NodeTable
@@ -45,6 +46,9 @@ class Backend(ABC):
     where: ClassVar[str] = ""
     """Follows the names of the nodes in the system's `repr`."""
 
+    advice_for_children: ClassVar[str] = "Create a new one in the child process."
+    """For a process that has inherited or received the system."""
+
     def __init__(self, options: SystemOptions) -> None:
         self._options, self._nodes = options, options.nodes
         self.is_open = False
@@ -64,6 +68,8 @@ class Backend(ABC):
         """Open the store and the locks in a started cell."""
         options, turns = self._options, None
         self.cell = cell
+        if cell is not options.cell:
+            closing.enter_context(lent(cell))  # as `system.cell`
         closing.push_async_callback(self._close_store)
         if options.state is not None:
             self.store = await open_store(options.state, cell, options.state_name)
@@ -94,6 +100,22 @@ class Backend(ABC):
         if (locks := self.locks) is None:
             raise NotApplied(NOT_STARTED)
         return locks
+
+    def client(self) -> Cell:
+        """Return the client that holds the locks, or raise `NotApplied`."""
+        self.usable_locks()
+        if (cell := self.cell) is None:
+            raise NotApplied(NOT_STARTED)
+        return cell
+
+    def reading_client(self) -> Cell:
+        """Return the client of `reader`, or raise `NotApplied`."""
+        return self.client()
+
+    @property
+    def keeps_expired_keys(self) -> bool:
+        """Whether a listing may have many expired keys. ZooKeeper takes up to a minute to delete one."""
+        return self._options.ttl_s is not None or self.reading_client().is_apache_zookeeper
 
     def check_majority(self) -> None:  # noqa: B027 -- most backends cannot know
         """Raise `Unavailable` if too many replicas are known to be stopped."""

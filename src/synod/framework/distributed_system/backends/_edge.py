@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack
 from typing import Final
 
 from synod.base import NotApplied, SynodError
-from synod.client import Unavailable
+from synod.client import Cell, Unavailable
 from synod.client._internal import connect_or_local
 from synod.framework.distributed_system.locks import Locks
 from synod.framework.state.cell import is_offline
@@ -89,6 +89,15 @@ class EdgeBackend(Backend):
         if (reader := self._reader) is None:
             raise NotApplied(NOT_STARTED)
         return reader
+
+    def reading_client(self) -> Cell:
+        """Return the client of the site's replica."""
+        return self.reader().cell
+
+    @property
+    def keeps_expired_keys(self) -> bool:
+        """An offline site deletes nothing."""
+        return super().keeps_expired_keys or is_offline(self.reading_client())
 
     @property
     def age(self) -> float | None:

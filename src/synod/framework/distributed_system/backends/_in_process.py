@@ -23,6 +23,10 @@ class InProcessBackend(Backend):
     """Runs an `OwnCell`."""
 
     where = " in this process"
+    advice_for_children = (
+        "Its nodes run inside the parent process, so a new system would share nothing. Run `synod up`, set "
+        "SYNOD_CELL=127.0.0.1:2181, and create the system in each process."
+    )
 
     def __init__(self, options: SystemOptions) -> None:
         super().__init__(options)

@@ -21,7 +21,9 @@ class MachineBackend(Backend):
 
     async def open(self, closing: AsyncExitStack) -> None:
         """Start this machine's replica, and wait for the cell."""
-        replicas = self._replicas = MachineCell(self._nodes.names, self._options.data_dir, self._options.state_name)
+        replicas = self._replicas = MachineCell(
+            self._nodes.names, self._options.data_dir, self._options.state_name, is_declared=bool(self._options.join)
+        )
         closing.push_async_callback(replicas.close)
         self._nodes.skip_stopped(lambda: replicas.stopped)
         await self._serve_from(await replicas.open(), closing)

@@ -5,6 +5,8 @@ One transaction has one write for each of several keys:
     set      this session's receipt, at its version
     create   the lock's directory, unless it exists     |
     delete   the lock's directory                       | for each key
+    check    the locks of the caller's blocks           |
+    check    the key's bucket, before a `set`           |
     set      the key's znode; or create or delete it    |
 
 The deletion fails if the lock has a contender. So the transaction's zxid lies between the tokens of earlier and later
@@ -16,6 +18,9 @@ the session has expired, only a surviving value is proof. A key is read first, w
 function's state and the rules of `state_ttl_s`. Anything unusual takes the lock, so that errors have one explanation.
 That includes an unchanged value with a time to live. The node is picked after the commit, so a write that does not get
 its key counts for no node.
+
+A `set` keeps a znode's lifetime. If another process gave the key a lifetime after the read, a permanent value would expire.
+The key's version cannot show that, because such a key is created again, at version 0. So that write advances the key's bucket.
 
 Further writes to the same keys follow in transactions of their own, so that each has its own token. They are sent
 together with the first, as a *flight*, in which each transaction also sets its place (`_places`). A follower leaves the
@@ -85,7 +90,7 @@ UNCONFIRMED: Final = "the cell did not confirm whether the value was saved. Read
 _REQUEST_S: Final = 3.0  # longer than an election
 _RESOLVE_S: Final = 6.0  # with the transaction itself, as long as a save under a lock tries
 _RETRY_S: Final = 0.05
-_READS_MAX: Final = 24  # twelve of the largest values, with their directories, fit into a frame
+_READS_MAX: Final = 36  # twelve of the largest values, with their directories and buckets, fit into a frame
 _RESULT_HEADER_BYTES: Final = 9
 _RETRIED_ERRORS: Final = (ERR_NO_NODE, ERR_NODE_EXISTS, ERR_BAD_VERSION, ERR_RUNTIME_INCONSISTENCY)
 """The errors of a key's operation that call for another read, not for the lock. The last means that a guard failed."""
@@ -96,24 +101,37 @@ OUTCOME_S: Final = _REQUEST_S + _RESOLVE_S
 _REMEMBER_S: Final = 0.25
 """How long a key that this system has written is written again without a read."""
 
+_NEW_KEYS_MIN: Final = 8
+"""After so many new keys in a row, the next key is created without a read. If it exists, that costs one rejected transaction."""
+
 _DISTRUST_S: Final = 1.0
 """How long every key is read first after a rejection, because other processes use the same keys."""
 
 
 class Value(NamedTuple):
-    """What a write stores, and where."""
+    """What a write stores, and where. The `fences` are the znodes of the locks that it depends on."""
 
     lock_path: str
     path: str
     state: bytes
+    fences: Sequence[str] = ()
 
 
 class Plan(NamedTuple):
-    """The operations that store a value, and the version that its znode should then have."""
+    """The operations that store a value, and the version that its znode should then have. An unread key has no `bucket`."""
 
     value: Value
     changes: list[Change]
     version: int
+    bucket: Check | None
+
+
+class _Known(NamedTuple):
+    """A key that exists: its version, the hash of its state, and the check that its lifetime is still the same."""
+
+    version: int
+    digest: int
+    bucket: Check
 
 
 class Rejected(NamedTuple):
@@ -132,8 +150,9 @@ class DirectCommits:
     def __init__(self, located: LocatedStore, store: CellStore) -> None:
         self._located, self._store, self._cell = located, store, store.cell
         self._clock = asyncio.get_running_loop().time
-        self._written: Recent[tuple[int, int]] = Recent(_REMEMBER_S)  # by lock: the version, and the state's hash
+        self._written: Recent[_Known] = Recent(_REMEMBER_S)  # by lock
         self._distrust_until = 0.0
+        self._new_keys = 0  # in a row
         self._receipt = ("", 0)  # its path and version
         self._places = Places(store)
         self._write_id = b""
@@ -152,18 +171,21 @@ class DirectCommits:
         if (now := self._clock()) >= self._distrust_until and receipt == self._receipt[0]:
             for value in values:
                 if (written := self._written.get(value.lock_path, now)) is not None:
-                    plans[value.path] = self._replace(value, _proof(value), *written, expected=written[0])
+                    plans[value.path] = self._replace(value, _proof(value), written, expected=written.version)
+                elif self._new_keys >= _NEW_KEYS_MIN:
+                    plans[value.path] = self._create(value, _proof(value), None)
         if unread := [value for value in values if value.path not in plans]:
             namespace = unread[0].lock_path.rpartition("/")[0]
-            paths = [path for value in unread for path in (value.lock_path, value.path)]
+            paths = [path for value in unread for path in (value.lock_path, _bucket_of(value), value.path)]
             own, parent, *found = await self._read([receipt, namespace, *paths])
             if own.err:
                 raise Unavailable("the session has ended")
             if parent.err == ERR_NO_NODE:
                 await directories.make_directory(self._cell, namespace)
             self._receipt = (receipt, own.value[1].version)
-            for value, directory, old in zip(unread, found[::2], found[1::2], strict=True):
-                plans[value.path] = self._plan(value, directory, old)
+            for value, directory, bucket, old in zip(unread, found[::3], found[1::3], found[2::3], strict=True):
+                self._new_keys = self._new_keys + 1 if old.err == ERR_NO_NODE else 0
+                plans[value.path] = self._plan(value, directory, bucket, old)
         await self._store.confirm_session()
         if self._located.session_path != receipt:
             raise Unavailable("the session has expired")
@@ -175,8 +197,11 @@ class DirectCommits:
         replies = [self._cell.submit(part, paths[0], take_multi, timeout=_REQUEST_S, repeatable=True) for part in parts]
         return [result for reply in await asyncio.gather(*replies) for result in reply]
 
-    def _plan(self, value: Value, directory: Any, old: Any) -> Plan | None:  # noqa: ANN401 - results of a multiRead
+    def _plan(self, value: Value, directory: Any, bucket: Any, old: Any) -> Plan | None:  # noqa: ANN401 - results of a multiRead
         proof, ttl_ms = _proof(value), self._store.ttl_ms
+        if bucket.err:
+            return None
+        same_bucket = Check(_bucket_of(value), bucket.value[1].version)
         if directory.err != ERR_NO_NODE:
             if directory.err or directory.value[0] != DISPOSABLE:
                 return None
@@ -185,8 +210,7 @@ class DirectCommits:
                 return None
             del proof[0]
         if old.err == ERR_NO_NODE:
-            create = Create(value.path, self._encoded(value), flags=0 if ttl_ms is None else CREATE_TTL, ttl_ms=ttl_ms)
-            return Plan(value, [*proof, create, Delete(value.path)] if value.state == EMPTY else [*proof, create], 0)
+            return self._create(value, proof, same_bucket)
         if old.err:
             return None
         data, stat = old.value
@@ -198,14 +222,23 @@ class DirectCommits:
             return None
         # Direct writes need not conflict with each other. Any other write leaves a directory, which fails the proof.
         expected = VERSION_ANY if directory.err else stat.version
-        return self._replace(value, proof, stat.version, hash(stored.state), expected=expected)
+        return self._replace(value, proof, _Known(stat.version, hash(stored.state), same_bucket), expected=expected)
 
-    def _replace(self, value: Value, proof: list[Change], version: int, digest: int, *, expected: int) -> Plan | None:
+    def _create(self, value: Value, proof: list[Change], bucket: Check | None) -> Plan:
+        ttl_ms = self._store.ttl_ms
+        flags = 0 if ttl_ms is None else CREATE_TTL
+        changes = [*proof, Create(value.path, self._encoded(value), flags=flags, ttl_ms=ttl_ms)]
         if value.state == EMPTY:
-            return Plan(value, [*proof, Delete(value.path, expected)], 0)
-        if self._store.ttl_ms is not None and digest == hash(value.state):
+            changes.append(Delete(value.path))
+        return Plan(value, changes, 0, bucket)
+
+    def _replace(self, value: Value, proof: list[Change], known: _Known, *, expected: int) -> Plan | None:
+        if value.state == EMPTY:
+            return Plan(value, [*proof, Delete(value.path, expected)], 0, known.bucket)
+        if self._store.ttl_ms is not None and known.digest == hash(value.state):
             return None  # only a change may extend the key's life
-        return Plan(value, [*proof, SetData(value.path, self._encoded(value), expected)], version + 1)
+        changes = [*proof, known.bucket, SetData(value.path, self._encoded(value), expected)]
+        return Plan(value, changes, known.version + 1, known.bucket)
 
     def _encoded(self, value: Value) -> bytes:
         return StateValue(self._write_id, self._store.ttl_ms, value.state).encoded()
@@ -218,9 +251,10 @@ class DirectCommits:
 
     def plan_after(self, earlier: Plan, value: Value) -> Plan | None:
         """Return the plan for a key's next write, or None if that must wait for the outcome of the earlier write."""
-        if earlier.value.state == EMPTY:
+        if earlier.value.state == EMPTY or earlier.bucket is None:
             return None
-        return self._replace(value, _proof(value), earlier.version, hash(earlier.value.state), expected=VERSION_ANY)
+        known = _Known(earlier.version, hash(earlier.value.state), earlier.bucket)
+        return self._replace(value, _proof(value), known, expected=VERSION_ANY)
 
     async def commit(self, flight: Sequence[Sequence[Plan]]) -> AsyncIterator[Outcome]:
         """Send each group of plans as one transaction, and yield each outcome as soon as it is known."""
@@ -266,16 +300,20 @@ class DirectCommits:
             return refused
 
     def _rejection(self, plans: Sequence[Plan], errors: list[int]) -> Rejected:
-        self._distrust_until = self._clock() + _DISTRUST_S
+        if self._new_keys < _NEW_KEYS_MIN:  # a wrong prediction is no sign of another process
+            self._distrust_until = self._clock() + _DISTRUST_S
+        self._new_keys = 0
         owners = [plan.value for plan in plans for _ in plan.changes]
         owner, error = next((pair for pair in zip(owners, errors, strict=False) if pair[1]), (None, 0))
         return Rejected(None if error in _RETRIED_ERRORS else owner)
 
     def _remember(self, plans: Sequence[Plan]) -> None:
         now = self._clock()
-        for value, _, version in plans:
-            if version > 0:  # version 0 would also match a key that somebody else has deleted and created again
-                self._written.put(value.lock_path, (version, hash(value.state)), now)
+        for value, _, version, bucket in plans:
+            if (
+                bucket and version > 0
+            ):  # version 0 would also match a key that somebody else has deleted and created again
+                self._written.put(value.lock_path, _Known(version, hash(value.state), bucket), now)
             else:
                 self.forget(value.lock_path)
 
@@ -298,7 +336,7 @@ class DirectCommits:
             data, stat = await self._cell.get(stamp.path, timeout=_REQUEST_S)
             return stat.mzxid if data == stamp.data else Rejected()
         # The receipt has ended with its session. Only a value that is still there proves anything.
-        for value, _, _ in plans:
+        for value, *_ in plans:
             [found] = await self._read([value.path])
             if not found.err and found.value[0] == self._encoded(value):
                 return int(found.value[1].mzxid)
@@ -317,8 +355,12 @@ class DirectCommits:
 
 
 def _proof(value: Value) -> list[Change]:
-    """Return operations that succeed only if the lock has no directory, and so no contender."""
-    return [Create(value.lock_path), Delete(value.lock_path, 0)]
+    """Return operations that succeed only if the lock has no directory, and so no contender, and if the fences hold."""
+    return [Create(value.lock_path), Delete(value.lock_path, 0), *[Check(path, VERSION_ANY) for path in value.fences]]
+
+
+def _bucket_of(value: Value) -> str:
+    return value.path.rpartition("/")[0]
 
 
 def _take_result(reader: Reader) -> int | list[int]:

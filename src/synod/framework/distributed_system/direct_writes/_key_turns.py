@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import lru_cache
@@ -108,13 +109,20 @@ class KeyTurns:
         self._sender: asyncio.Task[None] | None = None
         self._is_closed = False
 
-    def enter(self, lock_path: str, seconds: float, key: str | None = None, state: bytes | None = None) -> Turn:
+    def enter(
+        self,
+        lock_path: str,
+        seconds: float,
+        key: str | None = None,
+        state: bytes | None = None,
+        fences: Sequence[str] = (),
+    ) -> Turn:
         """Take a turn that waits for some seconds. A write has a `key`, and a `state` if it may be direct."""
         line = self._lines.get(lock_path)
         has_waited = line is not None
         if line is None:
             line = self._lines[lock_path] = _Line(lock_path)
-        value = None if key is None or state is None else Value(lock_path, self._key_path(key), state)
+        value = None if key is None or state is None else Value(lock_path, self._key_path(key), state, fences)
         result, now = self._loop.create_future(), self._loop.time()
         turn = Turn(line, value, key is not None, result, now, has_waited, may_follow=seconds >= OUTCOME_S)
         line.waiting.append(turn)
@@ -294,4 +302,4 @@ def _followers(line: _Line, depth: int) -> list[tuple[Turn, Value]]:
 
 
 def _size(value: Value) -> int:
-    return len(value.state) + 2 * len(value.path)
+    return len(value.state) + 3 * len(value.path) + sum(map(len, value.fences))

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+from collections.abc import Callable, Iterator
 
 from synod.base import LockNotAcquired, hook
 from synod.client import Cell, Contender
@@ -15,9 +17,32 @@ from ._key_turns import KeyTurns, Turn
 class TurnLock(Lock):
     """Lets the next turn proceed once it is in the queue, and lets direct writes delete a directory that it creates."""
 
-    def __init__(self, cell: Cell, turns: KeyTurns, turn: Turn, identifier: str) -> None:
+    def __init__(
+        self, cell: Cell, turns: KeyTurns, turn: Turn, identifier: str, after_listing: Callable[[], None] | None
+    ) -> None:
         super().__init__(cell, turn.line.lock_path, identifier=identifier)
         self._turns, self._turn = turns, turn
+        self._after_listing = after_listing
+        self._expects_deletion = self._has_unmeasured_loss = False
+
+    @contextlib.contextmanager
+    def deleted_by_commit(self) -> Iterator[None]:
+        """Surround a commit that deletes the holder's znode. If it succeeds, that is no loss, and the release sends nothing."""
+        self._expects_deletion = True
+        try:
+            yield
+        except BaseException:
+            self._expects_deletion = False
+            if self._has_unmeasured_loss:
+                self._measure_loss()
+            raise
+        if self._contender is not None:
+            self._contender.note_deleted()
+
+    def _measure_loss(self) -> None:
+        self._has_unmeasured_loss = self._expects_deletion
+        if not self._expects_deletion:
+            super()._measure_loss()
 
     @property
     def _what(self) -> str:
@@ -25,7 +50,7 @@ class TurnLock(Lock):
 
     def _new_contender(self) -> Contender:
         contender = super()._new_contender()
-        contender.directory_data = DISPOSABLE
+        contender.prepare(directory_data=DISPOSABLE, after_listing=self._after_listing)
         return contender
 
     def _blocker_of(self, contender: Contender, names: list[str]) -> str | None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import weakref
 from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from types import FrameType
 from typing import TYPE_CHECKING
 
@@ -17,6 +17,7 @@ from synod.base import LockLost, LockNotAcquired, SynodError
 from synod.client import Cell, threads
 from synod.client._internal import ForkGuard
 from synod.client.recipes import Lock
+from synod.framework.distributed_system.direct_writes import TurnLock
 from synod.framework.key_locks import TRY_S, Key, release_in_time
 
 from ._owners import holder_name, this_owner
@@ -47,6 +48,9 @@ class HeldLock:
         """Once true, each read first waits for the writes in flight."""
         self.is_reentered = False
         """Only a lost lock is marked."""
+        self.was_released_intact = False
+        """Whether the lock was still valid at its release."""
+        self._is_gone = False  # the cell has said so, perhaps before this client has noticed
         self.key_lock: Callable[[], KeyLock | None] = lambda: None
         """Returns the program's object, for as long as the program refers to it."""
         self._on_release: Callable[[], Callable[[], None] | None] = lambda: None
@@ -60,7 +64,7 @@ class HeldLock:
     @property
     def is_valid(self) -> bool:
         """See `KeyLock.is_valid`."""
-        return not self.fork_guard.is_forked_child and self._lock.is_valid
+        return not self.fork_guard.is_forked_child and self._lock.is_valid and not self._is_gone
 
     def check(self) -> None:
         """Raise `LockLost` unless the lease is valid. After a pause, it ends before the client reports the loss."""
@@ -75,8 +79,13 @@ class HeldLock:
     async def is_lost(self, cell: Cell) -> bool:
         """Ask the cell, which may know of a loss before this client does."""
         with contextlib.suppress(SynodError):
-            return await cell.exists(self.fence(), timeout=TRY_S) is None
-        return not self.is_held
+            self._is_gone = await cell.exists(self.fence(), timeout=TRY_S) is None
+        return not self.is_valid
+
+    def deleted_by_commit(self) -> AbstractContextManager[None]:
+        """See `TurnLock.deleted_by_commit`."""
+        assert isinstance(self._lock, TurnLock)
+        return self._lock.deleted_by_commit()
 
     def attach(self, key_lock: KeyLock, on_release: Callable[[], None]) -> None:
         """Remember the program's object, and one of its methods, without keeping it alive."""
@@ -121,6 +130,7 @@ class HeldLock:
     async def give_back(self) -> None:
         """Release the lock in the cell, and forget the program's objects. Call this on the system's event loop."""
         self.generators = ()
+        self.was_released_intact |= self.is_valid
         if (on_release := self._on_release()) is not None:
             on_release()
         await release_in_time(self._lock)

@@ -11,6 +11,7 @@ from synod.base import LockLost, NotApplied, OutcomeUnknown, UserError
 from synod.client import Block, Exit, WithBlock, threads
 from synod.framework.key_locks import Key
 
+from ._fences import enter_block
 from ._held_lock import HeldLock
 from ._locks import Locks
 from ._pending_releases import Tickets
@@ -201,3 +202,8 @@ def check_held_to_end(lock: KeyLock) -> None:
             f"the lock on {lock.key!r} was lost before the end of its block, so another holder may have run at the "
             "same time. The writes that have returned were saved."
         )
+
+
+def fence_writes(lock: KeyLock) -> None:
+    """Begin a block of `system.lock`."""
+    enter_block(lock._held)  # noqa: SLF001 -- same module

@@ -6,9 +6,20 @@ error or a warning. `_store_waits` limits the waits for the store.
 
 from __future__ import annotations
 
-from ._dispatch import Attempt, Dispatcher, Request, RequestDeadline, RequestOutcome, as_request, is_checked
+from ._dispatch import (
+    Attempt,
+    Dispatcher,
+    Request,
+    RequestDeadline,
+    RequestOutcome,
+    Terms,
+    as_request,
+    is_checked,
+    terms_of,
+)
 from ._outcomes import (
     UnsavedWrites,
+    fenced_off,
     lost_before,
     lost_unsaved,
     not_changed,
@@ -25,9 +36,11 @@ __all__ = [
     "Request",
     "RequestDeadline",
     "RequestOutcome",
+    "Terms",
     "UnsavedWrites",
     "as_request",
     "confirmed",
+    "fenced_off",
     "is_checked",
     "loaded",
     "lost_before",
@@ -35,6 +48,7 @@ __all__ = [
     "not_changed",
     "not_locked",
     "send_checked",
+    "terms_of",
     "value_of",
     "with_loss_logged",
 ]

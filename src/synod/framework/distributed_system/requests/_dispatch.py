@@ -10,12 +10,12 @@ import time
 import weakref
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from synod.base import SECOND, BadArguments, UserError
 from synod.client import arguments, clock_here
 from synod.framework.balance import Lease, LoadReport, NoEndpoint, Outcome
-from synod.framework.distributed_system.locks import HeldLock
+from synod.framework.distributed_system.locks import NO_FENCES, Fences, HeldLock
 from synod.framework.distributed_system.nodes import Handler, NodeError, NodeLost, Nodes, NodeUnreachable, label
 from synod.framework.distributed_system.replicas import NO_VALUE, KnowsIfValueWasGiven
 from synod.framework.key_locks import TRY_S, Key, key_bytes
@@ -34,7 +34,7 @@ FOREVER_S: Final = 1e9  # maximum timeout: a huge int would overflow a float
 class _MayBeChecked(KnowsIfValueWasGiven):
     """Gives `Request` the slot of `mark_checked`."""
 
-    __slots__ = ("_is_checked",)
+    __slots__ = ("_terms",)
 
 
 @dataclass(frozen=True, slots=True, init=False)
@@ -95,14 +95,26 @@ class Request(_MayBeChecked):
         assign(self, "_has_value", value is not NO_VALUE)
 
 
-def mark_checked(request: Request) -> None:
+class Terms(NamedTuple):
+    """What `write` adds to its request. The fences are its caller's, although another task may send the request."""
+
+    fences: Fences = NO_FENCES
+    ttl_s: float | None = None
+
+
+def mark_checked(request: Request, terms: Terms) -> None:
     """Mark a request of `read`, `write` or their relatives. The mark passes through the `process_request` of a subclass."""
-    object.__setattr__(request, "_is_checked", True)
+    object.__setattr__(request, "_terms", terms)
+
+
+def terms_of(request: object) -> Terms | None:
+    """Return the mark of a request."""
+    return getattr(request, "_terms", None) if isinstance(request, Request) else None
 
 
 def is_checked(request: object) -> bool:
     """Whether the sender of a request raises an error for a false outcome."""
-    return isinstance(request, Request) and hasattr(request, "_is_checked")
+    return terms_of(request) is not None
 
 
 class _MappingRequest(dict[str, Any]):
@@ -185,7 +197,7 @@ class RequestDeadline:
     Args:
         seconds: the time from now to the deadline; None is no deadline.
         is_checked: whether it is the timeout of `write` or a relative. As in `get_lock`, that timeout replaces
-            `lock_timeout`, and 0 tries once. So the cell gets at least `TRY_S` to respond.
+            `lock_timeout`, and 0 tries once. So the cell gets at least `TRY_S` to respond. A timeout of 0 always counts as one.
 
     Raises:
         BadArguments: the value is not a valid timeout.
@@ -196,7 +208,7 @@ class RequestDeadline:
     def __init__(self, seconds: float | None, *, is_checked: bool = False) -> None:
         given = arguments.seconds_or_none(seconds, "a request's timeout")
         self.seconds = None if given is None else min(given, FOREVER_S)
-        self._lock_wait_s = self.seconds if is_checked else None
+        self._lock_wait_s = self.seconds if is_checked or self.seconds == 0 else None
         if self._lock_wait_s is not None:
             if self._lock_wait_s < 0:
                 raise BadArguments(f"timeout must be a non-negative number of seconds, got {seconds!r}")

@@ -10,10 +10,10 @@ from typing import Any, Final, TypeVar
 
 from synod.base import LockLost, LockNotAcquired
 from synod.client import threads
-from synod.framework.distributed_system.locks import HeldLock, Refusal
+from synod.framework.distributed_system.locks import Fences, HeldLock, Refusal
 from synod.framework.key_locks import Key, key_bytes
 
-from ._dispatch import LOST_BEFORE, Request, RequestOutcome, mark_checked
+from ._dispatch import LOST_BEFORE, Request, RequestOutcome, Terms, mark_checked
 
 _log = logging.getLogger("synod.service._system")
 
@@ -29,11 +29,11 @@ _OTHER_TASK: Final = (
 _OTHER_THREAD: Final = " To write under a lock, write in the thread that acquired it."
 
 
-def send_checked(process_request: Callable[..., T], request: Request, timeout: float | None) -> T:
+def send_checked(process_request: Callable[..., T], request: Request, timeout: float | None, terms: Terms) -> T:
     """Send a request whose outcome goes to `value_of`. The `process_request` of a subclass may have no `timeout`."""
     key: Any = request.key
     key_bytes(key)  # only `process_request` can read without a key
-    mark_checked(request)
+    mark_checked(request, terms)
     return process_request(request) if timeout is None else process_request(request, timeout=timeout)
 
 
@@ -108,6 +108,14 @@ def with_loss_logged(outcome: RequestOutcome, lock: HeldLock | None) -> RequestO
 def lost_before(lock: HeldLock) -> RequestOutcome:
     """Return the outcome of a write whose caller had locked the key, and has lost that lock."""
     return with_loss_logged(RequestOutcome(handled=False, reason=LOST_BEFORE, lock_lost=True), lock)
+
+
+def fenced_off(fences: Fences) -> RequestOutcome:
+    """Return the outcome of a write inside a block that has lost its lock."""
+    lock = fences.lost()
+    assert lock is not None
+    reason = f"the lock on {lock.key!r} of the block around this write was lost, so the write was not applied"
+    return with_loss_logged(RequestOutcome(handled=False, reason=reason, lock_lost=True), lock)
 
 
 def lost_unsaved(outcome: RequestOutcome) -> RequestOutcome:

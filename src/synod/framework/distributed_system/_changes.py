@@ -1,0 +1,71 @@
+"""The function of an `update`, with the rules for its arguments and its result."""
+
+from __future__ import annotations
+
+import copy
+import inspect
+from collections.abc import Callable
+from typing import Any, Final
+
+from synod.base import UserError
+from synod.framework.key_locks import Key
+
+from .replicas import state_keys
+
+_KEYS_MAX: Final = 100
+"""Of one update, which acquires their locks one after another."""
+
+
+class Change:
+    """One call's function. Internally, it takes and returns a list with one value for each of its `keys`.
+
+    Raises:
+        UserError: the keys or the function are not valid.
+    """
+
+    def __init__(self, key: Key | list[Any], function: Callable[..., Any], default: object) -> None:
+        if not callable(function):
+            raise UserError(
+                f"update needs a function that returns the new value, got {type(function).__name__}. To store a value, "
+                "call write."
+            )
+        self.keys: list[Key] = [*key] if isinstance(key, list) else [key]
+        self.is_list = isinstance(key, list)
+        self._function, self._default = function, default
+        if self.is_list and not 0 < len({*state_keys(self.keys)}) == len(self.keys) <= _KEYS_MAX:
+            raise UserError(f"update needs 1 to {_KEYS_MAX} different keys, got {key!r:.200}. Nothing was saved.")
+
+    def apply(self, values: list[object]) -> list[object]:
+        """Call the function with the keys' values, and return their new values."""
+        result = self._call(values)
+        if inspect.iscoroutine(result):
+            result.close()
+            raise UserError("update cannot await your function. Nothing was saved. Use AsyncDistributedSystem.")
+        return self._checked(result)
+
+    async def apply_async(self, values: list[object]) -> list[object]:
+        """Do what `apply` does, for a function that may be a coroutine function."""
+        result = self._call(values)
+        return self._checked(await result if inspect.isawaitable(result) else result)
+
+    def result_of(self, values: list[object]) -> object:
+        """Return new values in the form in which the caller has passed its keys."""
+        return values if self.is_list else values[0]
+
+    def _call(self, values: list[object]) -> object:
+        return self._function(*(copy.deepcopy(self._default) if value is None else value for value in values))
+
+    def _checked(self, result: object) -> list[object]:
+        if self.is_list:
+            if not isinstance(result, list | tuple) or len(result) != len(self.keys):
+                raise UserError(
+                    f"the function that updates {self.keys!r:.200} must return a tuple or list with one value for each "
+                    "key. Nothing was saved."
+                )
+            return [*result]
+        if result is None:
+            raise UserError(
+                f"the function that updates {self.keys[0]!r} returned None. Nothing was saved. Return the new value, or "
+                "call delete to remove the key."
+            )
+        return [result]

@@ -1,0 +1,107 @@
+"""`ttl_s` gives one key a lifetime, which never passes to a later value."""
+
+import asyncio
+import math
+
+import pytest
+
+import synod
+from _peers import JVM, ZooKeeper
+from framework.distributed_system.system_clients import client, simulated
+from framework.distributed_system.system_twins import opened
+from synod.service import lock_path
+
+
+@pytest.fixture(
+    scope="module",
+    params=["synod", pytest.param("zookeeper", marks=[pytest.mark.slow, pytest.mark.requires("zookeeper")])],
+)
+def hosts(request, tmp_path_factory):
+    """ZooKeeper has lifetimes only with an option."""
+    if request.param == "synod":
+        yield request.getfixturevalue("local_hosts")
+        return
+    with ZooKeeper(
+        tmp_path_factory.mktemp("zookeeper"), 1, jvm=(*JVM, "-Dzookeeper.extendedTypesEnabled=true")
+    ) as server:
+        yield server.hosts
+
+
+async def test_a_watch_of_a_prefix_sees_a_heartbeat_end(twin, hosts, unique):
+    async with opened(twin, hosts, namespace=unique) as system:
+        for key in ("workers/a", "work"):
+            await system.write(key, "idle")
+        workers = system.watch(prefix="workers/")
+        assert await anext(workers) == ("workers/a", "idle")
+        await system.write("workers/b", b"busy")
+        assert await anext(workers) == ("workers/b", b"busy")
+        await system.delete("workers/b")
+        assert await anext(workers) == ("workers/b", None)
+        await system.write("workers/a", "idle", ttl_s=1)
+        assert await anext(workers) == ("workers/a", None)
+        assert await system.read("workers/a") is None
+    assert await anext(workers, "ended") == "ended"
+
+
+@simulated
+async def test_which_writes_renew_a_key(hosts):
+    async with client(hosts) as ours, client(hosts, state_ttl_s=10) as brief:
+        system = ours.system
+        for key in ("renewed", "confirmed", "unchanged", "changed"):
+            await system.write(key, 1, ttl_s=10)
+        await brief.system.write("by default", 1)
+        await asyncio.sleep(7)
+        await system.write("renewed", 1, ttl_s=10)
+        await system.write("confirmed", 1)
+        await system.update(["unchanged", "changed"], lambda *_: (1, 2), ttl_s=10)
+        await brief.system.write("by default", 1)
+        await asyncio.sleep(7)
+        assert await system.keys() == ["changed", "confirmed", "renewed"]
+        await asyncio.sleep(7)
+        assert await system.keys() == ["confirmed"]
+
+
+@simulated
+async def test_a_bad_lifetime_saves_nothing(hosts):
+    async with client(hosts) as ours:
+        for ttl_s in (0, 0.5, -1, math.nan, math.inf, True, "30"):
+            with pytest.raises(synod.UserError, match="ttl_s"):
+                await ours.system.write("k", 1, ttl_s=ttl_s)
+        assert await ours.system.keys() == []
+
+
+@simulated
+async def test_a_stalled_direct_write_does_not_inherit_a_lifetime(hosts):
+    """The key is created again, and reaches the version that the write has read or remembered."""
+
+    async def overtaken(send):
+        for _ in range(count):
+            await other.system.write(count, "reserved", ttl_s=5)
+        await other.cell.delete(lock_path(count))  # as the cell does after a while
+        return await send()
+
+    async with client(hosts) as ours, client(hosts) as other:
+        for count in (1, 2):
+            for _ in range(count):
+                await ours.system.write(count, "free")
+            ours.intercepts = [overtaken]
+            await ours.system.write(count, "sold")
+            await asyncio.sleep(8)
+            assert await ours.read(count) == "sold"
+
+
+@simulated
+async def test_an_expiry_during_the_call_fails_an_update_but_no_write(hosts):
+    async def late(send):
+        await asyncio.sleep(2.5)
+        return await send()
+
+    async with client(hosts) as ours:
+        await ours.system.write("k", 1, ttl_s=1)
+        ours.intercepts = [late]
+        await ours.system.write("k", 2, ttl_s=1)
+        assert await ours.read("k") == 2
+        ours.intercepts = [late]
+        with pytest.raises(synod.NotApplied, match="'k' expired"):
+            await ours.system.update("k", lambda old: old + 1)
+        assert await ours.read("k") is None
