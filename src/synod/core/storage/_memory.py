@@ -26,10 +26,10 @@ class _Inode:
 
     __slots__ = ("data", "durable", "path", "unsynced")
 
-    def __init__(self, size: int, path: str) -> None:
+    def __init__(self, size: int, path: str, *, models_crashes: bool = True) -> None:
         self.path = path
         self.data = bytearray(size)
-        self.durable = bytearray(size)
+        self.durable = bytearray(size if models_crashes else 0)
         self.unsynced: list[tuple[int, bytes]] = []
 
 
@@ -68,7 +68,8 @@ class MemoryFile:
             self._fs.grow(end - len(inode.data), self._path)
             inode.data.extend(bytes(end - len(inode.data)))
         inode.data[offset:end] = data
-        inode.unsynced.append((offset, bytes(data)))
+        if self._fs.models_crashes:
+            inode.unsynced.append((offset, bytes(data)))
         self._fs.count()
 
     def sync(self) -> None:
@@ -114,9 +115,12 @@ class MemoryFileSystem:
 
     Args:
         bytes_max: size of the device; creating or growing a file beyond it raises NoSpace. None is unlimited.
+        models_crashes: whether each file has a second copy, with the bytes that survive a crash. False halves the
+            memory, and rules out the methods that need this copy, such as `crash`.
     """
 
-    def __init__(self, bytes_max: int | None = None) -> None:
+    def __init__(self, bytes_max: int | None = None, *, models_crashes: bool = True) -> None:
+        self.models_crashes = models_crashes
         self.life = 0
         self.operations = 0
         self.bytes_max = bytes_max
@@ -154,7 +158,7 @@ class MemoryFileSystem:
         """See `FileSystem`."""
         self.inject("write", path)
         self.grow(size, path)
-        inode = self._names[path] = _Inode(size, path)
+        inode = self._names[path] = _Inode(size, path, models_crashes=self.models_crashes)
         self._renames.append(("create", path, "", inode))
         self.count()
         return MemoryFile(self, inode)
@@ -239,6 +243,7 @@ class MemoryFileSystem:
             keep_names: takes the number of unsynced name changes, and returns how many of them, from the first, are
                 kept. Without it none is.
         """
+        assert self.models_crashes
         for inode in self._all_inodes():
             for offset, data in inode.unsynced:
                 _tear(inode.durable, offset, data, keep)
@@ -267,6 +272,7 @@ class MemoryFileSystem:
         Args:
             dropped: the kernel has dropped its clean pages, so that they are read from the disk again.
         """
+        assert self.models_crashes or not dropped
         for inode in self._all_inodes() if dropped else ():
             size = len(inode.data)
             inode.data = bytearray(inode.durable)
@@ -290,6 +296,7 @@ class MemoryFileSystem:
 
     def rot(self, path: str, offset: int, mask: int = 0xFF) -> None:
         """Damage a byte on the disk without an error: flip the bits of `mask`."""
+        assert self.models_crashes
         inode = self._names[path]
         inode.data[offset] ^= mask
         inode.durable[offset] ^= mask
@@ -300,6 +307,7 @@ class MemoryFileSystem:
 
     def durable_bytes(self, path: str) -> bytes:
         """Content of a file on the disk, without unsynced writes."""
+        assert self.models_crashes
         return bytes(self._names[path].durable)
 
     def wipe(self) -> None:
@@ -313,7 +321,7 @@ class MemoryFileSystem:
 
     def copy(self) -> MemoryFileSystem:
         """Copy the file system, unsynced changes included. No file of the copy is open or locked."""
-        other = MemoryFileSystem(self.bytes_max)
+        other = MemoryFileSystem(self.bytes_max, models_crashes=self.models_crashes)
         twins: dict[int, _Inode] = {}
         for inode in self._all_inodes():
             twin = twins[id(inode)] = _Inode(0, inode.path)

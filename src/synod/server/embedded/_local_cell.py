@@ -31,7 +31,7 @@ from ._connection_filter import ConnectionFilter
 MEMORY_SEGMENT_BYTES: Final = 256 * 1024
 
 MEMORY_LOG_BYTES: Final = 16 << 20
-"""Growth of a log in memory after which a snapshot is taken. The process needs up to five times as much for the log."""
+"""Growth of a log in memory after which a snapshot is taken. The process needs up to three times as much for the log."""
 
 _SESSION_TIMEOUT_MS_MAX: Final = 86_400_000
 """Maximum session timeout in milliseconds, unless the minimum is higher: a day, for a process in a debugger."""
@@ -68,7 +68,7 @@ class LocalCell:
     def _start(self, directory: str | None, session_timeout_ms_min: int, edit: Callable[..., Any] | None) -> None:
         refuse_without_checks()
         session_timeout_ms_min = arguments.milliseconds(session_timeout_ms_min, "`session_timeout_ms_min`")
-        fs: FileSystem = MemoryFileSystem() if directory is None else RealFileSystem()
+        fs: FileSystem = MemoryFileSystem(models_crashes=False) if directory is None else RealFileSystem()
         path = "/local" if directory is None else str(Path(directory).resolve())
         configuration = Configuration(secrets.token_hex(16), (Member(1, "127.0.0.1:1"),), backup=BY_CLOCK)
         if fs.exists(f"{path}/identity.json"):
