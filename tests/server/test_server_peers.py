@@ -25,6 +25,7 @@ class Plain:
     """A host without TLS."""
 
     security = None
+    network = None
 
     def __init__(self, address: str = "127.0.0.1:1") -> None:
         self.resolver = Resolver(logging.getLogger("synod.server"), patience_s=1)

@@ -8,6 +8,7 @@ with `_host`. From the outside in:
     _status, _dialer          read the host's state; connect to peers
     _host                     `Host`: the event loop around the core
     _clients, _peers, _disk   connections and the disk, which report to the host through small protocols
+    _memory_network           replaces TCP between replicas that share an event loop
 
 Third-party packages are imported lazily, so that a replica starts quickly.
 """
@@ -21,6 +22,7 @@ from ._config_help import CONFIG_HELP
 from ._disk_space import disk_space
 from ._host import Host
 from ._logging import log_to_stderr
+from ._memory_network import MemoryNetwork
 from ._ports import free_ports
 from ._replay import Replayed, replay, replay_command
 from ._run import Server, event_loop, listening_socket, serve
@@ -31,6 +33,7 @@ __all__ = [
     "Config",
     "Host",
     "Limits",
+    "MemoryNetwork",
     "Replayed",
     "Server",
     "apply_override",

@@ -11,6 +11,8 @@ not touch the active segment.
 
 A write may wait behind many syncs of other files. Each finished sync is reported, so that the core does not mistake the wait for a
 hung disk.
+
+Files in memory never block, so they need no thread: the event loop can run each job when it is submitted.
 """
 
 from __future__ import annotations
@@ -94,11 +96,20 @@ class Disk:
         events: receives the results.
         call: runs a function on the event loop; may be called from any thread.
         ring: for log writes without the thread. Call `written` when its file descriptor is readable.
+        has_thread: False runs each job inside `submit`, which raises the job's errors. The store must never block or be full.
     """
 
     def __init__(
-        self, store: Store, events: DiskEvents, call: Callable[..., object], ring: LogWriter | None = None
+        self,
+        store: Store,
+        events: DiskEvents,
+        call: Callable[..., object],
+        ring: LogWriter | None = None,
+        *,
+        has_thread: bool = True,
     ) -> None:
+        assert has_thread or ring is None
+        self._has_thread = has_thread
         self._store = store
         self._events = events
         self._call = call
@@ -121,13 +132,19 @@ class Disk:
         store.watch_syncs(self._synced)
 
     def start(self) -> None:
-        """Start the disk thread."""
-        self._worker.start()
+        """Start the disk thread, if there is one."""
+        if self._has_thread:
+            self._worker.start()
+        else:
+            self._prepare()
 
     def submit(self, job: DiskWrite | Other) -> None:
         """Queue a job. Writes become durable in the order in which they were queued."""
         if self._ring is None:
-            self._enqueue(job)
+            if self._has_thread:
+                self._enqueue(job)
+            else:
+                self._run_now(job)
             return
         self._waiting.append(job)
         self._dispatch()
@@ -147,6 +164,15 @@ class Disk:
             ring.close()
 
     # -- on the event loop -----------------------------------------------------------------------------------
+
+    def _run_now(self, job: DiskWrite | Other) -> None:
+        """Do the thread's work for one job."""
+        if isinstance(job, DiskWrite):
+            self._write([job])
+        else:
+            self._other(job)
+            self._runner.finish_commit()
+        self._prepare()
 
     def _enqueue(self, job: DiskWrite | Other) -> None:
         self._handed += 1
