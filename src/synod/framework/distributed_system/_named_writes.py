@@ -48,7 +48,7 @@ async def write_value(
     try:
         turn = turns.enter(locks.path_of(key), seconds, name, state, terms.fences.paths())
     except LockLost:
-        return fenced_off(terms.fences)
+        return fenced_off(key, terms.fences)
     limit = None
     try:
         if (left := deadline.left) is not None:
@@ -93,7 +93,7 @@ async def write_under(
         await confirmed(_replace(system, key, state, terms, releases=releases), deadline)
     except LockLost:
         if terms.fences.lost() not in (None, key.lock):
-            return fenced_off(terms.fences)
+            return fenced_off(key.lock.key, terms.fences)
         return with_loss_logged(lost_unsaved(dispatcher.outcome), key.lock)
     return dispatcher.outcome
 

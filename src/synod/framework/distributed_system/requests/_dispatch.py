@@ -44,7 +44,7 @@ class Request(_MayBeChecked):
     You can pass a dict, or any other object that has `type` and `key`, instead. If it also has `headers`, HTTP nodes
     receive those headers.
 
-    Named nodes store a tuple as a list. `bytes`, `bytearray` and `memoryview` are stored as Base64, so about 48 KiB
+    Named nodes store a tuple as a list. `bytes`, `bytearray` and `memoryview` are stored as Base64, so 47 KiB
     fit, and are read back as `bytes`. Sets, `NaN`, other objects, bytes inside a list or dict, and dict keys that are
     not strings raise `UserError`. Serialize such values yourself.
 

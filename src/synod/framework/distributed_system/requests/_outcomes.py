@@ -110,12 +110,13 @@ def lost_before(lock: HeldLock) -> RequestOutcome:
     return with_loss_logged(RequestOutcome(handled=False, reason=LOST_BEFORE, lock_lost=True), lock)
 
 
-def fenced_off(fences: Fences) -> RequestOutcome:
+def fenced_off(key: Key | None, fences: Fences) -> RequestOutcome:
     """Return the outcome of a write inside a block that has lost its lock."""
     lock = fences.lost()
     assert lock is not None
     reason = f"the lock on {lock.key!r} of the block around this write was lost, so the write was not applied"
-    return with_loss_logged(RequestOutcome(handled=False, reason=reason, lock_lost=True), lock)
+    _log.warning("a write to %r was refused, because its block has lost the lock on %r", key, lock.key)
+    return RequestOutcome(handled=False, reason=reason, lock_lost=True)
 
 
 def lost_unsaved(outcome: RequestOutcome) -> RequestOutcome:
