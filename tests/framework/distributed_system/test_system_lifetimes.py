@@ -105,3 +105,22 @@ async def test_an_expiry_during_the_call_fails_an_update_but_no_write(hosts):
         with pytest.raises(synod.NotApplied, match="'k' expired"):
             await ours.system.update("k", lambda old: old + 1)
         assert await ours.read("k") is None
+
+
+def test_an_update_can_give_only_some_keys_a_lifetime(caplog):
+    def reserve(_seat, wallet):
+        return "ann", wallet - 10
+
+    async def run(hosts):
+        async with client(hosts) as ours:
+            await ours.system.write("wallet", 100)
+            with pytest.raises(synod.UserError, match="not one of"):
+                await ours.system.update([7, "wallet"], reserve, ttl_s={"seat": 3})
+            await ours.system.update([7, "wallet"], reserve, ttl_s={"7": 3})
+            await asyncio.sleep(6)
+            assert await ours.system.read([7, "wallet"]) == [None, 90]
+            assert "permanent" not in caplog.text
+            await ours.system.update([7, "wallet"], reserve, ttl_s=3)
+            assert "the permanent keys ['wallet'] will now expire" in caplog.text
+
+    simulated(run)()

@@ -18,6 +18,7 @@ from contextlib import ExitStack
 
 from synod.base import NotApplied, OutcomeUnknown
 from synod.framework.key_locks import Key, key_bytes
+from synod.framework.state.models import EMPTY
 
 from ._changes import Change
 from ._locked_keys import LockedKey, lock_key, save_keys
@@ -107,6 +108,9 @@ class JointUpdate:
         for key, value in zip(self._keys, values, strict=True):
             state, _ = encode_value(key.name, value)
             states[key] = None if state == key.versioned.state else state
+        if self._terms.lifetimes is not None:
+            written = [key for key, state in states.items() if state not in (None, EMPTY)]
+            self._terms.lifetimes.warn_of_permanent([key.name for key in written if key.is_permanent])
         await confirmed(save_keys(self._system, states, self._terms, released=self._acquired), self._deadline)
         self._system.nodes.count(key_bytes(self._change.keys[0]), is_applied=True)
 

@@ -71,6 +71,11 @@ class LockedKey:
         default_s = self._system.options.ttl_s
         return self.versioned.version.ttl_ms not in (None, default_s and round(default_s * 1000))
 
+    @property
+    def is_permanent(self) -> bool:
+        """Whether the key has a value that never expires."""
+        return self.versioned.state != EMPTY and self.versioned.version.ttl_ms is None
+
     def note_saved(self, commit: Commit) -> None:
         """Let the next save continue from a commit that has succeeded."""
         self.versioned = commit.writes.get(self.name, self.versioned)
@@ -137,7 +142,11 @@ async def _commit(
     paths = [*(key.lock.fence() for key in states), *terms.fences.paths()]
     commit = Commit(
         reads={key.name: key.versioned for key in states},
-        writes={key.name: Versioned(state, ttl_s=terms.ttl_s) for key, state in states.items() if state is not None},
+        writes={
+            key.name: Versioned(state, ttl_s=terms.ttl_s(key.name))
+            for key, state in states.items()
+            if state is not None
+        },
         fences=tuple((path, VERSION_ANY) for path in paths),
         released=[key.lock.fence() for key in released],
     )

@@ -43,7 +43,7 @@ async def write_value(
     locks, name, seconds = system.locks, state_key(key), deadline.lock_wait(lock_timeout)
     if (turns := locks.turns) is None:
         raise NotApplied(NOT_STARTED)
-    is_direct = seconds >= _TIMEOUT_S_MIN and system.nodes.can_pick and terms.ttl_s is None
+    is_direct = seconds >= _TIMEOUT_S_MIN and system.nodes.can_pick and terms.lifetimes is None
     state, stored = _encoded(name, request) if is_direct else (None, {})
     try:
         turn = turns.enter(locks.path_of(key), seconds, name, state, terms.fences.paths())
@@ -104,7 +104,7 @@ async def _replace(
     """Save a state, or check only the locks for None. An equal state is saved only to set or remove the key's own lifetime."""
 
     async def save() -> None:
-        is_change = state != key.versioned.state or terms.ttl_s is not None or key.has_own_lifetime
+        is_change = state != key.versioned.state or terms.lifetimes is not None or key.has_own_lifetime
         await save_keys(system, {key: state if is_change else None}, terms, released=[key] if releases else [])
 
     try:

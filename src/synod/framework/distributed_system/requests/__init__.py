@@ -1,7 +1,7 @@
 """What every request has, whichever nodes serve it.
 
 `_dispatch` has the request, its outcome, its deadline, and whether to try another node. `_outcomes` turns a false outcome into an
-error or a warning. `_store_waits` limits the waits for the store.
+error or a warning. `_store_waits` limits the waits for the store, and `_lifetimes` checks `ttl_s`.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from ._dispatch import (
     is_checked,
     terms_of,
 )
+from ._lifetimes import Lifetimes
 from ._outcomes import (
     UnsavedWrites,
     fenced_off,
@@ -33,6 +34,7 @@ from ._store_waits import confirmed, loaded
 __all__ = [
     "Attempt",
     "Dispatcher",
+    "Lifetimes",
     "Request",
     "RequestDeadline",
     "RequestOutcome",

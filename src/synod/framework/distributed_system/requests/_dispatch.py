@@ -28,6 +28,8 @@ from synod.framework.picking import (
     outcome_of_status,
 )
 
+from ._lifetimes import Lifetimes
+
 FOREVER_S: Final = 1e9  # maximum timeout: a huge int would overflow a float
 
 
@@ -99,7 +101,11 @@ class Terms(NamedTuple):
     """What `write` adds to its request. The fences are its caller's, although another task may send the request."""
 
     fences: Fences = NO_FENCES
-    ttl_s: float | None = None
+    lifetimes: Lifetimes | None = None
+
+    def ttl_s(self, name: str) -> float | None:
+        """Return the lifetime for a key of the store; None is the system's default."""
+        return None if self.lifetimes is None else self.lifetimes.of(name)
 
 
 def mark_checked(request: Request, terms: Terms) -> None:
