@@ -45,15 +45,16 @@ def test_the_cell_refuses_a_write_whose_block_loses_its_lock_in_transit(kind):
 
 
 async def test_a_block_that_was_told_of_its_loss_can_record_that(twin, cell, local_hosts, unique):
-    """An outcome that the program may have ignored does not count."""
+    """An outcome that the program may have ignored does not count, and a retry is refused."""
     async with opened(twin, local_hosts, namespace=unique) as system:
         with contextlib.suppress(synod.LockLost):
             async with system.lock("ledger") as lock:
                 await cell.delete(lock.fence())
                 for _ in range(2):
                     assert (await system.process_request(synod.Request("write", "balance", 1))).lock_lost
-                with pytest.raises(synod.LockLost, match="'ledger'"):
-                    await system.write("balance", 1)
+                for _ in range(2):
+                    with pytest.raises(synod.LockLost, match="'ledger'"):
+                        await system.write("balance", 1)
                 await system.write("status", "failed")
                 await system.write("ledger", 1)
         await system.write("after", 1)
@@ -100,3 +101,34 @@ async def test_a_fenced_write_takes_one_transaction(hosts):
         ours.sent.clear()
         await ours.system.write("balance", 1)
         assert [kind for kind in ours.sent if kind in ("Multi", "Create", "Delete")] == ["Multi"]
+
+
+@simulated
+async def test_a_task_that_outlives_a_lost_block_stays_fenced_until_it_locks_again(hosts):
+    async def with_a_new_lock():
+        async with ours.system.lock("ledger"):
+            await ours.system.write("fresh", 1)
+
+    async def later(write):
+        await has_ended.wait()
+        await write()
+
+    has_ended = asyncio.Event()
+    async with client(hosts) as ours:
+        with contextlib.suppress(synod.LockLost):
+            async with ours.system.lock("ledger") as lock:
+                stale = asyncio.create_task(later(lambda: ours.system.write("stale", 1)))
+                fresh = asyncio.create_task(later(with_a_new_lock))
+                await ours.cell.delete(lock.fence())
+                await wait_until(lambda: not lock.is_held)
+        has_ended.set()
+        await asyncio.gather(stale, fresh, ours.system.write("after", 1), return_exceptions=True)
+        assert await ours.system.keys() == ["after", "fresh"]
+
+
+@simulated
+async def test_the_updates_of_one_block_share_a_commit(hosts):
+    async with client(hosts) as ours, ours.system.lock("job"):
+        ours.sent.clear()
+        await asyncio.gather(*(ours.system.update("n", lambda n: n + 1, default=0, ttl_s=60) for _ in range(50)))
+        assert (await ours.read("n"), ours.sent.count("Multi")) == (50, 1)

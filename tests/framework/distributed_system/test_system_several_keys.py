@@ -98,3 +98,13 @@ async def test_a_timeout_names_the_later_key_that_the_caller_holds(hosts):
     async with client(hosts) as ours, client(hosts) as other, other.system.lock("a"), ours.system.lock("b"):
         with pytest.raises(synod.LockNotAcquired, match="You hold the lock on 'b'"):
             await ours.system.update(["a", "b"], transfer, timeout=1)
+
+
+@simulated
+async def test_most_waiting_updates_stay_out_of_the_cells_queue(hosts):
+    async with client(hosts) as ours, client(hosts) as other:
+        async with other.system.lock("a"):
+            waiting = asyncio.gather(*(ours.system.update(["a", "b"], transfer, default=0) for _ in range(30)))
+            await asyncio.sleep(1)
+            assert (await other.system.locks)["a"].waiting == 8
+        assert (await waiting)[-1] == [-150, 150]

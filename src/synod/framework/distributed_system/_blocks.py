@@ -74,7 +74,7 @@ class LockBlock(_MustEnter, WithBlock):
         try:
             self._lock = self._acquire()
             self._begin_block()
-            fence_writes(self._lock)
+            self._fencing = fence_writes(self._lock)
             return self._lock.__enter__()
         except BaseException:
             self._release_soon(None)
@@ -83,6 +83,7 @@ class LockBlock(_MustEnter, WithBlock):
     def _exit(self, kind: type[BaseException] | None, *_: object, **__: object) -> None:
         assert self._lock is not None
         try:
+            self._fencing.end()
             if kind is None:
                 check_held_to_end(self._lock)
         finally:

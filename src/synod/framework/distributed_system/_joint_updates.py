@@ -1,4 +1,4 @@
-"""An `update` that shares its commit with no other caller: of several keys, with a lifetime, or under the caller's locks.
+"""An `update` that shares its commit with no other caller: of several keys, or of a key that the caller has locked.
 
     guarantee                          mechanism
     ---------------------------------  ------------------------------------------------
@@ -21,7 +21,7 @@ from synod.framework.key_locks import Key, key_bytes
 from synod.framework.state.models import EMPTY
 
 from ._changes import Change
-from ._locked_keys import LockedKey, lock_key, save_keys
+from ._locked_keys import LockedKey, lock_for_update, save_keys
 from ._loop_thread import SystemLoop
 from ._system_connection import SystemConnection
 from .locks import HeldLock, Refusal, this_owner
@@ -85,7 +85,7 @@ class JointUpdate:
         locked = {key_bytes(lock.key): LockedKey(self._system, lock) for lock in self._held}
         for key in sorted(self._change.keys, key=key_bytes):
             if key_bytes(key) not in locked:
-                got = await lock_key(self._system, key, max(0.0, until - clock()), self._owner)
+                got = await lock_for_update(self._system, key, max(0.0, until - clock()), self._owner)
                 if isinstance(got, Refusal):
                     raise not_changed(key, got.reason + self._hint_at_deadlock(key))
                 self._acquired.append(got)

@@ -23,7 +23,7 @@ from synod.wire import VERSION_ANY
 
 from ._system_connection import SystemConnection
 from .direct_writes import Turn
-from .locks import HeldLock, Refusal
+from .locks import HeldLock, Refusal, not_acquired
 from .replicas import check_replaceable, state_key
 from .requests import Terms
 
@@ -88,6 +88,21 @@ async def lock_key(
     locks, read = system.locks, _EarlyRead(system.store(), state_key(key))
     lock = await locks.acquire(key, seconds, owner, ends_with_request=True, turn=turn, after_listing=read.send)
     return lock if isinstance(lock, Refusal) else LockedKey(system, lock, read)
+
+
+async def lock_for_update(system: SystemConnection, key: Key, seconds: float, owner: object) -> LockedKey | Refusal:
+    """Do what `lock_key` does, but wait in this process while many other updates wait in the cell."""
+    locks, clock = system.locks, asyncio.get_running_loop().time
+    places, until = locks.places_for_updates(key), clock() + seconds
+    try:
+        async with asyncio.timeout_at(until):
+            await places.acquire()
+    except TimeoutError:
+        return not_acquired(seconds, locks.obstacle(key))
+    try:
+        return await lock_key(system, key, max(0.0, until - clock()), owner)
+    finally:
+        places.release()
 
 
 class KeyExpired(NotApplied):

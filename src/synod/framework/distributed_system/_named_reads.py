@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
@@ -71,7 +72,12 @@ async def read_values(
     _check_snapshot(states)
     states.update(unsaved)
     system.nodes.count(key_bytes(keys[0]), is_applied=True)
-    return [default if states[name] == EMPTY else value_in(decode(states[name])) for name in names]
+    return [_own_copy(default) if states[name] == EMPTY else value_in(decode(states[name])) for name in names]
+
+
+def _own_copy(default: object) -> object:
+    """Keep two keys from sharing one list or dict. Any other default may be a sentinel, which must keep its identity."""
+    return copy.deepcopy(default) if isinstance(default, list | dict) else default
 
 
 def _check_snapshot(states: dict[str, bytes]) -> None:

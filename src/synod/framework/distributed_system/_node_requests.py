@@ -133,8 +133,9 @@ class NodeRequests:
 
     def new_state(self, request: object) -> RequestState:
         """Return the state of a new request, in its caller's task or thread."""
-        terms = terms_of(request)
-        return RequestState(fences_of_caller(self._system.backend.locks) if terms is None else terms.fences)
+        if (terms := terms_of(request)) is not None:
+            return RequestState(terms.fences)
+        return RequestState(fences_of_caller(self._system.backend.locks, [check_request(request)[1]]))
 
     async def load(
         self, state: RequestState, key: Key | None, lock: HeldLock | None, deadline: RequestDeadline

@@ -1,4 +1,4 @@
-"""A plain `update`: the callers of one system that wait for the same key share one lock, one read and one write.
+"""`update` of one key: the callers of one system that wait for it with equal terms share one lock, one read and one write.
 
     guarantee                                  mechanism
     -----------------------------------------  -------------------------------------------------------------------
@@ -18,9 +18,10 @@ import asyncio
 import contextlib
 import copy
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from contextvars import Context, ContextVar
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final
 
 from synod.base import NotApplied, SynodError
@@ -29,7 +30,7 @@ from synod.framework.state.models import decode
 from synod.system.background import reported
 
 from ._changes import Change
-from ._locked_keys import LockedKey, lock_key, save_keys
+from ._locked_keys import LockedKey, lock_for_update, save_keys
 from ._loop_thread import SystemLoop
 from ._system_connection import SystemConnection
 from .locks import HeldLock, Refusal, not_acquired
@@ -76,9 +77,9 @@ class _KeyUpdates:
 
     name = "update"  # as the holder in `system.locks`
 
-    def __init__(self, system: SystemConnection, key: Key, on_end: Callable[[_KeyUpdates], None]) -> None:
+    def __init__(self, system: SystemConnection, key: Key, terms: Terms, on_end: Callable[[_KeyUpdates], None]) -> None:
         self.key = key
-        self._system, self._on_end = system, on_end
+        self._system, self._terms, self._on_end = system, terms, on_end
         self._clock = asyncio.get_running_loop().time
         self._waiting: OrderedDict[_Turn, None] = OrderedDict()
         self._unconfirmed: list[_Turn] = []  # those whose functions have ended
@@ -115,7 +116,7 @@ class _KeyUpdates:
     async def _lock_and_update(self, present: list[_Turn]) -> None:
         locks = self._system.locks
         seconds = max(0.0, *(turn.waits_until - self._clock() for turn in present))
-        key = await lock_key(self._system, self.key, seconds, self)
+        key = await lock_for_update(self._system, self.key, seconds, self)
         if isinstance(key, Refusal):
             self._refuse(present, key)
             return
@@ -148,13 +149,13 @@ class _KeyUpdates:
             if new is not None and new != latest:
                 latest, is_changed = new, True
         if self._unconfirmed:
-            await save_keys(self._system, {key: latest if is_changed else None}, Terms(), released=[key])
+            await save_keys(self._system, {key: latest if is_changed else None}, self._terms, released=[key])
 
     async def _save_early(self, key: LockedKey, state: bytes | None) -> SynodError | None:
         """Let the earlier callers return. An error is returned, because a running function still needs the lock."""
         failure = None
         try:
-            await save_keys(self._system, {key: state}, Terms())
+            await save_keys(self._system, {key: state}, self._terms)
         except SynodError as error:
             failure = error
         self._confirm(failure)
@@ -176,25 +177,28 @@ class Updates:
 
     def __init__(self, system: SystemConnection) -> None:
         self.system = system
-        self._keys: dict[bytes, _KeyUpdates] = {}
+        self._groups: dict[Hashable, _KeyUpdates] = {}
 
-    def of(self, key: Key) -> tuple[_KeyUpdates, bool]:
-        """Return the updates of a key, and whether the caller is the first."""
-        is_first = key_bytes(key) not in self._keys
+    def of(self, key: Key, terms: Terms) -> tuple[_KeyUpdates, bool]:
+        """Return the updates of a key that have the same lifetime and fences, and whether the caller is the first."""
+        group = (key_bytes(key), terms.ttl_s(state_key(key)), *terms.fences.locks())
+        is_first = group not in self._groups
         if is_first:
-            self._keys[key_bytes(key)] = _KeyUpdates(self.system, key, self._forget)
-        return self._keys[key_bytes(key)], is_first
+            self._groups[group] = _KeyUpdates(self.system, key, terms, partial(self._forget, group))
+        return self._groups[group], is_first
 
-    def _forget(self, ended: _KeyUpdates) -> None:
-        if self._keys.get(key_bytes(ended.key)) is ended:
-            del self._keys[key_bytes(ended.key)]
+    def _forget(self, group: Hashable, ended: _KeyUpdates) -> None:
+        if self._groups.get(group) is ended:
+            del self._groups[group]
 
 
 class Update:
     """One caller's side of a shared update."""
 
-    def __init__(self, updates: Updates, change: Change, owner: object, deadline: RequestDeadline) -> None:
-        self._updates, self._system = updates, updates.system
+    def __init__(
+        self, updates: Updates, change: Change, owner: object, terms: Terms, deadline: RequestDeadline
+    ) -> None:
+        self._updates, self._system, self._terms = updates, updates.system, terms
         self._key, self._change, self._owner, self._deadline = change.keys[0], change, owner, deadline
         self._joined: tuple[_KeyUpdates, _Turn] | None = None
 
@@ -246,7 +250,7 @@ class Update:
         """Wait for the caller's turn, and return the shared lock and the key's value."""
         seconds, locks = self._deadline.lock_wait(lock_timeout), self._system.locks
         turn = _Turn(asyncio.get_running_loop().time() + seconds)
-        others, is_first = self._updates.of(self._key)
+        others, is_first = self._updates.of(self._key, self._terms)
         others.join(turn)
         self._joined = others, turn
         try:

@@ -3,8 +3,10 @@
 The write's transaction checks that the block's lock still has its znode. A context variable lists the blocks, so they also cover the
 tasks that a block starts. A lock stops being a fence in two cases:
 
-- It was released. A task that outlives its block then writes like any other caller.
-- The caller has got `LockLost`, and may now want to record its failure. Other tasks of the block stay fenced until they get it too.
+- It was released while it was valid. A task that outlives its block then writes like any other caller.
+- The caller has got `LockLost`, and may now want to record its failure. The keys of the refused write stay fenced until the block
+  ends, so a retry does not pass. Other tasks stay fenced until they get the error too, even after the block: `gather` ends a block
+  at the first error, and lets its other tasks run.
 """
 
 from __future__ import annotations
@@ -15,24 +17,61 @@ from contextvars import ContextVar
 from typing import Final
 
 from synod.base import LockLost
+from synod.framework.key_locks import Key, key_bytes
 
 from ._held_lock import HeldLock
 from ._locks import Locks
 from ._owners import this_owner
 
-_entered: Final[ContextVar[tuple[HeldLock, ...]]] = ContextVar("synod_lock_blocks", default=())
+_entered: Final[ContextVar[tuple[FencingBlock, ...]]] = ContextVar("synod_lock_blocks", default=())
 
 
-def enter_block(lock: HeldLock) -> None:
-    """Let a lock fence the caller's writes. Nothing undoes this, because a block may end in another context."""
-    _entered.set((*[outer for outer in _entered.get() if outer.releases], lock))
+class FencingBlock:
+    """One block. Creating it begins the block in the caller's context."""
+
+    def __init__(self, lock: HeldLock, system: Locks) -> None:
+        self.lock, self.system = lock, system
+        self._told: list[object] = []
+        self._refused_keys: set[bytes] = set()
+        self._has_left_its_context = False
+        outer = [block for block in _entered.get() if block.is_active and not block.is_replaced_by(self)]
+        self._token = _entered.set((*outer, self))
+
+    def end(self) -> None:
+        """Stop fencing the code after the block. If this is skipped, or runs in another context, the release ends the fence."""
+        others = tuple(block for block in _entered.get() if block is not self)
+        with contextlib.suppress(ValueError):
+            _entered.reset(self._token)
+            _entered.set(others)
+            self._has_left_its_context = True
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the block still fences the contexts that list it."""
+        return bool(self.lock.releases) or (self._has_left_its_context and not self.lock.was_released_intact)
+
+    def is_replaced_by(self, newer: FencingBlock) -> bool:
+        """Whether this block has ended, and one of its tasks has locked the same key again."""
+        is_same_key = self.system is newer.system and key_bytes(self.lock.key) == key_bytes(newer.lock.key)
+        return is_same_key and not self.lock.releases
+
+    def fences(self, caller: object, keys: set[bytes]) -> bool:
+        """Whether a caller's write to these keys needs the lock."""
+        return caller not in self._told or bool(self.lock.releases and keys & self._refused_keys)
+
+    def tell(self, caller: object, keys: set[bytes]) -> None:
+        """Note that a write has raised `LockLost`."""
+        if not self.lock.is_valid:
+            self._told.append(caller)
+            self._refused_keys |= keys
 
 
 class Fences:
     """The locks that one call depends on. The object is false if there are none."""
 
-    def __init__(self, locks: Sequence[HeldLock], caller: object) -> None:
-        self._locks, self._caller = locks, caller
+    def __init__(self, blocks: Sequence[FencingBlock], caller: object, keys: set[bytes]) -> None:
+        self._blocks, self._caller, self._keys = blocks, caller, keys
+        self._locks = [block.lock for block in blocks]
 
     def __bool__(self) -> bool:
         return bool(self._locks)
@@ -50,10 +89,9 @@ class Fences:
         return [lock.fence() for lock in self.locks()]
 
     def tell_caller(self) -> None:
-        """Let the caller's later writes pass without the lost locks."""
-        for lock in self._locks:
-            if not lock.is_valid:
-                lock.access.tell_of_loss(self._caller)
+        """Let the caller's later writes to other keys pass without the lost locks."""
+        for block in self._blocks:
+            block.tell(self._caller, self._keys)
 
     @contextlib.contextmanager
     def around_write(self) -> Iterator[None]:
@@ -67,15 +105,13 @@ class Fences:
             raise
 
 
-NO_FENCES: Final = Fences((), None)
+NO_FENCES: Final = Fences((), None, set())
 
 
-def fences_of_caller(system: Locks | None) -> Fences:
-    """Return the fences for the writes of the calling task or thread to one system."""
-    entered = [lock for lock in _entered.get() if lock.releases]
-    if not entered or system is None:
+def fences_of_caller(system: Locks | None, keys: Sequence[Key | None]) -> Fences:
+    """Return the fences for a write of the calling task or thread to some keys of one system."""
+    blocks = [block for block in _entered.get() if block.system is system and block.is_active]
+    if not blocks:
         return NO_FENCES
-    caller = this_owner()
-    return Fences(
-        [lock for lock in entered if lock in system.on(lock.key) and not lock.access.was_told(caller)], caller
-    )
+    caller, written = this_owner(), {key_bytes(key) for key in keys if key is not None}
+    return Fences([block for block in blocks if block.fences(caller, written)], caller, written)

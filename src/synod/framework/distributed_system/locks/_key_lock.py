@@ -11,7 +11,7 @@ from synod.base import LockLost, NotApplied, OutcomeUnknown, UserError
 from synod.client import Block, Exit, WithBlock, threads
 from synod.framework.key_locks import Key
 
-from ._fences import enter_block
+from ._fences import FencingBlock
 from ._held_lock import HeldLock
 from ._locks import Locks
 from ._pending_releases import Tickets
@@ -204,6 +204,6 @@ def check_held_to_end(lock: KeyLock) -> None:
         )
 
 
-def fence_writes(lock: KeyLock) -> None:
+def fence_writes(lock: KeyLock) -> FencingBlock:
     """Begin a block of `system.lock`."""
-    enter_block(lock._held)  # noqa: SLF001 -- same module
+    return FencingBlock(lock._held, lock._locks)  # noqa: SLF001 -- same module

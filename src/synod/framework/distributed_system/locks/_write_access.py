@@ -24,7 +24,6 @@ class WriteAccess:
         self.loans = 0
         """How many writes were asked for, and have not ended. The release waits for those that have started."""
         self._ends_with_request = ends_with_request
-        self._told: list[object] = []
         self._is_lent = False
         self._turns = asyncio.Lock()
 
@@ -68,14 +67,6 @@ class WriteAccess:
         finally:
             if self.borrower is borrower:  # after a signal handler has raised, this may run late
                 self.borrower = None
-
-    def tell_of_loss(self, caller: object) -> None:
-        """Note that a write of this caller was refused, because the lock was lost."""
-        self._told.append(caller)
-
-    def was_told(self, caller: object) -> bool:
-        """Whether `tell_of_loss` was called for this caller."""
-        return caller in self._told
 
     def begin_loan(self) -> None:
         """Note a write that any task may run later."""
