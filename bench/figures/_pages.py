@@ -28,8 +28,6 @@ _IN_THE_MANUAL: Final = frozenset(
         "tables in postgresql",
         "round trips",
         "increments",
-        "cost of increments",
-        "transactions of increments",
         "conditions",
     }
 )
