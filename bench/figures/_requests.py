@@ -24,7 +24,6 @@ from bench.peers import Peer, ZooKeeper, free_ports
 from ._rounds import Effort, Result, require, take_turns
 
 LOADS: Final = {
-    "Writes, 1 caller": {"is_write": True, "callers": 1, "keys": 1},
     "Writes, 32 callers, 32 keys": {"is_write": True, "callers": 32, "keys": 32},
     "Writes, 32 callers, one key": {"is_write": True, "callers": 32, "keys": 1},
     "Reads, 32 callers, 32 keys": {"is_write": False, "callers": 32, "keys": 32},
