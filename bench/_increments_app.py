@@ -23,7 +23,7 @@ from ._state_app import Setup
 _KEY: Final = "/counter"  # with a relative path, kazoo misses its own lock znode, and retries after 0.1 s
 
 
-def _api(
+def turns_api(
     version: str,
     ways: Mapping[str, Callable[[], object]],
     *,
@@ -72,7 +72,9 @@ async def distributed_system(setup: Setup) -> object:
         with lock:
             system.write(_KEY, system.read(_KEY, 0) + 1)
 
-    return _api(synod.__version__, {"update": update, "lock": under_lock}, latest_value=lambda: system.read(_KEY, 0))
+    return turns_api(
+        synod.__version__, {"update": update, "lock": under_lock}, latest_value=lambda: system.read(_KEY, 0)
+    )
 
 
 async def kazoo(setup: Setup) -> object:
@@ -104,7 +106,7 @@ async def kazoo(setup: Setup) -> object:
         client.sync(_KEY)
         return read()[0]
 
-    return _api(metadata.version("kazoo"), {"update": update, "lock": under_lock}, latest_value=latest_value)
+    return turns_api(metadata.version("kazoo"), {"update": update, "lock": under_lock}, latest_value=latest_value)
 
 
 async def pysyncobj(setup: Setup) -> object:
@@ -115,7 +117,7 @@ async def pysyncobj(setup: Setup) -> object:
     own, *others = setup.store.split(",")
     (conf, tune), counter = pysyncobj_conf(setup), ReplCounter()
     node = SyncObj(own, others, conf, consumers=[counter])
-    return _api(
+    return turns_api(
         metadata.version("pysyncobj"),
         {"update": lambda: counter.inc(sync=True, timeout=TIMEOUT_S)},
         latest_value=lambda: counter.add(0, sync=True, timeout=TIMEOUT_S),  # `get` may be stale

@@ -42,6 +42,9 @@ class Redis(Peer):
         self.processes.add(["redis-server", *place, *self.options])
         self.processes.start(0)
 
+    def leader(self) -> int:
+        return 0
+
     def serving(self) -> bool:
         return all(map(_listens, self.ports))
 

@@ -38,8 +38,10 @@ class Counters(Callers):
 
     module = "bench._increments_app"
 
-    def turn(self, servers: Peer, way: str, *, processes: int, threads: int, seconds: float) -> dict[str, float]:
-        """Take a turn, and return its figures. Raise `RuntimeError` if an increment is lost or doubled."""
+    def turn(
+        self, servers: Peer, way: str, *, processes: int, threads: int, seconds: float, step: int = 1
+    ) -> dict[str, float]:
+        """Take a turn, and return its figures. Raise `RuntimeError` unless each call added `step` to the counter."""
         while (leader := servers.leader()) is None:
             servers.wait_serving()
         numbers = [(leader + offset) % self.replicas for offset in range(processes)]
@@ -54,8 +56,8 @@ class Counters(Callers):
         before, began = costs(), time.monotonic()
         count = sum(self._post(numbers, f"/turn?way={way}&threads={threads}&seconds={seconds}"))
         took_s, after = time.monotonic() - began, costs()
-        if (values := set(self._post(numbers, "/prepare?threads=0"))) != {first + count}:
-            raise RuntimeError(f"{count} increments of {self.name} changed the counter from {first} to {values}")
+        if (values := set(self._post(numbers, "/prepare?threads=0"))) != {first + step * count}:
+            raise RuntimeError(f"{count} calls of {self.name} changed the counter from {first} to {values}")
         return {"rate": count / took_s} | {name: (after[name] - before[name]) / count for name in before}
 
     def _post(self, numbers: Sequence[int], path: str) -> list[int]:

@@ -27,6 +27,7 @@ _IN_THE_MANUAL: Final = frozenset(
         "tables in the cell",
         "tables in postgresql",
         "round trips",
+        "single calls",
         "increments",
         "conditions",
     }

@@ -29,6 +29,7 @@ from . import (
     _popular_key,
     _requests,
     _services,
+    _single_calls,
     _transfers,
 )
 from ._results import store
@@ -54,6 +55,7 @@ PARTS: Final = {
     "lists": (_lists.compare, Effort(turns=5, turn_s=0.6, size=200_000)),
     "timers": (_services.stored_calls, Effort(turns=3, turn_s=3, size=10_000)),
     "requests": (_requests.compare, Effort(turns=5, turn_s=0.4, jvm_warm_s=20)),
+    "single": (_single_calls.compare, Effort(turns=11, turn_s=0.7, jvm_warm_s=30)),
     "increments": (_increments.compare, Effort(turns=7, turn_s=0.8, jvm_warm_s=30)),
     "balancing": (_balancing.compare, Effort(turns=5, turn_s=1.2)),
     "overload": (_overload.compare, Effort(turns=1, turn_s=10)),

@@ -11,7 +11,7 @@ from bench import tables as records
 from bench._state_report import CELL
 from bench._timers_cost import ROUTES
 
-from . import _cell, _increments, _lists, _requests, _transfers
+from . import _cell, _increments, _lists, _requests, _single_calls, _transfers
 from ._results import Part
 from ._services import IDEMPOTENT, STORES
 
@@ -44,6 +44,7 @@ def tables(parts: Mapping[str, Part]) -> dict[str, Table]:
         **_views(parts["lists"]),
         **_timers(parts["timers"]),
         "requests": _process_request(parts["requests"]),
+        "single calls": _one_thread(parts["single"]),
         **_one_counter(parts["increments"]),
         "balancing": _relative(parts["balancing"], "Policy", {"mean_ms": "Mean latency, ms", "p95_ms": "p95, ms"}),
         "edge": _edge(parts["edge"]),
@@ -302,6 +303,12 @@ def _process_request(requests: Part) -> Table:
 
     rows = [[title, *(rate(f"{title}: {name}") for name in names)] for title in _requests.LOADS]
     return [["Operations per second", *names.values()], *rows]
+
+
+def _one_thread(part: Part) -> Table:
+    systems = _single_calls.SYSTEMS
+    rows: Table = [[call, *(part.median(f"{call}: {system}") for system in systems)] for call in _single_calls.CALLS]
+    return [["Operations per second", *systems], *rows]
 
 
 def _one_counter(part: Part) -> dict[str, Table]:

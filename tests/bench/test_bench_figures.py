@@ -7,6 +7,7 @@ import xml.etree.ElementTree as ET
 
 import pytest
 from bench._report import two_digits
+from bench._state_systems import SyncedRedis
 from bench.figures import __main__ as command
 from bench.figures._chart import Panel, chart
 from bench.figures._pages import render
@@ -76,6 +77,13 @@ def test_a_failed_part_does_not_stop_the_others(monkeypatch):
         pytest.param("transfers", marks=pytest.mark.requires("postgres")),
         pytest.param("lists", marks=pytest.mark.requires("postgres")),
         pytest.param("increments", marks=pytest.mark.requires("zookeeper", "pysyncobj")),
+        pytest.param(
+            "single",
+            marks=[
+                pytest.mark.requires("zookeeper", "pysyncobj"),
+                pytest.mark.skipif(bool(SyncedRedis.missing()), reason="needs Redis"),
+            ],
+        ),
         pytest.param("balancing", marks=pytest.mark.requires("haproxy")),
     ],
 )

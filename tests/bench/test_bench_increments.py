@@ -23,5 +23,5 @@ def test_a_lost_increment_fails_the_turn(tmp_path, monkeypatch):
     monkeypatch.setattr("bench.figures._increments.request", lambda *_: next(responses))
     counters = Counters(tmp_path, "lossy")
     monkeypatch.setattr(counters, "leader", lambda: 0)
-    with pytest.raises(RuntimeError, match="5 increments of lossy changed the counter from 10"):
+    with pytest.raises(RuntimeError, match="5 calls of lossy changed the counter from 10"):
         counters.turn(counters, "update", processes=1, threads=1, seconds=0)
