@@ -124,7 +124,7 @@ async def save_keys(
         NotApplied: nothing was saved, for another reason.
         OutcomeUnknown: the cell did not confirm the commit.
     """
-    if (cell := system.backend.cell) is None or not system.backend.is_open:
+    if (cell := system.cell) is None or not system.backend.is_open:
         raise NotApplied("this system was closed during the call. Nothing was saved.")
     outer = terms.fences.locks()
     try:

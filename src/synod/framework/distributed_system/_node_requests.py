@@ -150,7 +150,7 @@ class NodeRequests:
         if outcome and state.current is not None:
             if lock is None:
                 state.check_unchanged()
-            elif (cell := self._system.backend.cell) is None:
+            elif (cell := self._system.cell) is None:
                 raise NotApplied("this system was closed while the node ran. Nothing was saved.")
             else:
                 outcome = await state.save(outcome, lock, cell)
