@@ -95,6 +95,16 @@ async def test_a_lost_lock_refuses_writes_and_ends_its_block_with_an_error(twin,
             assert await system.read("k", timeout=PATIENCE_S) is None
 
 
+async def test_a_reentrant_lock_does_not_replace_the_lost_lock_of_a_get_lock_block():
+    with synod.local() as cell, await asyncio.to_thread(cell.connect_blocking) as observer:
+        async with synod.AsyncDistributedSystem(["a"], cell.hosts) as system, await system.get_lock("k") as lock:
+            cell.expire((await asyncio.to_thread(observer.exists, lock.fence())).ephemeral_owner)
+            await wait_until(lambda: not lock.is_held)
+            async with await system.get_lock("k", PATIENCE_S, reentrant=True):
+                with pytest.raises(synod.LockLost):
+                    await system.write("k", 1)
+
+
 @simulated
 async def test_a_lease_that_has_ended_unnoticed_counts_as_lost(hosts):
     """After a pause, the program continues before the client has seen the time."""

@@ -115,6 +115,10 @@ async def test_a_timeout_covers_the_write(hosts):
             with pytest.raises(synod.OutcomeUnknown):
                 await increment(ours, timeout=1)
             assert await increment(ours) == 3
+            ours.intercepts = [delay]
+            with pytest.raises(synod.OutcomeUnknown):
+                await increment(ours, timeout=1)
+            assert await ours.system.read("n") == 4
 
 
 @simulated
@@ -176,10 +180,12 @@ async def test_the_commit_releases_the_lock_even_if_its_request_or_response_is_l
 @simulated
 async def test_an_update_that_has_waited_sees_the_former_holders_write(hosts):
     async with client(hosts) as ours, client(hosts) as other:
+        await increment(ours)
+        ours.sent.clear()
         async with other.system.lock("n"):
             waiting = asyncio.ensure_future(increment(ours))
             await wait_until(lambda: "MultiRead" in ours.sent)
-            await asyncio.sleep(1)
+            await ours.cell.exists("/")  # its response follows that of the early read
             await other.system.write("n", 10)
         assert await waiting == 11
 

@@ -309,13 +309,13 @@ async def test_a_sender_that_holds_the_same_lock_is_refused_at_once(cell, local_
     shelf = Shelf()
     app = keyed(shelf, cell, unique, lock_timeout=600)
     async with AsyncDistributedSystem(["http://shelf"], cell, namespace=unique) as system:
-        system._connection.sender._client = client(app)
+        system._connection.servers.sender._client = client(app)
         with pytest.raises(NodeRefused, match="409") as caught:
             await system.process_request(Wanted("write", "x", path="/items/x"))
         assert b"different namespaces" in caught.value.value
         assert shelf.inside == {}
     async with AsyncDistributedSystem(["http://shelf"], cell, namespace=unique + "-senders") as system:
-        system._connection.sender._client = client(app)
+        system._connection.servers.sender._client = client(app)
         assert await system.process_request(Wanted("write", "x", path="/items/x"))
 
 

@@ -47,7 +47,7 @@ async def test_every_exception_of_the_library_has_one_meaning(kind, cell, unique
         raise kind.__new__(kind)
 
     async with AsyncDistributedSystem(["http://a", "http://b", "http://c"], cell, http=http) as system:
-        system._connection.sender._client = http.AsyncClient(transport=http.MockTransport(fail))
+        system._connection.servers.sender._client = http.AsyncClient(transport=http.MockTransport(fail))
         with pytest.raises((NodeLost, NodeUnreachable)) as caught:
             await system.process_request(Request("write", unique))
         assert isinstance(caught.value, OutcomeUnknown if may_be_applied else NotApplied)
@@ -69,7 +69,7 @@ async def test_a_request_that_waits_for_a_connection_was_not_applied(http, cell,
         AsyncDistributedSystem([one.url, two.url], cell, http=http, request_timeout=1.0) as system,
     ):
         limits = http.Limits(max_connections=4)
-        system._connection.sender._client = http.AsyncClient(
+        system._connection.servers.sender._client = http.AsyncClient(
             transport=http.AsyncHTTPTransport(limits=limits), timeout=None
         )
         writes = [system.process_request(Request("write", f"{unique}{i}")) for i in range(12)]
@@ -296,7 +296,7 @@ async def test_a_write_is_applied_even_if_no_connection_is_left_for_its_result(c
 
     seen: list[str] = []
     async with AsyncDistributedSystem(["http://a", "http://b"], cell) as system:
-        system._connection.sender._client = make_client(httpx2, httpx2.MockTransport(answer))
+        system._connection.servers.sender._client = make_client(httpx2, httpx2.MockTransport(answer))
         assert (await system.process_request(Request("write", "k"))).value == b"done"
         assert seen == ["PUT"]
 

@@ -246,7 +246,7 @@ async def test_connect_timeouts_of_dead_nodes_do_not_add_up(http, cell, unique):
 
     urls = [f"http://i{i}" for i in range(5)]
     async with AsyncDistributedSystem(urls, cell, http=http) as system:
-        system._connection.sender._client = http.AsyncClient(transport=http.MockTransport(silent))
+        system._connection.servers.sender._client = http.AsyncClient(transport=http.MockTransport(silent))
         with pytest.raises(Exception, match="no answer"):
             await system.process_request(Request("write", unique))
     assert seconds == [3.0, 0.5, 0.5, 0.5, 3.0]  # no other node is left after the last one

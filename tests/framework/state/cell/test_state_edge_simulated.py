@@ -14,7 +14,7 @@ from framework.keys.saving.simulated_world import _use_one_bucket
 from framework.state.simulated_service import repeatable_writes
 from synod.base import SECOND
 from synod.formats.state import POSTGRESQL, Layout, Location
-from synod.framework.distributed_system import _system_connection
+from synod.framework.distributed_system.backends import _choice, _edge
 from synod.framework.service.instance import _instance
 from synod.framework.state.changes import _feed_marks
 from synod.framework.state.location import Locator
@@ -348,10 +348,8 @@ def test_the_header_has_the_age_of_the_data_when_the_response_starts():
 def test_named_nodes_read_at_a_site(monkeypatch):
     """The system starts offline, and writes once the link is back."""
     monkeypatch.setenv("SYNOD_CELL", LOCAL)
-    monkeypatch.setattr(
-        _system_connection, "connect_or_local", lambda hosts, **more: synod.connect(hosts or LOCAL, **more)
-    )
-    monkeypatch.setattr(_system_connection, "is_at_edge", lambda: True)
+    monkeypatch.setattr(_edge, "connect_or_local", lambda hosts, **more: synod.connect(hosts or LOCAL, **more))
+    monkeypatch.setattr(_choice, "is_at_edge", lambda: True)
 
     async def script(here):
         async with AsyncDistributedSystem(["a", "b"], cell=CELL) as system, here.reading():
