@@ -81,10 +81,8 @@ def _own_copy(default: object) -> object:
 
 
 def _check_snapshot(states: dict[str, bytes]) -> None:
-    if (
-        sum(_KEY_BYTES + len(state_znode_name(name)) + len(state) for name, state in states.items())
-        > _SNAPSHOT_BYTES_MAX
-    ):
+    size = sum(_KEY_BYTES + len(state_znode_name(name)) + len(state) for name, state in states.items())
+    if size > _SNAPSHOT_BYTES_MAX:
         raise UserError(
             f"one read may have {_SNAPSHOT_BYTES_MAX:,} bytes of keys and values, with {_KEY_BYTES} more for each key. "
             "Read fewer keys at once."
@@ -97,10 +95,9 @@ async def _own_writes(system: SystemConnection, key: Key, deadline: RequestDeadl
         lock.note_read()
         if (state := state_in_update(lock)) is not None:
             return state
-        if lock.has_abandoned_write:  # it must not arrive between its holder's next read and write
-            await loaded(
-                system.store().load(state_key(key), lock, None), state_key(key), deadline
-            )  # which waits for it
+        if lock.has_abandoned_write:
+            # A load waits for that write, which must not arrive between its holder's next read and write.
+            await loaded(system.store().load(state_key(key), lock, None), state_key(key), deadline)
     return None
 
 

@@ -310,9 +310,8 @@ class DirectCommits:
     def _remember(self, plans: Sequence[Plan]) -> None:
         now = self._clock()
         for value, _, version, bucket in plans:
-            if (
-                bucket and version > 0
-            ):  # version 0 would also match a key that somebody else has deleted and created again
+            # Version 0 would also match a key that somebody else has deleted and created again.
+            if bucket and version > 0:
                 self._written.put(value.lock_path, _Known(version, hash(value.state), bucket), now)
             else:
                 self.forget(value.lock_path)
