@@ -44,7 +44,7 @@ def test_the_cell_refuses_a_write_whose_block_loses_its_lock_in_transit(kind):
     simulated(run)()
 
 
-async def test_a_block_that_was_told_of_its_loss_can_record_that(twin, cell, local_hosts, unique):
+async def test_a_block_that_was_told_of_its_loss_can_record_that(twin, cell, local_hosts, unique, caplog):
     """An outcome that the program may have ignored does not count, and a retry is refused."""
     async with opened(twin, local_hosts, namespace=unique) as system:
         with contextlib.suppress(synod.LockLost):
@@ -55,7 +55,10 @@ async def test_a_block_that_was_told_of_its_loss_can_record_that(twin, cell, loc
                 for _ in range(2):
                     with pytest.raises(synod.LockLost, match="'ledger'"):
                         await system.write("balance", 1)
+                await system.process_request(synod.Request("read", "status"))
+                assert "no longer fences" not in caplog.text
                 await system.write("status", "failed")
+                assert "no longer fences the write to 'status'" in caplog.text
                 await system.write("ledger", 1)
         await system.write("after", 1)
         assert await system.keys() == ["after", "status"]

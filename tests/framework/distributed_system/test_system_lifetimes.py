@@ -117,8 +117,9 @@ def test_an_update_can_give_only_some_keys_a_lifetime(caplog):
             with pytest.raises(synod.UserError, match="not one of"):
                 await ours.system.update([7, "wallet"], reserve, ttl_s={"seat": 3})
             await ours.system.update([7, "wallet"], reserve, ttl_s={"7": 3})
+            await ours.system.update([7, "wallet"], reserve, ttl_s={"wallet": None})
             await asyncio.sleep(6)
-            assert await ours.system.read([7, "wallet"]) == [None, 90]
+            assert await ours.system.read([7, "wallet"]) == [None, 80]
             assert "permanent" not in caplog.text
             await ours.system.update([7, "wallet"], reserve, ttl_s=3)
             assert "the permanent keys ['wallet'] will now expire" in caplog.text

@@ -12,6 +12,7 @@ tasks that a block starts. A lock stops being a fence in two cases:
 from __future__ import annotations
 
 import contextlib
+import logging
 from collections.abc import Iterator, Sequence
 from contextvars import ContextVar
 from typing import Final
@@ -22,6 +23,8 @@ from synod.framework.key_locks import Key, key_bytes
 from ._held_lock import HeldLock
 from ._locks import Locks
 from ._owners import this_owner
+
+_log = logging.getLogger("synod.service._locks")
 
 _entered: Final[ContextVar[tuple[FencingBlock, ...]]] = ContextVar("synod_lock_blocks", default=())
 
@@ -34,6 +37,7 @@ class FencingBlock:
         self._told: list[object] = []
         self._refused_keys: set[bytes] = set()
         self._has_left_its_context = False
+        self._has_warned = False
         outer = [block for block in _entered.get() if block.is_active and not block.is_replaced_by(self)]
         self._token = _entered.set((*outer, self))
 
@@ -58,6 +62,17 @@ class FencingBlock:
     def fences(self, caller: object, keys: set[bytes]) -> bool:
         """Whether a caller's write to these keys needs the lock."""
         return caller not in self._told or bool(self.lock.releases and keys & self._refused_keys)
+
+    def warn_of_unfenced(self, keys: Sequence[Key | None]) -> None:
+        """Report the first write that passes. It may record a failure, or overwrite the next holder's work from `finally`."""
+        if self.lock.releases and not self._has_warned:
+            self._has_warned = True
+            _log.warning(
+                "the lock on %r is lost, and LockLost was raised, so its block no longer fences the write to %.200s. That "
+                "can overwrite the next holder's value. Leave the block at the first error, and record the failure outside.",
+                self.lock.key,
+                ", ".join(map(repr, keys)),
+            )
 
     def tell(self, caller: object, keys: set[bytes]) -> None:
         """Note that a write has raised `LockLost`."""
@@ -114,4 +129,8 @@ def fences_of_caller(system: Locks | None, keys: Sequence[Key | None]) -> Fences
     if not blocks:
         return NO_FENCES
     caller, written = this_owner(), {key_bytes(key) for key in keys if key is not None}
-    return Fences([block for block in blocks if block.fences(caller, written)], caller, written)
+    fencing = [block for block in blocks if block.fences(caller, written)]
+    for block in blocks:
+        if block not in fencing and key_bytes(block.lock.key) not in written:  # its own key always needs the lock
+            block.warn_of_unfenced(keys)
+    return Fences(fencing, caller, written)

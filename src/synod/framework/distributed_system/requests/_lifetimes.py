@@ -21,7 +21,7 @@ class Lifetimes:
         UserError: a lifetime is not valid, or its key is not one of `keys`.
     """
 
-    def __init__(self, ttl_s: float | Mapping[Any, float], keys: list[Key]) -> None:
+    def __init__(self, ttl_s: float | Mapping[Any, float | None], keys: list[Key]) -> None:
         self._is_for_all = not isinstance(ttl_s, Mapping)
         names = state_keys(keys)
         given = ttl_s if isinstance(ttl_s, Mapping) else dict.fromkeys(keys, ttl_s)
@@ -29,7 +29,7 @@ class Lifetimes:
         for name, seconds in self._by_name.items():
             if name not in names:
                 raise UserError(f"ttl_s names {name!r}, which is not one of this call's keys. Nothing was saved.")
-            if (
+            if seconds is not None and (
                 isinstance(seconds, bool)
                 or not isinstance(seconds, int | float)
                 or not TTL_S_MIN <= seconds <= TTL_S_MAX
