@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import socket
 import ssl
 from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.pool import ThreadPool
@@ -78,3 +79,18 @@ async def test_tls_works_with_and_without_the_inner_object(is_gone, tmp_path, mo
     pair.server.write(b"pong")
     await pair.pass_on()
     assert (pair.above.data, pair.read()) == (b"ping", b"pong?")
+
+
+async def test_a_transport_reads_no_more_than_its_max_size():
+    class Receiver(asyncio.Protocol):
+        def data_received(self, data):
+            parts.put_nowait(data)
+
+    ours, theirs = socket.socketpair()
+    parts = asyncio.Queue()
+    with theirs:
+        transport, _ = await asyncio.get_running_loop().create_connection(Receiver, sock=ours)
+        transport.max_size = 2
+        theirs.sendall(b"abc")
+        assert await parts.get() == b"ab"
+        transport.close()
