@@ -18,6 +18,8 @@ FILES = {ROOT / entry.partition("::")[0] for entry in quick_entries(ROOT)}
 TESTED_THROUGH = {
     "django/management": "test_integrations_django.py",
     "framework/conversion": "test_state_models.py",
+    "framework/key_locks": "test_system.py",
+    "framework/picking": "test_system_named_nodes.py",
     "tools/common": "test_cli_commands.py",
 }
 """Packages that tests use without naming them."""
