@@ -70,7 +70,9 @@ def test_the_demo_survives_a_restart_and_two_kills_without_loss(tmp_path: Path) 
         assert process.stderr is not None
         lines = map(bytes.decode, process.stderr)
         said = list(takewhile(lambda line: not line.startswith("still serving"), lines))
-        get, put = (shlex.split(line) for line in said if line.startswith("curl "))
+        commands = [shlex.split(line) for line in said if line.startswith("curl ")]
+        assert commands, "".join(said)
+        get, put = commands
         before, after = ask("GET", get[-1]), ask(*put[2:3], put[-1], put[4])
         assert put[:4] == ["curl", "-X", "PUT", "-d"]
         assert before["stock"] == after["stock"] + 2 * after["accepted"]

@@ -6,11 +6,12 @@ import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from synod.base import NotApplied, UserError
 from synod.client import Cell
-from synod.client._internal import lent
+from synod.client._internal import lent, start_with_retries
 from synod.framework.distributed_system.direct_writes import KeyTurns
 from synod.framework.distributed_system.locks import Locks, LockTable, read_locks
 from synod.framework.distributed_system.nodes import NodeTable
@@ -72,7 +73,8 @@ class Backend(ABC):
             closing.enter_context(lent(cell))  # as `system.cell`
         closing.push_async_callback(self._close_store)
         if options.state is not None:
-            self.store = await open_store(options.state, cell, options.state_name)
+            start = partial(open_store, options.state, cell, options.state_name)
+            self.store = await start_with_retries(start, "a DistributedSystem")
             if self._nodes.names:
                 turns = KeyTurns(self.store)
         self.locks, self.is_open = Locks(cell, options.namespace, turns), True

@@ -35,7 +35,7 @@ from synod.framework.service.peers import MISDIRECTED
 from synod.framework.shards import WAIT_S
 
 from ._background import Background, test_fixtures
-from ._instance import LocalInstance
+from ._instance import LocalInstance, start_instance
 from ._lifecycle import InstanceLifecycle
 
 OWNER_WAIT_S: Final = WAIT_S
@@ -246,9 +246,7 @@ class _Connection:
         async with self._lock:
             self._check_open()
             if may_own and self._owner is None and not client.ownership.has_heirs:
-                owner = self._make(_refuse)
-                await owner.start({})
-                self._owner = owner
+                owner = self._owner = await start_instance(client.service, partial(self._make, _refuse), {})
                 start_loop(owner.cell, "the handover from a temporary owner", partial(_yield_keys, owner))
         if self._owner is not None:
             return self._owner

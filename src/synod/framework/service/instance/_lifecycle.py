@@ -25,7 +25,7 @@ from synod.framework.service.asgi import Problem, Send
 from synod.framework.service.hosting import supervisor
 from synod.system.background import reported
 
-from ._instance import LocalInstance
+from ._instance import LocalInstance, start_instance
 
 _log = logging.getLogger("synod.service._joining")
 
@@ -84,7 +84,7 @@ class InstanceLifecycle:
         if self.instance is not None and not self.is_leaving and not self.instance.is_stranded:
             return self.instance
         if self._starting is None:
-            self._starting = asyncio.create_task(self._start(self._make(), state or self.state or {}))
+            self._starting = asyncio.create_task(self._start(state or self.state or {}))
             self._starting.add_done_callback(self._has_started)
         starting = self._starting
         try:
@@ -98,9 +98,9 @@ class InstanceLifecycle:
     def _has_started(self, _starting: asyncio.Task[LocalInstance]) -> None:
         self._starting = None
 
-    async def _start(self, instance: LocalInstance, state: dict[str, Any]) -> LocalInstance:
+    async def _start(self, state: dict[str, Any]) -> LocalInstance:
         await self._leave()  # an instance that is stranded, or whose `close` was interrupted
-        await instance.start(state)
+        instance = await start_instance(self._service, self._make, state)
         if self.is_unattended and instance.storage is not None and instance.cell.is_in_process:
             keep_in_process_cell()  # a test client without a lifespan needs a new instance for each request
         self.is_leaving = False
