@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from synod.system.files import read_stream
-from synod.system.platform import IS_POSIX, group_name, is_world_readable, owns, secret_as_file
+from synod.system.platform import group_name, is_world_readable, owns, secret_as_file
 
 from ._errors import CertError
 
@@ -41,7 +41,7 @@ def read_pem(path: Path, *, is_secret: bool = False) -> Pem:
             data = read_stream(file).removeprefix(codecs.BOM_UTF8)
             text = data.decode("ascii", "replace")  # other characters appear only in comments
     except PermissionError as failure:
-        how = f". Run `{_opening(path)}`" if IS_POSIX and os.access(path.parent, os.X_OK) else ""
+        how = f". Run `{_opening(path)}`" if group_name() and os.access(path.parent, os.X_OK) else ""
         raise CertError(f"{path} cannot be read: {failure.strerror}{how}") from failure
     except OSError as failure:
         raise CertError(f"{path} cannot be read: {failure.strerror}") from failure

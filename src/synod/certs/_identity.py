@@ -6,9 +6,11 @@ import ssl
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, Final, Literal
+
+from synod.system.dates import utc_time
 
 from ._errors import CertError
 from ._explain import EXPIRED, NOT_YET_VALID, RENEW_JOINED, UNKNOWN_CA, WRONG_NAME, WRONG_USAGE
@@ -94,7 +96,7 @@ def load(files: Files) -> Identity:
         refuse_dates(material.shown(), files.cert, new)
         raise
     refuse_dates(shown, files.cert, new)
-    return Identity(server, peers, client, material.end(shown), _uris(shown), _utc(_seconds(shown, "notBefore")))
+    return Identity(server, peers, client, material.end(shown), _uris(shown), utc_time(_seconds(shown, "notBefore")))
 
 
 def end_of_chain(shown: Mapping[str, Any], *sources: Pem) -> datetime:
@@ -108,7 +110,7 @@ def end_of_chain(shown: Mapping[str, Any], *sources: Pem) -> datetime:
         unused = [known for known in unused if known not in signers]
         shown = max(signers, key=lambda known: _seconds(known, "notAfter"))
         end = min(end, _seconds(shown, "notAfter"))
-    return _utc(end)
+    return utc_time(end)
 
 
 def demand_host(files: Files, host: str) -> None:
@@ -207,22 +209,18 @@ def refuse_dates(
     begins, ends = _seconds(shown, "notBefore"), _seconds(shown, "notAfter")
     if now >= ends:
         raise CertError(
-            f"{cert} expired on {_utc(ends):%Y-%m-%d}. Run `synod certs renew` on the machine with the CA, and {how}. "
+            f"{cert} expired on {utc_time(ends):%Y-%m-%d}. Run `synod certs renew` on the machine with the CA, and {how}. "
             f"{RENEW_JOINED}. No restart is needed"
         )
     if now < begins:
         raise CertError(
-            f"{cert} is valid from {_utc(begins):%Y-%m-%d %H:%M} UTC, but this machine's clock says "
-            f"{_utc(now):%Y-%m-%d %H:%M}. Correct the clock"
+            f"{cert} is valid from {utc_time(begins):%Y-%m-%d %H:%M} UTC, but this machine's clock says "
+            f"{utc_time(now):%Y-%m-%d %H:%M}. Correct the clock"
         )
 
 
 def _seconds(certificate: Mapping[str, Any], key: str) -> int:
     return ssl.cert_time_to_seconds(certificate[key])
-
-
-def _utc(seconds: float) -> datetime:
-    return datetime.fromtimestamp(seconds, UTC)
 
 
 def _uris(certificate: Mapping[str, Any]) -> frozenset[str]:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Mapping
-from datetime import UTC, datetime
+from datetime import datetime
 from functools import lru_cache
 from typing import Any, Final
+
+from synod.system.dates import utc_time
 
 from ._errors import CertError
 from ._explain import WRONG_USAGE
@@ -54,7 +56,7 @@ def validity_of_login(cert: Pem, key: Pem, ca: Pem) -> tuple[datetime, datetime]
         CertError: it cannot be used as a client certificate.
     """
     shown = _fields(cert, key)
-    return datetime.fromtimestamp(ssl.cert_time_to_seconds(shown["notBefore"]), UTC), end_of_chain(shown, cert, ca)
+    return utc_time(ssl.cert_time_to_seconds(shown["notBefore"])), end_of_chain(shown, cert, ca)
 
 
 def _fields(cert: Pem, key: Pem) -> Mapping[str, Any]:

@@ -252,7 +252,7 @@ def find_credentials(hosts: str | None = None, *, ignore_secret: bool = False) -
         return Credentials(cell, None, dict)
     secret = None if ignore_secret else secret_variable()
     path = credentials_file()
-    if path == Path(os.devnull):  # the way to ignore the user's own file
+    if path in (Path(os.devnull), Path("/dev/null")):  # the way to ignore the user's own file
         path = None
 
     def read() -> dict[str, _Setting]:

@@ -8,6 +8,7 @@ from concurrent.futures import CancelledError
 from typing import Any, TypeVar
 
 from synod.base import OutcomeUnknown, UserError
+from synod.system import platform
 
 T = TypeVar("T")
 
@@ -23,7 +24,7 @@ def wait_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine on the instance's event loop, and block this thread until it has ended."""
     future = asyncio.run_coroutine_threadsafe(work, loop)
     try:
-        return future.result()
+        return platform.result_of(future)
     except CancelledError:
         raise OutcomeUnknown("the instance has stopped while this thread was waiting for it") from None
     except KeyboardInterrupt:  # an interactive shell continues

@@ -30,6 +30,7 @@ from synod.base import ConfigError, SynodError, UserError
 from synod.base._internal import MACHINE_VARIABLE
 from synod.certs import Keyring, is_superseded, write_file
 from synod.processes import ChildProcess, stop_all
+from synod.system import platform
 from synod.system.paths import path_exists
 
 from ._clone import CloneCheck
@@ -152,6 +153,8 @@ class Machine:
         self._look_for_self()
         lock = self._lock = self._directory.lock()
         self.report_backup("")  # the command may no longer have --backups
+        if warning := platform.production_warning():
+            logger.warning("%s", warning)
         self._thread = threading.Thread(target=self._run, args=(lock,), name="synod-machine", daemon=True)
         self._thread.start()
 
@@ -161,7 +164,7 @@ class Machine:
         Raises:
             UserError: the machine cannot go on, for example because the backup is unusable.
         """
-        is_settled = self._settled.wait(timeout)
+        is_settled = platform.interruptibly(self._settled.wait, timeout)
         if self._failure is not None:
             raise self._failure
         return is_settled
@@ -181,7 +184,7 @@ class Machine:
         """Stop the replica once the cell can do without it, or after `STOPPABLE_S`, and release the directory."""
         self._stopping.set()
         if self._thread is not None:
-            self._thread.join()
+            platform.join_thread(self._thread)
 
     # -- rounds ----------------------------------------------------------------------------------------------
 

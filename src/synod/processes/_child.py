@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import os
-import selectors
 import signal
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from ._parent import dying_with_parent, parent_environment
+from synod.system.platform import signals
+
+from ._native import start_child, wait_readable
 
 ERROR_PREFIX: Final = "synod: "
 """Starts every error message of the `synod` command."""
@@ -30,7 +31,7 @@ class ChildProcess:
         environment: replaces the parent's environment.
         pipe_stdout: send stdout to `read_line` instead of the log.
         orphan_signal: sent to the child when the parent exits. A paused process reacts only to SIGKILL.
-        prepare: runs in the child between fork and exec.
+        prepare: runs in the child between fork and exec, on systems that fork.
     """
 
     def __init__(
@@ -46,23 +47,14 @@ class ChildProcess:
         import subprocess  # only here: every command imports this package, for `watch_parent`
 
         self._log = log
-        exit_with_parent = dying_with_parent(orphan_signal)
-
-        def before_exec() -> None:
-            exit_with_parent()
-            if prepare is not None:
-                prepare()
-
         with contextlib.nullcontext(_STDERR) if log is None else log.open("ab") as file:
-            self._popen = subprocess.Popen(
+            self._popen = start_child(
                 command,
-                stdin=subprocess.DEVNULL,
+                os.environ if environment is None else environment,
                 stdout=subprocess.PIPE if pipe_stdout else file,
                 stderr=file,
-                bufsize=0,  # `read_line` waits on the pipe, so no line may be hidden in a buffer
-                env={**(os.environ if environment is None else environment), **parent_environment()},
-                start_new_session=True,
-                preexec_fn=before_exec,
+                orphan_signal=orphan_signal,
+                prepare=prepare,
             )
 
     @property
@@ -82,15 +74,15 @@ class ChildProcess:
     def read_line(self, timeout: float) -> str:
         """Return the next line of a piped stdout; an empty string at its end, or after the timeout."""
         assert self._popen.stdout is not None
-        with selectors.DefaultSelector() as selector:
-            selector.register(self._popen.stdout, selectors.EVENT_READ)
-            return self._popen.stdout.readline().decode(errors="replace") if selector.select(timeout) else ""
+        if not wait_readable(self._popen.stdout.fileno(), timeout):
+            return ""
+        return self._popen.stdout.readline().decode(errors="replace")
 
     def log_tail(self, lines: int) -> list[str]:
         """Return the last lines of the log."""
         if self._log is None:
             return []
-        return self._log.read_text(errors="replace").strip().splitlines()[-lines:]
+        return self._log.read_text("utf-8", errors="replace").strip().splitlines()[-lines:]
 
     def last_error(self, *, lines: int) -> str | None:
         """Return the last error message of the `synod` command within the last lines of the log, if there is one."""
@@ -126,7 +118,8 @@ def stop_all(children: Iterable[ChildProcess], timeout: float) -> None:
     """Terminate the children concurrently, and kill those that are still running after the timeout."""
     stopping = list(children)
     for child in stopping:
-        child.send_signal(signal.SIGCONT)  # a paused process would not handle SIGTERM
+        for number in signals("SIGCONT"):
+            child.send_signal(number)  # a paused process would not handle SIGTERM
         child.terminate()
     deadline = time.monotonic() + timeout
     for child in stopping:

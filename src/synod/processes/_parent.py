@@ -2,10 +2,8 @@
 
     subprocess.Popen(command, preexec_fn=dying_with_parent(), env=os.environ | parent_environment())
 
-On Linux, the kernel signals the child. Elsewhere, a thread in the child polls for the parent, which works only for children
+On Linux, the kernel signals the child. On macOS, a thread in the child polls for the parent, which works only for children
 that run the `synod` command.
-
-This module belongs to no package because `cli`, `demo` and `torment` all start processes, and `synod lock` must start quickly.
 """
 
 from __future__ import annotations

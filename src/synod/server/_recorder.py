@@ -35,6 +35,7 @@ from zlib import crc32
 from synod.base import Ballot, Change, Entry, RemoteProtocolError
 from synod.core.replica import Hello, Ready, Recovered, Replica, decode_message, encode_message
 from synod.core.storage import give_away
+from synod.system import platform
 from synod.system.version import __version__
 
 logger = logging.getLogger("synod.server")
@@ -252,7 +253,7 @@ class Recorder:
         parts: list[bytes] = []
         put(parts, [item for pair in start.items() for item in pair])
         try:
-            self._file = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o600)
+            self._file = platform.open_file(self.path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND)
             give_away(self._file, str(self.path))
             self._write(MAGIC + FORMAT.to_bytes(2, "big"))
         except OSError as failure:

@@ -1,6 +1,6 @@
 """What every layer needs from the machine that it runs on. Unlike `base`, these modules do I/O, and none is public.
 
-- `platform` has everything that differs between Linux, macOS and Windows.
+- `platform` has what differs between Linux, macOS and Windows. Its Windows side calls `kernel32`.
 - `files`, `compression` and `http_protocol` read input from outside, with limits.
 - `paths` tells a missing file from one that cannot be reached.
 - `journal` gives log lines their priority in systemd's journal, and `log_writer` writes them without blocking.
@@ -10,6 +10,7 @@
 - `background` logs the failures of tasks that nobody awaits.
 - `listeners` lets a port close without losing a connection that it has just accepted.
 - `own_address` decides which addresses belong to this machine.
+- `dates` converts timestamps of any year.
 - `version` is the installed version of synod.
 
 Import the module that you need. This file imports none of them, so that a client does not load uvicorn.

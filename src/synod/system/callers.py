@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import socket
 import struct
-import sys
 from collections.abc import Callable, Iterator
 from time import monotonic
 from typing import Final
+
+from . import platform
 
 CALLER_IN_SCOPE: Final = "synod.caller"
 """The `Caller` of a request that has arrived at one of synod's own servers."""
@@ -24,15 +24,6 @@ _TCP_INFO: Final = struct.Struct("B51xII")
 _ESTABLISHED: Final = 1
 _CLOSE: Final = 7
 _CLOSE_WAIT: Final = 8
-
-
-def _tcp_info(transport: asyncio.BaseTransport) -> bytes | None:
-    if sys.platform == "linux":
-        sock: socket.socket | None = transport.get_extra_info("socket")
-        if sock is not None:
-            with contextlib.suppress(OSError, ValueError):  # it is closed, or does not use TCP
-                return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
-    return None
 
 
 class Caller:
@@ -67,7 +58,7 @@ class Caller:
 
     def ask_kernel(self) -> None:
         """Find out whether the caller has left, even if the event loop has not read that yet."""
-        if self.has_left or (info := _tcp_info(self._transport)) is None:
+        if self.has_left or (info := platform.tcp_info(self._transport, _TCP_INFO.size)) is None:
             return
         state, data_age_ms, ack_age_ms = _TCP_INFO.unpack(info)
         if state == _CLOSE_WAIT:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import select
-import sys
 from collections.abc import Iterable
 from typing import Final
+
+from . import platform
 
 _ACCEPT_TURNS: Final = 3
 """Iterations of asyncio's event loop from accepting a connection until its protocol knows of it."""
@@ -29,11 +29,5 @@ async def finish_accepting(listeners: Iterable[asyncio.Server]) -> None:
 
 
 def has_backlog(listeners: Iterable[asyncio.Server]) -> bool:
-    """Return whether connections wait to be accepted. Windows does not tell."""
-    if sys.platform == "win32":
-        return False
-    poll = select.poll()
-    for listener in listeners:
-        for sock in listener.sockets or ():
-            poll.register(sock.fileno(), select.POLLIN)
-    return any(events == select.POLLIN for _, events in poll.poll(0))
+    """Return whether connections wait to be accepted."""
+    return platform.can_accept(sock.fileno() for listener in listeners for sock in listener.sockets or ())

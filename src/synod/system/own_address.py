@@ -12,12 +12,13 @@ import ipaddress
 import logging
 import os
 import socket
-import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
 from synod.base import is_ip_address, is_loopback
+
+from . import platform
 
 _log = logging.getLogger("synod.service")
 
@@ -26,7 +27,6 @@ HOST: Final = "SYNOD_HOST"
 LOOPBACK: Final = "127.0.0.1"
 
 _ANY_PORT: Final = 9
-_SIOCGIFADDR: Final = 0x8915  # from netdevice(7)
 
 
 def host_variable() -> str:
@@ -135,14 +135,10 @@ def _source_to(address: str) -> str:
 def _interface_addresses() -> list[str]:
     """Return the addresses of the interfaces on Linux, starting with the interface of the default route."""
     found: list[str] = []
-    if sys.platform == "linux":
-        import fcntl
-
-        for interface, *_ in _table("/proc/net/route")[1:]:  # sorted by destination
-            with contextlib.suppress(OSError), _udp_socket(LOOPBACK) as probe:
-                request = os.fsencode(interface).ljust(40, b"\0")
-                found.append(socket.inet_ntoa(fcntl.ioctl(probe, _SIOCGIFADDR, request)[20:24]))
-        found += [str(ipaddress.IPv6Address(int(row[0], 16))) for row in _table("/proc/net/if_inet6")]
+    for interface, *_ in _table("/proc/net/route")[1:]:  # sorted by destination
+        with contextlib.suppress(OSError):
+            found.append(platform.interface_address(interface))
+    found += [str(ipaddress.IPv6Address(int(row[0], 16))) for row in _table("/proc/net/if_inet6")]
     return [address for address in found if not is_loopback(address) and is_own_address(address)]
 
 

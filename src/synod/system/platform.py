@@ -1,18 +1,19 @@
-"""Everything that differs between Linux, macOS and Windows.
+"""What differs between Linux, macOS and Windows, apart from child processes, which are in `synod.processes`.
 
-Linux is the production platform. macOS runs everything for development. Windows runs the client, `synod.local()` in memory,
-the pytest fixture, `Service`, `Jobs`, and the commands that only query or change a cell.
+Linux is the production platform. macOS and Windows are for development.
 
     job                        Linux                 macOS                     Windows
     -------------------------  --------------------  ------------------------  ------------------------
     flush a file to the drive  fdatasync, fsync      F_FULLFSYNC               fsync
+    flush a directory          fsync                 F_FULLFSYNC               attempted
+    keep a file private        mode 0600             mode 0600                 an access control list
     clock that counts suspend  CLOCK_BOOTTIME        CLOCK_MONOTONIC           time.monotonic
-    end with the parent        PR_SET_PDEATHSIG      - (see `processes`)       -
     notice a dead TCP peer     keepalive, timeout    keepalive                 keepalive
     a secret as a file         memfd_create          private temporary folder  private temporary folder
 
-Each function checks for the call that it needs rather than for the name of the system. That lets the tests take the other
-branches on Linux, by removing the calls. This module imports nothing from synod, and only cheap parts of the standard library.
+Where Windows needs another mechanism, `_posix` and `_windows` each have a function of the same name. The functions in this module
+use a call if it exists, and otherwise do without. That lets the tests take the branches of macOS on Linux, by removing the calls.
+Only cheap parts of the standard library are imported.
 """
 
 from __future__ import annotations
@@ -28,10 +29,19 @@ import struct
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 if TYPE_CHECKING:
     import asyncio
+    import threading
+    from concurrent.futures import Future
+
+if sys.platform == "win32":
+    from . import _windows as _native
+else:
+    from . import _posix as _native
+
+T = TypeVar("T")
 
 
 def _module(name: str) -> Any:  # noqa: ANN401 -- the contents depend on the system
@@ -50,6 +60,15 @@ _fcntl: Final = _module("fcntl")
 IS_POSIX: Final = _fcntl is not None
 """Whether the system has process groups, Unix signals, file locks and file modes. False on Windows."""
 
+_IS_LINUX: Final = sys.platform == "linux"
+
+
+def production_warning() -> str | None:
+    """Return the warning for a machine that joins a cell, unless it runs Linux."""
+    if _IS_LINUX:
+        return None
+    return "synod supports production only on Linux. On this system, join a cell only for development."
+
 
 # -- clocks ---------------------------------------------------------------------------------------------------------------
 
@@ -64,31 +83,19 @@ boot_time_ns: Final[Callable[[], int]] = (
 
 # -- files ----------------------------------------------------------------------------------------------------------------
 
-_FULL_SYNC: Final = getattr(_fcntl, "F_FULLFSYNC", None)
-_UNSUPPORTED: Final = (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY)
+open_file: Final = _native.open_file
+read_at: Final = _native.read_at
+write_at: Final = _native.write_at
+sync_file: Final = _native.sync_file
+sync_data: Final = _native.sync_data
+sync_directory: Final = _native.sync_directory
+rename: Final = _native.rename
+delete_name: Final = _native.delete_name
+lock_file: Final = _native.lock_file
+set_mode: Final = _native.set_mode
+
 _OPEN_FILES_MACOS: Final = 10_240
 """OPEN_MAX of macOS, which reports an unlimited hard limit but refuses to grant it."""
-
-
-def sync_file(fd: int) -> None:
-    """Flush a file or directory to the drive, with its metadata. On macOS, plain fsync stops at the drive's cache."""
-    if _FULL_SYNC is not None:
-        try:
-            _fcntl.fcntl(fd, _FULL_SYNC)
-        except OSError as error:
-            if error.errno not in _UNSUPPORTED:  # after an I/O error, a second attempt could report a false success
-                raise
-        else:
-            return
-    os.fsync(fd)
-
-
-def sync_data(fd: int) -> None:
-    """Flush the contents of a file to the drive, without metadata that is not needed to read them."""
-    if _FULL_SYNC is None and hasattr(_os, "fdatasync"):
-        _os.fdatasync(fd)
-    else:
-        sync_file(fd)
 
 
 def open_direct(fd: int) -> int:
@@ -103,15 +110,6 @@ def drop_cached_pages(fd: int, offset: int, size: int) -> None:
     """Advise the kernel that a part of a file will not be read again soon."""
     with contextlib.suppress(OSError, AttributeError):
         _os.posix_fadvise(fd, offset, size, _os.POSIX_FADV_DONTNEED)
-
-
-def lock_file(fd: int, *, shared: bool) -> None:
-    """Lock a file until it is closed, without waiting.
-
-    Raises:
-        OSError: another process holds the lock.
-    """
-    _fcntl.flock(fd, _fcntl.LOCK_NB | (_fcntl.LOCK_SH if shared else _fcntl.LOCK_EX))
 
 
 def is_only_descriptor(fd: int) -> bool:
@@ -182,6 +180,25 @@ def open_files_count() -> int:
 # -- users ----------------------------------------------------------------------------------------------------------------
 
 
+def is_root() -> bool:
+    """Whether this process runs as root."""
+    return IS_POSIX and _os.geteuid() == 0
+
+
+def set_owner(file: int | os.PathLike[str], user: int, group: int) -> None:
+    """Change the owner of a file; -1 leaves an id unchanged. Only for POSIX systems."""
+    _os.chown(file, user, group)
+
+
+def find_user(name: str) -> Any:  # noqa: ANN401 -- Windows lacks the type
+    """Return a user's entry in the password database, or None."""
+    pwd = _module("pwd")
+    try:
+        return None if pwd is None else pwd.getpwnam(name)
+    except KeyError:
+        return None
+
+
 def user_name() -> str:
     """Return the name of this process's user, or the user id if it has no name, as in many containers."""
     pwd = _module("pwd")
@@ -193,8 +210,10 @@ def user_name() -> str:
         return str(_os.geteuid())
 
 
-def group_name() -> str:
-    """Return the name of this process's group, or the group id if it has no name. Only for POSIX systems."""
+def group_name() -> str | None:
+    """Return the name of this process's group, or the group id if it has no name. Windows has neither."""
+    if not IS_POSIX:
+        return None
     try:
         return str(_module("grp").getgrgid(_os.getegid()).gr_name)
     except KeyError:
@@ -207,6 +226,54 @@ def owns(status: os.stat_result) -> tuple[bool, bool]:
 
 
 # -- sockets --------------------------------------------------------------------------------------------------------------
+
+reuse_address: Final = _native.reuse_address
+shared_listener: Final = _native.shared_listener
+can_accept: Final = _native.can_accept
+server_loop: Final = _native.server_loop
+
+_socket: Final[Any] = socket
+_SIOCGIFADDR: Final = 0x8915  # from netdevice(7)
+
+
+def unix_socket(kind: int = socket.SOCK_STREAM) -> socket.socket:
+    """Return a new Unix socket. Only for POSIX systems."""
+    return socket.socket(_socket.AF_UNIX, kind)
+
+
+def unix_address(name: str) -> str | None:
+    """Return an abstract address on Linux, a path in the user's temporary directory on macOS, and None on Windows."""
+    if _IS_LINUX:
+        return f"\0{name}"
+    import tempfile
+
+    return f"{tempfile.gettempdir()}/{name}" if IS_POSIX else None
+
+
+def peer_ids(connection: socket.socket) -> tuple[int | None, int | None]:
+    """Return the process id and user id of a Unix socket's other side, or None where file permissions protect it."""
+    if not _IS_LINUX:
+        return None, None
+    pid, uid, _ = struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, _socket.SO_PEERCRED, 12))
+    return pid, uid
+
+
+def interface_address(interface: str) -> str:
+    """Return the IPv4 address of a network interface, or raise `OSError`."""
+    if not _IS_LINUX:
+        raise OSError(errno.ENOTSUP, "only Linux tells the address of an interface")
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        request = os.fsencode(interface).ljust(40, b"\0")
+        return socket.inet_ntoa(_fcntl.ioctl(probe, _SIOCGIFADDR, request)[20:24])
+
+
+def tcp_info(transport: asyncio.BaseTransport, size: int) -> bytes | None:
+    """Return the start of Linux's `struct tcp_info` for a connection, if there is one."""
+    sock: socket.socket | None = transport.get_extra_info("socket")
+    if _IS_LINUX and sock is not None:
+        with contextlib.suppress(OSError, ValueError):  # it is closed, or does not use TCP
+            return sock.getsockopt(socket.IPPROTO_TCP, _socket.TCP_INFO, size)
+    return None
 
 
 def detect_dead_peer(sock: socket.socket, *, idle_s: int, interval_s: int, timeout_ms: int) -> None:
@@ -241,7 +308,25 @@ def unacknowledged_bytes(fd: int) -> int:
         return 0
 
 
+# -- the user's screen ----------------------------------------------------------------------------------------------------
+
+prepare_output: Final = _native.prepare_output
+unbuffered_writer: Final = _native.unbuffered_writer
+
+
+def has_desktop() -> bool:
+    """Whether a graphical program can start."""
+    return sys.platform in ("darwin", "win32") or any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY")))
+
+
 # -- processes and signals ------------------------------------------------------------------------------------------------
+
+SIGHUP: Final = _native.SIGHUP
+SIGQUIT: Final = _native.SIGQUIT
+SIGKILL: Final = _native.SIGKILL
+interruptibly: Final = _native.interruptibly
+signal_main_thread: Final = _native.signal_main_thread
+waking_up: Final = _native.waking_up
 
 _PR_SET_PDEATHSIG: Final = 1
 _SI_STATUS: Final = 5 if sys.platform == "darwin" else 6
@@ -264,7 +349,12 @@ def add_signal_handler(loop: asyncio.AbstractEventLoop, number: int, handle: Cal
     try:
         loop.add_signal_handler(number, handle)
     except NotImplementedError:  # the event loops of Windows
-        signal.signal(number, lambda *_: loop.call_soon_threadsafe(handle))
+
+        def relay(*_: object) -> None:
+            if not loop.is_closed():
+                loop.call_soon_threadsafe(handle)
+
+        signal.signal(number, relay)
 
 
 def remove_signal_handler(loop: asyncio.AbstractEventLoop, number: int) -> None:
@@ -273,6 +363,28 @@ def remove_signal_handler(loop: asyncio.AbstractEventLoop, number: int) -> None:
         loop.remove_signal_handler(number)
     except NotImplementedError:  # the event loops of Windows
         signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+
+
+def result_of(future: Future[T]) -> T:
+    """Wait for the result of another thread, so that Ctrl-C can interrupt."""
+
+    def wait(timeout: float | None) -> bool:
+        with contextlib.suppress(TimeoutError):
+            future.exception(timeout)
+        return future.done()
+
+    interruptibly(wait)
+    return future.result()
+
+
+def join_thread(thread: threading.Thread) -> None:
+    """Wait for the end of a thread, so that Ctrl-C can interrupt."""
+
+    def wait(timeout: float | None) -> bool:
+        thread.join(timeout)
+        return not thread.is_alive()
+
+    interruptibly(wait)
 
 
 def claim_name(name: str) -> Callable[[], None] | None:
@@ -285,7 +397,7 @@ def claim_name(name: str) -> Callable[[], None] | None:
         OSError: this system cannot tell.
     """
     if IS_POSIX and _os.uname().sysname == "Linux":
-        claim = socket.socket(socket.AddressFamily["AF_UNIX"], socket.SOCK_DGRAM)
+        claim = unix_socket(socket.SOCK_DGRAM)
         try:
             claim.bind(f"\0{name}")  # an abstract address, which needs no writable directory
         except OSError as error:
@@ -299,10 +411,7 @@ def claim_name(name: str) -> Callable[[], None] | None:
 
     fd = os.open(Path(tempfile.gettempdir(), f"{name}.lock"), os.O_CREAT | os.O_RDWR, 0o600)
     try:
-        if IS_POSIX:
-            lock_file(fd, shared=False)
-        elif (msvcrt := _module("msvcrt")) is not None:
-            msvcrt.locking(fd, msvcrt.LK_NBLCK, 1)
+        lock_file(fd, shared=False)
     except (BlockingIOError, PermissionError):
         os.close(fd)
         return None
@@ -313,6 +422,11 @@ def yield_processor() -> None:
     """Let another thread or process run, where the system has a call for that."""
     if hasattr(_os, "sched_yield"):
         _os.sched_yield()
+
+
+def lower_priority() -> None:
+    """Let other processes have the processor first. Only for POSIX systems."""
+    _os.nice(5)
 
 
 def return_free_memory() -> None:

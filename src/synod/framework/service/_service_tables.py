@@ -14,6 +14,7 @@ from typing import Any
 from synod.base import UserError
 from synod.framework._loops import running_loop
 from synod.framework.tables import Catalog, Engine, Fields, Schema
+from synod.system import platform
 
 from ._calls import Calls
 from ._service_keys import ServiceKeys
@@ -150,7 +151,7 @@ class ServiceTables:
             routes_of(self._app)  # imports views and middleware, whose declarations would end the event loop
         loop = self._access.test_loop
         if loop is not running_loop():
-            Context().run(asyncio.run_coroutine_threadsafe, self._lifecycle.joined(), loop).result()
+            platform.result_of(Context().run(asyncio.run_coroutine_threadsafe, self._lifecycle.joined(), loop))
         return asyncio.run_coroutine_threadsafe(serve(), loop)
 
 

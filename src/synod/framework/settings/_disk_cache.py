@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import tempfile
 from pathlib import Path
 
 from synod.formats.settings import Version
+from synod.system import platform
 from synod.system.files import MIB, read_file
 
 _log = logging.getLogger("synod.settings._kept")
@@ -55,7 +57,10 @@ def _replace(file: Path, data: bytes) -> None:
             new.write(data)
             new.flush()
             os.fsync(new.fileno())  # else a power failure could leave an empty file under the new name
-            Path(new.name).replace(file)
+            new.close()  # Windows neither renames nor deletes it before
+            platform.rename(new.name, file)
         except OSError:
+            with contextlib.suppress(OSError):
+                new.close()
             Path(new.name).unlink()
             raise

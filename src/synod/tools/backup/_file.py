@@ -13,9 +13,11 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
 from synod.base import Corruption, NotApplied, UserError
+from synod.system import platform
 from synod.system.compression import HEAD_BYTES, packing_of, unpacked
 
 if TYPE_CHECKING:
@@ -91,7 +93,7 @@ def read_backup(fd: int, called: str, part: tuple[int, int] | None = None) -> tu
 
     with _explain_failures(called):
         first, length = part or (0, os.fstat(fd).st_size)
-        reader = BackupReader(lambda at, size: os.pread(fd, min(size, length - at), first + at), length, called)
+        reader = BackupReader(lambda at, size: platform.read_at(fd, min(size, length - at), first + at), length, called)
         summary = summarize(reader.chunks())
     if summary.digest != int.from_bytes(reader.header.digest, "big"):
         raise Damaged(f"{called}: the digest of its state does not match the digest that the cell agreed on")
@@ -104,11 +106,13 @@ def as_regular_file(path: str) -> Iterator[str]:
     if not _is_stream(path):
         yield path
         return
-    with tempfile.NamedTemporaryFile(prefix="synod-", suffix=".synod", buffering=0) as file:
-        with _explain_failures(name_of(path)):
-            _copy_stream(path, file, name_of(path))
-        read_backup(file.fileno(), name_of(path))
-        yield file.name
+    with tempfile.TemporaryDirectory(prefix="synod-") as directory:  # Windows cannot open a temporary file twice
+        copy = Path(directory, "copy.synod")
+        with copy.open("w+b", buffering=0) as file:
+            with _explain_failures(name_of(path)):
+                _copy_stream(path, file, name_of(path))
+            read_backup(file.fileno(), name_of(path))
+        yield str(copy)
 
 
 def temporary_file() -> IO[bytes]:
@@ -142,7 +146,7 @@ def _is_stream(path: str) -> bool:
         if not stat.S_ISREG(mode):
             return stat.S_ISFIFO(mode)
         with open(path, "rb", buffering=0) as file:  # noqa: PTH123
-            return packing_of(os.pread(file.fileno(), HEAD_BYTES, 0)) is not None
+            return packing_of(platform.read_at(file.fileno(), HEAD_BYTES, 0)) is not None
     except OSError:
         return False  # opening it reports the reason
 

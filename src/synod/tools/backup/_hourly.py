@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from synod.base import UserError
-from synod.system.platform import lock_file
+from synod.system.platform import lock_file, open_file
 
 from ._output import Output, new_file
 from ._series import Series, series_directory
@@ -131,7 +131,7 @@ class _Bounded:
 @contextlib.contextmanager
 def _locked(directory: Path) -> Iterator[None]:
     """Wait for the round of another machine. If the file system has no such lock, both machines may take a backup."""
-    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    fd = open_file(directory, os.O_RDONLY)
     try:
         with contextlib.suppress(OSError):
             while True:

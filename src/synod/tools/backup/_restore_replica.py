@@ -89,7 +89,10 @@ def _uses_a_secret(config: Config) -> bool:
     if config.tls is None:
         return False
     load(config.tls)  # explains an unusable file
-    return any(fingerprint_in(ssl.PEM_cert_to_DER_cert(one)) for one in certificates_in(config.tls.cert.read_text()))
+    return any(
+        fingerprint_in(ssl.PEM_cert_to_DER_cert(one))
+        for one in certificates_in(config.tls.cert.read_text("ascii", "replace"))
+    )
 
 
 def check_clock(file: str, reader: BackupReader) -> None:

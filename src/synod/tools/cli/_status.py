@@ -27,6 +27,7 @@ import click
 
 from synod.admin import Election, Probe, SiteStatus, silent_members, site_age, site_state, sites_of
 from synod.client import find_credentials
+from synod.system.dates import utc_time
 from synod.tools.common import DONE, UNAVAILABLE, format_duration
 
 from ._options import Command, cell_options, flag
@@ -173,7 +174,7 @@ def table(rows: list[Row | FailedRow], width: int, *, bold: bool = False, now: f
     if ends and min(ends) >= NEVER_MS:
         lines.append("the certificates never expire")
     elif ends:
-        lines.append(f"the earliest certificate expires on {time.strftime('%Y-%m-%d', time.gmtime(min(ends) // 1000))}")
+        lines.append(f"the earliest certificate expires on {utc_time(min(ends) // 1000):%Y-%m-%d}")
     lines += dict.fromkeys(row["reason"] for row in rows if "reason" in row)
     for member in silent_members(answered):
         heard = ", ".join(map(str, member["connected_to"]))

@@ -9,6 +9,8 @@ import threading
 from collections.abc import Iterator
 from typing import Final
 
+from synod.system import platform
+
 
 def not_ignored(*numbers: signal.Signals) -> list[signal.Signals]:
     """Return the signals that this process does not ignore; `nohup` and a shell's `&` make it ignore some."""
@@ -43,31 +45,16 @@ def raise_on_signals() -> Iterator[None]:
         else:
             report(ignored)
             return
-        again = threading.Timer(SIGNAL_AGAIN_S, signal.pthread_kill, (threading.get_ident(), number))
+        again = threading.Timer(SIGNAL_AGAIN_S, platform.signal_main_thread, (number,))
         again.daemon = True
         again.start()
 
-    before = {number: signal.signal(number, end) for number in not_ignored(signal.SIGTERM, signal.SIGHUP)}
+    before = {number: signal.signal(number, end) for number in not_ignored(signal.SIGTERM, platform.SIGHUP)}
     report, sys.unraisablehook = sys.unraisablehook, repeat
     try:
-        with _waking_up():
+        with platform.waking_up(SIGNAL_DELAY_S_MAX):
             yield
     finally:
         sys.unraisablehook = report
         for number, handler in before.items():
             signal.signal(number, handler)
-
-
-@contextlib.contextmanager
-def _waking_up() -> Iterator[None]:
-    """Interrupt the blocking calls of the body again and again; Python runs pending handlers, and repeats the call.
-
-    A signal that arrives just before a call blocks does not interrupt it, so its handler would wait for the call's end.
-    """
-    handler = signal.signal(signal.SIGALRM, lambda *_: None)
-    timer = signal.setitimer(signal.ITIMER_REAL, SIGNAL_DELAY_S_MAX, SIGNAL_DELAY_S_MAX)
-    try:
-        yield
-    finally:
-        signal.setitimer(signal.ITIMER_REAL, *timer)
-        signal.signal(signal.SIGALRM, handler)

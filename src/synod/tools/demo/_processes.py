@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import os
-import signal
 import sys
 import time
 from collections.abc import Mapping
@@ -19,6 +18,7 @@ from urllib.request import ProxyHandler, build_opener
 from synod.admin import REQUEST_ERRORS, AdminClient, ReplicaStatus
 from synod.base import SynodError
 from synod.processes import ChildProcess
+from synod.system import platform
 
 REPLICAS: Final = 3
 START_S: Final = 60.0
@@ -132,7 +132,7 @@ class Replicas:
                 except REQUEST_ERRORS:
                     continue
                 if status["role"] == "leader":
-                    os.kill(self._pids[status["id"]], signal.SIGKILL)
+                    os.kill(self._pids[status["id"]], platform.SIGKILL)
                     return f"replica {status['id']}, the leader"
             time.sleep(POLL_S)
         raise NotStarted("the demo's cell has no leader")
@@ -179,7 +179,7 @@ class Instance:
         Raises:
             NotStarted: it does not start.
         """
-        self._process.wait_for("SIGHUP restarts")
+        self._process.wait_for("Ctrl-C stops")
 
     def pid(self, after: int = 0) -> int:
         """Return the id of the process that serves; wait for the next one while there is none.
@@ -207,7 +207,7 @@ class Instance:
         Raises:
             NotStarted: the new one does not start.
         """
-        self._process.child.send_signal(signal.SIGHUP)
+        self._process.child.send_signal(platform.SIGHUP)
         self._process.wait_for("restarted")
 
     def terminate(self) -> None:

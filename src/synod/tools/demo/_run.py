@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Coroutine, Sequence
 from pathlib import Path
 from typing import Any, Final, Literal
@@ -17,6 +18,7 @@ from synod.client import Cell, connect
 from synod.formats.state import Layout
 from synod.framework.service.transport import http_module
 from synod.framework.state.cell import Quotas
+from synod.system import platform
 
 from ._app import SERVICE
 from ._history import History
@@ -116,9 +118,10 @@ class Demo:
         self._say(f"cell       {replicas.hosts}")
         for name, instance in self._instances.items():
             self._say(f"instance {name} {instance.address}")
-        import uvloop
+        from synod.server import event_loop
 
-        gave_up = uvloop.run(self._load(replicas))
+        with asyncio.Runner(loop_factory=event_loop()) as runner:
+            gave_up = runner.run(self._load(replicas))
         code = self._audit(replicas)
         if gave_up:
             self._say(f"{gave_up} requests never got a response")
@@ -129,7 +132,7 @@ class Demo:
             self._say(f"""curl -X PUT -d '{{"op": "reserve", "quantity": 2}}' {item}""")
             self._say("still serving; press Ctrl-C to stop everything")
             while True:
-                signal.pause()
+                time.sleep(3600)
         return code
 
     def stop(self) -> None:
@@ -214,7 +217,7 @@ class Demo:
         instance = self._instances[KILLED]
         pid = await asyncio.to_thread(instance.pid)
         history.write("kill", what=f"instance {KILLED}")
-        os.kill(pid, signal.SIGKILL)
+        os.kill(pid, platform.SIGKILL)
         progress.remark(f"killed instance {KILLED}; restarting it")
         await asyncio.to_thread(instance.pid, after=pid)
         history.write("restart", what=f"instance {KILLED}")

@@ -10,6 +10,7 @@ import secrets
 from pathlib import Path
 
 from synod.formats.services import APPLICATION_VARIABLE, ApplicationPhase, ApplicationState
+from synod.system import platform
 from synod.system.paths import path_exists
 
 from ._logging import log
@@ -43,7 +44,7 @@ class ApplicationFile:
                 draft = self._path.with_suffix(".new")
                 draft.touch(0o600)
                 draft.write_bytes(state.encode())
-                draft.replace(self._path)
+                platform.rename(draft, self._path)
         except OSError as error:
             if not self._is_failing:
                 log.warning(

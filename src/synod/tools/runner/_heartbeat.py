@@ -20,14 +20,21 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import faulthandler
 import os
-import signal
 import sys
 import threading
 import time
 import traceback
 from typing import Final
+
+from synod.processes import (
+    close_channel,
+    dump_stacks_on_sigquit,
+    inherited_channel,
+    read_channel,
+    write_channel,
+)
+from synod.system import platform
 
 PIPE: Final = "SYNOD_HEARTBEAT_PIPE"
 """The environment variable with the file descriptor to which the instance writes."""
@@ -41,8 +48,8 @@ BEAT_S: Final = 0.25
 ORPHAN_HANG_S: Final = 60.0
 """Time after which a hung instance kills itself if `synod run` is gone. It would otherwise keep the public port forever."""
 
-DUMP_STACKS: Final = signal.SIGQUIT
-"""Makes an instance print the stack of every thread, even if C code holds the interpreter lock."""
+DUMP_STACKS: Final = platform.SIGQUIT
+"""Makes an instance print the stack of every thread."""
 
 ALIVE: Final = b"."
 ATTACHED: Final = b"a"
@@ -61,12 +68,10 @@ class HeartbeatSender:
 
     def start(self) -> None:
         """Start beating, if the supervisor has passed a pipe."""
-        faulthandler.register(DUMP_STACKS, all_threads=True)
+        dump_stacks_on_sigquit()
         pipe = os.environ.pop(PIPE, "")
         if pipe.isdecimal():
-            os.set_inheritable(int(pipe), False)
-            os.set_blocking(int(pipe), False)
-            arguments = int(pipe), bool(os.environ.pop(DEVELOPMENT, ""))
+            arguments = inherited_channel(int(pipe)), bool(os.environ.pop(DEVELOPMENT, ""))
             threading.Thread(target=self._beat, args=arguments, name="synod-heartbeat", daemon=True).start()
 
     def _beat(self, pipe: int, is_development: bool) -> None:
@@ -75,14 +80,14 @@ class HeartbeatSender:
             state = self._state()
             silent_s = silent_s + BEAT_S if state == BLOCKED else 0.0
             try:
-                os.write(pipe, state)
+                write_channel(pipe, state)
             except BlockingIOError:
                 pass  # `synod run` is suspended
             except OSError:
                 is_orphan = True
             ignores_sigterm = state == PAUSED or silent_s > ORPHAN_HANG_S
             if is_orphan and (is_development or ignores_sigterm):
-                os.kill(os.getpid(), signal.SIGKILL)
+                os.kill(os.getpid(), platform.SIGKILL)
             time.sleep(BEAT_S)
 
     def _state(self) -> bytes:
@@ -117,11 +122,10 @@ class HeartbeatReceiver:
     was suspended therefore does not count against the instance.
 
     Args:
-        pipe: the file descriptor to read from.
+        pipe: the reading end from `open_channel`.
     """
 
     def __init__(self, pipe: int) -> None:
-        os.set_blocking(pipe, False)
         self._pipe = pipe
         self._state: bytes | None = None
         self.silent_s = 0.0
@@ -146,7 +150,7 @@ class HeartbeatReceiver:
         """Read the beats since the last call. Call this every `BEAT_S`."""
         beats = b""
         with contextlib.suppress(BlockingIOError):
-            beats = os.read(self._pipe, 1 << 16)
+            beats = read_channel(self._pipe, 1 << 16)
         if running := beats.replace(BLOCKED, b""):
             self._state, self.silent_s = running[-1:], 0.0
         elif beats:
@@ -156,4 +160,4 @@ class HeartbeatReceiver:
 
     def close(self) -> None:
         """Close the pipe."""
-        os.close(self._pipe)
+        close_channel(self._pipe)

@@ -22,10 +22,9 @@ import contextlib
 import gc
 import logging
 import math
-import os
 import signal
 import socket
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from types import FrameType
 from typing import Any, Final
@@ -41,8 +40,9 @@ from synod.framework.service._internal import (
     stop_jobs,
     use_admission,
 )
+from synod.processes import inherited_socket, parent_signaler
 from synod.system.listeners import finish_accepting
-from synod.system.platform import after_fork_in_child, raise_open_files_limit
+from synod.system.platform import SIGHUP, after_fork_in_child, raise_open_files_limit, server_loop, shared_listener
 
 from ._application import load, other_services
 from ._handover import handover_pipe, receive_connections
@@ -62,6 +62,9 @@ several retransmissions of a lost packet. Browsers open connections that they ne
 YOUNG_OBJECTS_MAX: Final = 10_000
 """The garbage collector's first threshold. With Python's default of 700 or 2,000, a few dozen requests in flight start one
 collection after another, each of which finds nothing and moves their objects toward a full collection."""
+
+EXIT_NOT_STARTED: Final = 70
+"""EX_SOFTWARE of sysexits.h."""
 
 KEPT_S: Final = 100
 """Time after which an idle connection is closed: more than callers keep theirs, since one may send a request just then. httpx
@@ -329,25 +332,32 @@ def config_for(app: Any) -> uvicorn.Config:  # noqa: ANN401 -- any ASGI applicat
     )
 
 
-def _ask_for_restart(supervisor_pid: int) -> None:
-    if os.getppid() == supervisor_pid and not supervisor.is_leaving:  # an orphan has another parent
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(supervisor_pid, signal.SIGHUP)
+def _ask_for_restart(signal_supervisor: Callable[[int], None]) -> None:
+    if not supervisor.is_leaving:
+        signal_supervisor(SIGHUP)
+
+
+def _serve(instance: Instance, listening: socket.socket) -> None:
+    make_loop = server_loop()
+    if make_loop is None:
+        instance.run(sockets=[listening])  # uvicorn chooses the loop
+    else:
+        with asyncio.Runner(loop_factory=make_loop) as runner:
+            runner.run(instance.serve(sockets=[listening]))
 
 
 def run_instance(options: InstanceOptions, *, socket_fd: int) -> int:
     """Run one instance on a listening socket until a signal ends it; return the exit code."""
     configure_instance(options.log_level, access_log=bool(options.access_log))
     supervisor.root_path = options.root_path or ""
-    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # it is meant for the supervisor
-    if supervisor.is_there:
-        supervisor.restart_instances = partial(_ask_for_restart, os.getppid())
+    signal.signal(SIGHUP, signal.SIG_IGN)  # it is meant for the supervisor
+    if supervisor.is_there and (signal_supervisor := parent_signaler()) is not None:
+        supervisor.restart_instances = partial(_ask_for_restart, signal_supervisor)
     heartbeat = HeartbeatSender()
     heartbeat.start()
     handover = handover_pipe()
-    listening = socket.socket(fileno=socket_fd)
-    listening.set_inheritable(False)  # a subprocess that goes on would keep the port
-    after_fork_in_child(listening.close)
+    listening = shared_listener(inherited_socket(socket_fd))
+    after_fork_in_child(listening.close)  # a subprocess that keeps running would keep the port
     if listening.family in (socket.AF_INET, socket.AF_INET6):
         supervisor.listening = listening.getsockname()[:2]
     raise_open_files_limit()  # each waiting request has a connection
@@ -375,10 +385,10 @@ def run_instance(options: InstanceOptions, *, socket_fd: int) -> int:
     )
     logging.getLogger("uvicorn.error").addFilter(instance.is_worth_logging)
     try:
-        instance.run(sockets=[listening])
+        _serve(instance, listening)
     finally:
         if not instance.started:
             supervisor.tell_result(
                 "failed", reason="the application's lifespan failed, or it could not join the service"
             )
-    return 0 if instance.started else os.EX_SOFTWARE
+    return 0 if instance.started else EXIT_NOT_STARTED

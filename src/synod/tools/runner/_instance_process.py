@@ -17,10 +17,17 @@ from synod.base import SynodError
 from synod.client import SessionInfo, connect
 from synod.formats.services import Load
 from synod.framework.service import SUPERVISOR_PIPE
-from synod.processes import dying_with_parent, parent_environment
+from synod.processes import (
+    GroupLeader,
+    close_channel,
+    connect_reader,
+    open_channel,
+    send_sockets,
+    start_group,
+    wait_for_group,
+)
 
 from ._handover import PIPE as HANDOVER_PIPE
-from ._handover import send_connections
 from ._heartbeat import PIPE as HEARTBEAT_PIPE
 from ._heartbeat import HeartbeatReceiver
 
@@ -49,7 +56,7 @@ class InstanceProcess:
         self._directory = directory
         self._variables = variables or {}
         self._public = public
-        self._process: asyncio.subprocess.Process | None = None
+        self._process: GroupLeader | None = None
         self._channel: socket.socket | None = None
         self._handover: socket.socket | None = None
         self._takes_connections = False  # after a rollback, it may run an earlier version of synod
@@ -103,26 +110,17 @@ class InstanceProcess:
             self._handover, receiving = socket.socketpair()
             ours.enter_context(self._handover)
             theirs.enter_context(receiving)
-            reading, writing = os.pipe()
+            reading, writing = open_channel()
             self.pulse = ours.enter_context(contextlib.closing(HeartbeatReceiver(reading)))
-            theirs.callback(os.close, writing)
+            theirs.callback(close_channel, writing)
             descriptors = {SUPERVISOR_PIPE: other.fileno(), HEARTBEAT_PIPE: writing, HANDOVER_PIPE: receiving.fileno()}
             pipes = {name: str(descriptor) for name, descriptor in descriptors.items()}
-            self._process = await asyncio.create_subprocess_exec(
-                *self._command,
-                cwd=self._directory,
-                pass_fds=(self._public.fileno(), *descriptors.values()),
-                # Ctrl-C then reaches only this process, which ends the others in order. A mere process group would do that
-                # too, but job control would stop the instance as soon as a debugger in it used the terminal.
-                start_new_session=True,
-                preexec_fn=dying_with_parent(),
-                env={**os.environ, **self._variables, **parent_environment(), **pipes},
-            )
+            environment = {**os.environ, **self._variables, **pipes}
+            inherited = (self._public.fileno(), *descriptors.values())
+            self._process = await start_group(self._command, environment, self._directory, inherited)
             ours.pop_all()
         stream = asyncio.StreamReader()
-        transport, _ = await asyncio.get_running_loop().connect_read_pipe(
-            lambda: asyncio.StreamReaderProtocol(stream), self._channel
-        )
+        transport = await connect_reader(self._channel, asyncio.StreamReaderProtocol(stream))
         self._listening = asyncio.create_task(self._listen(stream, transport))
 
     async def _listen(self, stream: asyncio.StreamReader, transport: asyncio.BaseTransport) -> None:
@@ -154,16 +152,15 @@ class InstanceProcess:
                     self.warnings.append(event["text"])
                 elif event["event"] == "left":
                     self.left.set()
+        except ConnectionError:
+            pass  # it has ended without closing the socket
         finally:
             transport.close()
 
     async def wait(self) -> int:
         """Wait for the end of the process, and of all that is left of its group; return the exit code."""
         assert self._process is not None
-        code = await self._process.wait()
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.killpg(self._process.pid, signal.SIGKILL)
-        await asyncio.to_thread(_reap, self._process.pid)
+        code = await wait_for_group(self._process)
         await asyncio.wait([self._listening], timeout=1.0)  # the pipe's end: everything was read
         self._listening.cancel()
         self.pulse.close()
@@ -181,7 +178,7 @@ class InstanceProcess:
         """Pass accepted connections to the instance, once it is ready. Return whether that was possible."""
         if self._handover is not None and self._takes_connections:
             with contextlib.suppress(OSError):  # it has ended
-                send_connections(self._handover, connections)
+                send_sockets(self._handover, connections, self.pid)
                 return True
         return False
 
@@ -196,18 +193,11 @@ class InstanceProcess:
         """Whether the process has started and has not exited."""
         return self._process is not None and self._process.returncode is None
 
-    def signal(self, number: signal.Signals) -> None:
+    def signal(self, number: int) -> None:
         """Send a signal, if the process lives."""
         if self._process is not None and self._process.returncode is None:
             with contextlib.suppress(ProcessLookupError):
                 self._process.send_signal(number)
-
-
-def _reap(group: int) -> None:
-    """Wait for the killed processes of a group that this process has adopted, as the first one of a container does."""
-    with contextlib.suppress(ChildProcessError):
-        while True:
-            os.waitpid(-group, 0)
 
 
 async def _end_session(hosts: str, session: dict[str, Any]) -> None:

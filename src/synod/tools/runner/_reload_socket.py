@@ -6,7 +6,7 @@ sends `status` on further connections. The response's `loads` describe the insta
 supervisor up to version 0.6.0 closes such a connection.
 
 On Linux, the socket is abstract, so it needs no writable directory,
-and both sides check the other's credentials. On macOS, it is a file in the user's private temporary directory.
+and both sides check the other's credentials. On macOS, it is a file in the user's private temporary directory. Windows has none.
 """
 
 from __future__ import annotations
@@ -17,15 +17,13 @@ import json
 import os
 import select
 import socket
-import struct
-import sys
-import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Final
 
 from synod.base import UserError
+from synod.system import platform
 
 from ._logging import log
 
@@ -51,9 +49,9 @@ def request_reload(
         UserError: the process accepts no such request.
         TimeoutError: the restart has not finished in time, and continues.
     """
-    with socket.socket(socket.AF_UNIX) as connection:
+    with platform.unix_socket() as connection:
         connection.settimeout(min(timeout, 2**31))
-        if connection.connect_ex(_address(pid)) or _peer(connection)[0] not in (pid, None):
+        if connection.connect_ex(_address(pid)) or platform.peer_ids(connection)[0] not in (pid, None):
             raise UserError(
                 f"process {pid} is not a `synod run` that accepts this command. Nothing was restarted. Check the "
                 "process id. If the process runs synod 0.3.0 or earlier, send it SIGHUP instead."
@@ -91,7 +89,7 @@ def _wait_for_response(
 
 def _request_loads(pid: int) -> list[str]:
     """Return the progress of the instances that load their tables, if the supervisor tells it."""
-    with contextlib.suppress(OSError, ValueError), socket.socket(socket.AF_UNIX) as connection:
+    with contextlib.suppress(OSError, ValueError), platform.unix_socket() as connection:
         connection.settimeout(STATUS_S)
         connection.connect(_address(pid))
         connection.sendall(_STATUS)
@@ -103,11 +101,14 @@ def _request_loads(pid: int) -> list[str]:
 @contextlib.contextmanager
 def reload_socket() -> Iterator[socket.socket | None]:
     """Listen for `synod reload` during the block. Yield None if the system does not allow that."""
+    address = _address(os.getpid())
+    if not address:
+        yield None
+        return
     with contextlib.ExitStack() as stack:
         try:
-            address = _address(os.getpid())
-            listening = stack.enter_context(socket.socket(socket.AF_UNIX))
-            if sys.platform == "linux":
+            listening = stack.enter_context(platform.unix_socket())
+            if address.startswith("\0"):  # it is abstract
                 listening.bind(address)
             else:
                 Path(address).unlink(missing_ok=True)
@@ -133,7 +134,7 @@ async def serve_reloads(
 
     async def respond(connection: socket.socket) -> None:
         with connection, contextlib.suppress(OSError):
-            if _peer(connection)[1] not in (0, os.geteuid(), None):
+            if platform.peer_ids(connection)[1] not in (0, os.geteuid(), None):
                 return
             request = await loop.sock_recv(connection, len(_REQUEST))
             if request == _REQUEST:
@@ -158,13 +159,4 @@ def _address(pid: int) -> str:
     namespace = 0
     with contextlib.suppress(OSError):  # containers can share a network, and have the same process ids
         namespace = Path("/proc/self/ns/pid").stat().st_ino
-    name = f"synod-run-{namespace}-{pid}"
-    return f"\0{name}" if sys.platform == "linux" else f"{tempfile.gettempdir()}/{name}"
-
-
-def _peer(connection: socket.socket) -> tuple[int | None, int | None]:
-    """Return the process id and user id of the other side, or None where file permissions protect the socket."""
-    pid = uid = None
-    if sys.platform == "linux":
-        pid, uid, _ = struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
-    return pid, uid
+    return platform.unix_address(f"synod-run-{namespace}-{pid}") or ""

@@ -47,6 +47,7 @@ from synod.base import Address, UserError, counted
 from synod.client._internal import split_chroot
 from synod.formats.services import ApplicationPhase
 from synod.framework.service._internal import HAS_REPLICA, PORT_SERVED
+from synod.system import platform
 from synod.tools.common import Report
 
 from ._application_file import ApplicationFile
@@ -175,8 +176,8 @@ class Supervisor:
         loop = asyncio.get_running_loop()
         managing = asyncio.create_task(manage(self))
         for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, self._signalled, managing)
-        loop.add_signal_handler(signal.SIGHUP, self.restart_wanted.set)
+            platform.add_signal_handler(loop, number, lambda: self._signalled(managing))
+        platform.add_signal_handler(loop, platform.SIGHUP, self.restart_wanted.set)
         self._spawn(self._keep_reporting())
         if reloads is not None:
             self._spawn(serve_reloads(reloads, self._restart_on_request, self._warnings, self._loads))
@@ -255,9 +256,8 @@ class Supervisor:
             if self._options.reload_pid is not None:
                 log.info("to deploy new code, run `synod reload %d`", self._options.reload_pid)
             them = "it" if self._options.count == 1 else "them"
-            self._announce(
-                f"{counted(self._options.count, 'instance')} at {self.url}; Ctrl-C stops {them}, SIGHUP restarts {them}"
-            )
+            restarts = "".join(f", {number.name} restarts {them}" for number in platform.signals("SIGHUP"))
+            self._announce(f"{counted(self._options.count, 'instance')} at {self.url}; Ctrl-C stops {them}{restarts}")
             self._check_drain()
 
     def _serving(self) -> list[InstanceProcess]:
@@ -547,7 +547,7 @@ def _reported_address(public: socket.socket) -> str:
 def _kill_late(process: InstanceProcess, timeout_s: float) -> None:
     if process.is_alive:
         log.error("instance %d did not exit within %g s of being told to stop; killing it", process.pid, timeout_s)
-        process.signal(signal.SIGKILL)
+        process.signal(platform.SIGKILL)
 
 
 def listen(host: str, port: int) -> socket.socket:
@@ -558,7 +558,7 @@ def listen(host: str, port: int) -> socket.socket:
     """
     try:
         family = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0][0]
-        listening = socket.create_server((host, port), family=family, backlog=2048)
+        listening = platform.shared_listener(socket.create_server((host, port), family=family, backlog=2048))
     except OSError as error:
         raise UserError(f"cannot listen on {host} port {port}: {error}. Nothing was started.") from error
     listening.setblocking(False)

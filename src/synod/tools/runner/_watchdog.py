@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
-import os
-import signal
-import termios
-from typing import Any, Final
+from typing import Final
+
+from synod.processes import remember_terminal
+from synod.system import platform
 
 from ._heartbeat import BEAT_S, DUMP_STACKS
 from ._instance_process import InstanceProcess
@@ -32,9 +31,7 @@ class Watchdog:
     def __init__(self, *, start_s: float, hang_s: float) -> None:
         self._start_s = start_s
         self._hang_s = hang_s or math.inf
-        self._terminal_modes: list[Any] | None = None
-        with contextlib.suppress(termios.error):  # standard input is not a terminal
-            self._terminal_modes = termios.tcgetattr(0)
+        self._restore_terminal = remember_terminal()
 
     async def watch(self, process: InstanceProcess) -> None:
         """Watch an instance until it exits or is killed."""
@@ -42,7 +39,7 @@ class Watchdog:
             await self._watch(process)
         finally:
             if process.pulse.is_paused:
-                self._restore_terminal()
+                self._restore_terminal()  # a debugger's prompt has switched echo and line editing off
 
     async def _watch(self, process: InstanceProcess) -> None:
         pulse, starting_s, is_reported = process.pulse, 0.0, False
@@ -50,7 +47,7 @@ class Watchdog:
             pulse.take()
             if pulse.is_paused and process.is_stopping:
                 log.warning("instance %d is paused in a debugger and cannot exit, so it is killed", process.pid)
-                process.signal(signal.SIGKILL)
+                process.signal(platform.SIGKILL)
                 return
             if not process.is_ready and starting_s >= self._start_s + process.extra_start_s:
                 log.error(
@@ -88,15 +85,9 @@ class Watchdog:
                 starting_s += BEAT_S
             await asyncio.sleep(BEAT_S)
 
-    def _restore_terminal(self) -> None:
-        """Switch echo and line editing on again: a debugger's prompt has switched them off."""
-        with contextlib.suppress(termios.error, OSError):
-            if self._terminal_modes is not None and os.tcgetpgrp(0) == os.getpgrp():
-                termios.tcsetattr(0, termios.TCSANOW, self._terminal_modes)
-
 
 async def _kill_with_stacks(process: InstanceProcess) -> None:
     if process.pulse.has_beaten:  # otherwise it has no handler for the signal
         process.signal(DUMP_STACKS)
         await asyncio.sleep(DUMP_S)
-    process.signal(signal.SIGKILL)
+    process.signal(platform.SIGKILL)

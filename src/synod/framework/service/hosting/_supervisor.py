@@ -12,11 +12,11 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 from collections.abc import Callable
 from typing import Final, Literal
 
 from synod.client import Cell, State
+from synod.processes import inherited_channel, read_channel, write_channel
 
 PIPE: Final = "SYNOD_SUPERVISOR_PIPE"
 """The environment variable with the file descriptor of the instance's socket."""
@@ -56,11 +56,10 @@ class Supervisor:
         """Find the supervisor. Processes that this one starts do not find it."""
         pipe, served = os.environ.pop(PIPE, ""), os.environ.pop(PORT_SERVED, "")
         has_replica = os.environ.pop(HAS_REPLICA, "") == "1"
-        if sys.platform == "win32" or not pipe.isdecimal():
+        if not pipe.isdecimal():
             return cls(None)
-        os.set_inheritable(int(pipe), False)
-        os.set_blocking(int(pipe), False)  # a supervisor that is paused must not stop the event loop
-        return cls(int(pipe), is_port_served=served == "1" if served else None, has_replica=has_replica)
+        channel = inherited_channel(int(pipe))  # non-blocking: a supervisor that is paused must not stop the event loop
+        return cls(channel, is_port_served=served == "1" if served else None, has_replica=has_replica)
 
     @property
     def is_there(self) -> bool:
@@ -83,7 +82,7 @@ class Supervisor:
         if self._pipe is None:
             return False
         try:
-            os.write(self._pipe, json.dumps({"event": event, **details}).encode() + b"\n")  # atomic: below PIPE_BUF
+            write_channel(self._pipe, json.dumps({"event": event, **details}).encode() + b"\n")
         except BlockingIOError:
             return False  # the pipe is full
         except OSError:
@@ -97,7 +96,7 @@ class Supervisor:
         if self._pipe is None:
             return self._has_ended
         try:
-            return not os.read(self._pipe, 1)
+            return not read_channel(self._pipe, 1)
         except OSError:
             return False  # there is nothing to read
 

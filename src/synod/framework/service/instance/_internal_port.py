@@ -50,7 +50,7 @@ from synod.framework.service.peers import (
 )
 from synod.system.http_protocol import HEAD_BYTES_MAX, LimitedProtocol
 from synod.system.listeners import finish_accepting
-from synod.system.platform import IS_POSIX
+from synod.system.platform import reuse_address
 from synod.system.uvicorn_internals import ServerState
 
 from ._instance_options import ports_text
@@ -222,8 +222,7 @@ def _listen(family: int, address: tuple[Any, ...], ports: range) -> socket.socke
         # asyncio sets TCP_NODELAY only on sockets that name their protocol. Without it each response would take 40 ms.
         listener = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         try:
-            if IS_POSIX:  # on Windows this option would let two processes share a port
-                listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            reuse_address(listener)
             listener.bind((address[0], port, *address[2:]))
             listener.listen(_BACKLOG)  # of two processes that bind at the same moment, one fails only here
         except OSError as failure:

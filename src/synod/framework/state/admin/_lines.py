@@ -14,7 +14,6 @@ import json
 import math
 import re
 from collections.abc import Callable
-from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
 from typing import Any, Final
@@ -29,6 +28,7 @@ from synod.framework.state.commit import CALL_BYTES_MAX, NEVER_MS
 from synod.framework.state.location import TTL_S_MAX
 from synod.framework.state.models import EMPTY, encode, encode_and_copy, to_text
 from synod.system.compression import packing_of
+from synod.system.dates import utc_time
 
 _KEY_BYTES_MAX: Final = 65_536
 """Far above the keys of a service; a longer key might not fit into a transaction."""
@@ -65,7 +65,7 @@ def line_of_call(call: StoredCall) -> bytes:
 
 
 def _moment(seconds: float) -> bytes:
-    return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z").encode()
+    return utc_time(seconds).isoformat(timespec="milliseconds").replace("+00:00", "Z").encode()
 
 
 def parse_lines(

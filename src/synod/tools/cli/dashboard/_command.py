@@ -18,6 +18,7 @@ import uvicorn
 
 from synod.base import UserError
 from synod.client._internal import split_chroot
+from synod.system import platform
 from synod.system.http_protocol import LimitedProtocol
 from synod.tools.cli._options import Command, cell_options, flag, option
 from synod.tools.cli._output import print_json
@@ -74,7 +75,7 @@ async def _serve(gate: Gate, proxy: Proxy, listening: socket.socket) -> None:
 
 def _has_browser() -> bool:
     """Whether a graphical browser can start. A text browser would use up the URL, and cannot show the dashboard."""
-    return sys.platform in ("darwin", "win32") or any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")))
+    return platform.has_desktop() or bool(os.environ.get("BROWSER"))
 
 
 @contextlib.contextmanager

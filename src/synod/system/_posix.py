@@ -1,0 +1,159 @@
+"""The side of `platform` for Linux and macOS. `_windows` has the same names."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import select
+import signal
+import socket
+import sys
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    import asyncio
+
+assert sys.platform != "win32"
+
+SIGHUP: Final = signal.SIGHUP
+SIGQUIT: Final = signal.SIGQUIT
+SIGKILL: Final = signal.SIGKILL
+
+_FULL_SYNC: Final = getattr(fcntl, "F_FULLFSYNC", None)
+_UNSUPPORTED: Final = (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY)
+
+
+def open_file(path: str | os.PathLike[str], flags: int) -> int:
+    """Open a binary file that may be renamed or deleted while it is open. Only its owner can read a new one."""
+    return os.open(path, flags, 0o600)
+
+
+def read_at(fd: int, size: int, offset: int) -> bytes:
+    """Read at an offset. Do not rely on the descriptor's position afterward."""
+    return os.pread(fd, size, offset)
+
+
+def write_at(fd: int, data: bytes | bytearray | memoryview, offset: int) -> int:
+    """Write at an offset, and return the number of bytes written. Do not rely on the descriptor's position afterward."""
+    return os.pwrite(fd, data, offset)
+
+
+def sync_file(fd: int) -> None:
+    """Flush a file or directory to the drive, with its metadata. On macOS, plain fsync stops at the drive's cache."""
+    if _FULL_SYNC is not None:
+        try:
+            fcntl.fcntl(fd, _FULL_SYNC)
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED:  # after an I/O error, a second attempt could report a false success
+                raise
+        else:
+            return
+    os.fsync(fd)
+
+
+def sync_data(fd: int) -> None:
+    """Flush the contents of a file to the drive, without metadata that is not needed to read them."""
+    if _FULL_SYNC is None and hasattr(os, "fdatasync"):
+        os.fdatasync(fd)
+    else:
+        sync_file(fd)
+
+
+def sync_directory(path: str | os.PathLike[str]) -> None:
+    """Flush the names in a directory to the drive."""
+    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        sync_file(fd)
+    finally:
+        os.close(fd)
+
+
+def rename(old: str | os.PathLike[str], new: str | os.PathLike[str]) -> None:
+    """Rename a file or directory. An existing file is replaced atomically."""
+    os.replace(old, new)  # noqa: PTH105 -- pathlib is slow to import
+
+
+def delete_name(path: str) -> int | None:
+    """Delete a file. Return a writable descriptor that keeps its blocks until it is closed, if the system allows that."""
+    fd = os.open(path, os.O_RDWR)
+    try:
+        os.unlink(path)  # noqa: PTH108 -- pathlib is slow to import
+    except OSError:
+        os.close(fd)
+        raise
+    return fd
+
+
+def lock_file(fd: int, *, shared: bool) -> None:
+    """Lock a file until it is closed, without waiting.
+
+    Raises:
+        BlockingIOError: another process holds the lock.
+    """
+    fcntl.flock(fd, fcntl.LOCK_NB | (fcntl.LOCK_SH if shared else fcntl.LOCK_EX))
+
+
+def set_mode(fd: int, mode: int) -> None:
+    """Set the permissions of a file."""
+    os.fchmod(fd, mode)
+
+
+def reuse_address(sock: socket.socket) -> None:
+    """Let a socket bind a port whose former connections are still closing."""
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+
+def shared_listener(sock: socket.socket) -> socket.socket:
+    """Take over a listening socket, and return one from which several processes can accept without blocking."""
+    return sock
+
+
+def can_accept(listeners: Iterable[int]) -> bool:
+    """Return whether a connection waits at one of these listening sockets."""
+    poll = select.poll()
+    for fd in listeners:
+        poll.register(fd, select.POLLIN)
+    return any(events == select.POLLIN for _, events in poll.poll(0))
+
+
+def server_loop() -> Callable[[], asyncio.AbstractEventLoop] | None:
+    """Return the factory of the event loop that a server needs, or None if any loop will do."""
+    return None
+
+
+def interruptibly(wait: Callable[[float | None], bool], timeout: float | None = None) -> bool:
+    """Wait so that Ctrl-C can interrupt. Like `Event.wait`, the function returns False after its timeout."""
+    return wait(timeout)
+
+
+def signal_main_thread(number: int) -> None:
+    """Send a signal to this process's main thread."""
+    signal.pthread_kill(threading.main_thread().ident or 0, number)
+
+
+@contextmanager
+def waking_up(interval_s: float) -> Iterator[None]:
+    """Interrupt the blocking calls of the body again and again; Python runs pending handlers, and repeats the call.
+
+    A signal that arrives just before a call blocks does not interrupt it, so its handler would wait for the call's end.
+    """
+    handler = signal.signal(signal.SIGALRM, lambda *_: None)
+    timer = signal.setitimer(signal.ITIMER_REAL, interval_s, interval_s)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, *timer)
+        signal.signal(signal.SIGALRM, handler)
+
+
+def prepare_output() -> None:
+    """Let a command print any text. Here, the user's locale decides."""
+
+
+def unbuffered_writer(fd: int) -> Callable[[bytes], int]:
+    """Return a function that writes to a standard stream, and returns the number of bytes written."""
+    return lambda data: os.write(fd, data)
