@@ -27,4 +27,5 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
+      - uses: mamba-org/setup-micromamba@v2 # for `make windows`
       - run: bash .ci/run --${{ matrix.run }}

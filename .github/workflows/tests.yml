@@ -31,9 +31,9 @@ jobs:
       - run: make test
       - run: make test-compiled SYNOD_OPT_LEVEL=1
 
-  first-program:
+  new-user:
     runs-on: ${{ matrix.system }}
-    timeout-minutes: 15
+    timeout-minutes: 30
     strategy:
       fail-fast: false
       matrix:
@@ -46,8 +46,8 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
-      - run: python -m pip install .
-      - run: python .ci/first_program.py
+      - run: python -m pip install . fastapi httpx psutil pytest
+      - run: python -m pytest tests/platforms/steps
 
   gate:
     runs-on: ubuntu-24.04

@@ -1,4 +1,4 @@
-"""Development works without the calls that macOS and Windows lack; see `pretend/sitecustomize.py`."""
+"""Development works without the calls that macOS lacks; see `pretend/sitecustomize.py`. `steps` runs on the systems themselves."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import contextlib
 import errno
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -18,7 +19,7 @@ import pytest
 
 from _waiting import wait_for
 from synod.server import free_ports
-from synod.system import platform
+from synod.system import _posix, platform
 
 SYNOD = [sys.executable, "-m", "synod"]
 
@@ -35,38 +36,10 @@ async def item(request):
 app = synod.Service("shop", Starlette(routes=[Route("/items/{sku}", item, methods=["PUT"])]), key="/items/{sku}")
 """
 
-ITS_TESTS = """
-import asyncio, os, signal
-import pytest
-import synod
-from starlette.testclient import TestClient
-from shop import app
 
-def test_a_lock(synod_cell):
-    with synod.process_cell().lock("/report") as lock:
-        assert lock.fencing_token > 0
-
-def test_a_service(synod_cell):
-    with TestClient(app) as client:
-        assert client.put("/items/5").json() == "/items/5"
-
-def test_jobs_run_until_a_signal(synod_cell):
-    @synod.once(revision="1")
-    async def migrate():
-        os.kill(os.getpid(), signal.SIGTERM)
-
-    synod.Jobs("shop", migrate).run()
-    assert synod_cell.connect_blocking().exists("/jobs/shop")
-
-def test_data_on_disk_is_refused():
-    with pytest.raises(synod.SynodError, match="WSL"):
-        synod.local("cell")
-"""
-
-
-def pretending(system, **more):
+def like_macos(**more):
     variables = {name: value for name, value in os.environ.items() if not name.startswith("SYNOD_")}
-    return variables | {"PRETEND": system, "PYTHONPATH": str(Path(__file__).with_name("pretend"))} | more
+    return variables | {"PYTHONPATH": str(Path(__file__).with_name("pretend"))} | more
 
 
 def run(words, environment, folder):
@@ -88,42 +61,11 @@ def is_listening(port):
 
 
 @pytest.mark.slow
-def test_an_application_and_its_tests_run_on_windows(tmp_path):
-    """The client, the fixture, `Service` and `Jobs` need no POSIX call."""
-    (tmp_path / "shop.py").write_text(APPLICATION)
-    (tmp_path / "test_shop.py").write_text(ITS_TESTS)
-    words = [
-        sys.executable,
-        "-m",
-        "pytest",
-        "-q",
-        "--tb=short",
-        "-p",
-        "synod.testing",
-        "-p",
-        "no:cacheprovider",
-        "test_shop.py",
-    ]
-    done = run(words, pretending("windows", PYTEST_DISABLE_PLUGIN_AUTOLOAD="1"), tmp_path)
-    assert "4 passed" in done.stdout, done.stdout + done.stderr
-
-
-@pytest.mark.slow
-def test_commands_on_windows_work_or_name_the_alternative(tmp_path, synod_cell):
-    windows = pretending("windows", SYNOD_CELL=synod_cell.hosts)
-    listed = run([*SYNOD, "ls", "/"], windows, tmp_path)
-    assert (listed.returncode, listed.stdout.split()) == (0, ["zookeeper"]), listed.stderr
-    refused = run([*SYNOD, "run", "shop:app"], windows, tmp_path)
-    assert refused.returncode == 2
-    assert "uvicorn" in refused.stderr
-
-
-@pytest.mark.slow
 def test_a_cell_a_lock_and_a_service_run_on_macos(tmp_path):
     """Writes are flushed with F_FULLFSYNC, and child processes end with a parent that is killed."""
     (tmp_path / "shop.py").write_text(APPLICATION)
     client_port, web_port = free_ports(2)
-    macos = pretending("macos", FULL_SYNCS=str(tmp_path / "syncs"), SYNOD_CELL=f"127.0.0.1:{client_port}")
+    macos = like_macos(FULL_SYNCS=str(tmp_path / "syncs"), SYNOD_CELL=f"127.0.0.1:{client_port}")
     with running([*SYNOD, "up", "--json", "--replicas", "1", "--client-port", str(client_port)], macos, tmp_path) as up:
         assert json.loads(up.stdout.readline())
         before = (tmp_path / "syncs").stat().st_size
@@ -162,9 +104,30 @@ def test_a_full_sync_falls_back_only_where_it_is_not_supported(monkeypatch, numb
         raise OSError(number, os.strerror(number))
 
     synced = []
-    monkeypatch.setattr(platform, "_FULL_SYNC", 51)
-    monkeypatch.setattr(platform, "_fcntl", types.SimpleNamespace(fcntl=fail))
+    monkeypatch.setattr(_posix, "_FULL_SYNC", 51)
+    monkeypatch.setattr(_posix, "fcntl", types.SimpleNamespace(fcntl=fail))
     monkeypatch.setattr(os, "fsync", synced.append)
     with contextlib.nullcontext() if falls_back else pytest.raises(OSError, match="Input/output"):
         platform.sync_data(7)
     assert synced == ([7] if falls_back else [])
+
+
+def test_only_two_places_ask_which_system_this_is():
+    source = Path(platform.__file__).parents[1]
+    allowed = re.compile(r"processes/|system/(platform|kernel32|_posix|_windows)")
+    check = re.compile(r"sys\.platform|os\.name [=!]=|IS_POSIX")
+    asking = [str(path.relative_to(source)) for path in source.rglob("*.py") if check.search(path.read_text())]
+    assert "system/platform.py" in asking
+    assert [name for name in asking if not allowed.match(name)] == []
+
+
+@pytest.mark.slow
+@pytest.mark.tooling
+@pytest.mark.parametrize(
+    "steps", sorted(Path(__file__).with_name("steps").glob("steps_*.py")), ids=lambda path: path.stem
+)
+def test_the_steps_for_other_systems_also_work_here(steps, tmp_path):
+    """Otherwise a fault in their branches for Unix would first show on macOS."""
+    words = [sys.executable, "-m", "pytest", "--basetemp", tmp_path / "steps", steps]
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout
