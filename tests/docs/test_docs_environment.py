@@ -7,7 +7,9 @@ import re
 from _docs import ROOT, page
 
 # synod passes these to its own child processes. The modules that set them say what they mean.
-INTERNAL = re.compile(r"SYNOD_(PARENT_PID|SUPERVISOR_\w+|HEARTBEAT_PIPE|HANDOVER_PIPE|FROM_DJANGO|DEMO_\w*)")
+INTERNAL = re.compile(
+    r"SYNOD_(PARENT_PID|PARENT_PIPE|SUPERVISOR_\w+|HEARTBEAT_PIPE|HANDOVER_PIPE|FROM_DJANGO|DEMO_\w*)"
+)
 
 
 def test_every_variable_is_listed() -> None:
