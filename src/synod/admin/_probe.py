@@ -9,7 +9,6 @@ import asyncio
 import concurrent.futures
 import contextlib
 import json
-import os
 import socket
 import ssl
 import threading
@@ -18,6 +17,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from synod.base import Address, is_ip_address
+from synod.system.platform import error_text, in_dialing_order
 
 from ._status import ReplicaStatus
 from ._validation import validated
@@ -100,7 +100,7 @@ class Exchange:
     async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Connect to the first of the host's IP addresses that accepts. asyncio would merge their errors into a plain one."""
         name, port = self.address
-        *others, last = [name] if is_ip_address(name) else await _look_up(name)
+        *others, last = [name] if is_ip_address(name) else in_dialing_order(await _look_up(name))
         self.is_resolved = True
         for host in others:
             with contextlib.suppress(OSError):
@@ -165,9 +165,7 @@ def _failed(exchange: Exchange, error: OSError) -> Probe:
 
         return Probe(address, None, "tls", explain(error, peer="the replica"))
     is_refused = exchange.is_connected or isinstance(error, ConnectionRefusedError)
-    return Probe(
-        address, None, "refused" if is_refused else "timeout", os.strerror(error.errno) if error.errno else str(error)
-    )
+    return Probe(address, None, "refused" if is_refused else "timeout", error_text(error))
 
 
 async def _look_up(name: str) -> list[str]:

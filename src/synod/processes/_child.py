@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
@@ -82,7 +83,7 @@ class ChildProcess:
         """Return the last lines of the log."""
         if self._log is None:
             return []
-        return self._log.read_text("utf-8", errors="replace").strip().splitlines()[-lines:]
+        return self._log.read_text(sys.getfilesystemencoding(), errors="replace").strip().splitlines()[-lines:]
 
     def last_error(self, *, lines: int) -> str | None:
         """Return the last error message of the `synod` command within the last lines of the log, if there is one."""

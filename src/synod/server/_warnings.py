@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
@@ -15,6 +14,7 @@ from synod.base import SECOND, Member, Micros
 from synod.certs import expires_soon
 from synod.core.replica import Replica
 from synod.system.paths import path_exists
+from synod.system.platform import error_text
 
 from ._config import Config
 from ._security import Security
@@ -68,7 +68,7 @@ def why_unreachable(failure: OSError) -> str:
     """Return why a connection could not be made, in a few words."""
     if isinstance(failure, TimeoutError):
         return "no response"
-    return os.strerror(failure.errno) if failure.errno else str(failure)
+    return error_text(failure)
 
 
 def has_directory(config: Config) -> bool:

@@ -120,6 +120,25 @@ def can_accept(listeners: Iterable[int]) -> bool:
     return any(events == select.POLLIN for _, events in poll.poll(0))
 
 
+REFUSAL_S: Final = 0.0
+"""How long this system waits before it reports that nothing listens on a port."""
+
+
+def in_dialing_order(addresses: list[str]) -> list[str]:
+    """Return the IP addresses of one host in the order in which to try them."""
+    return addresses
+
+
+def is_port_taken(error: OSError) -> bool:
+    """Whether `bind` has failed because the port belongs to something else."""
+    return error.errno == errno.EADDRINUSE
+
+
+def error_text(error: OSError) -> str:
+    """Return the system's words for a socket's error, without what a library has added."""
+    return os.strerror(error.errno) if error.errno else str(error)
+
+
 def server_loop() -> Callable[[], asyncio.AbstractEventLoop] | None:
     """Return the factory of the event loop that a server needs, or None if any loop will do."""
     return None
@@ -148,6 +167,11 @@ def waking_up(interval_s: float) -> Iterator[None]:
     finally:
         signal.setitimer(signal.ITIMER_REAL, *timer)
         signal.signal(signal.SIGALRM, handler)
+
+
+def typed_path(text: str) -> str:
+    """Return the path that a command's argument means. Here, the shell has expanded it."""
+    return text
 
 
 def prepare_output() -> None:

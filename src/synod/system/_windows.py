@@ -15,7 +15,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Iterable
-from ctypes import byref, create_string_buffer, sizeof
+from ctypes import FormatError, byref, create_string_buffer, sizeof
 from ctypes.wintypes import DWORD, LPVOID
 from typing import TYPE_CHECKING, Any, Final
 
@@ -179,6 +179,26 @@ def can_accept(listeners: Iterable[int]) -> bool:
     return any(select.select([fd], [], [], 0)[0] for fd in listeners)
 
 
+REFUSAL_S: Final = 2.0
+"""Windows repeats a refused attempt, even on loopback."""
+
+
+def in_dialing_order(addresses: list[str]) -> list[str]:
+    """`localhost` gives ::1 first, but a local cell listens on 127.0.0.1, and a refusal is slow."""
+    return sorted(addresses, key=lambda address: address == "::1")
+
+
+def is_port_taken(error: OSError) -> bool:
+    """Hyper-V and WSL reserve ranges of ports. No port needs privileges."""
+    return error.errno == errno.EADDRINUSE or isinstance(error, PermissionError)
+
+
+def error_text(error: OSError) -> str:
+    """`os.strerror` does not know the errors of sockets."""
+    number = error.winerror or error.errno
+    return FormatError(number).rstrip(".") if number else str(error)
+
+
 def server_loop() -> Callable[[], asyncio.AbstractEventLoop] | None:
     """See `_windows_loop`."""
     from ._windows_loop import ServerLoop
@@ -201,6 +221,11 @@ signal_main_thread: Final = signal.raise_signal
 def waking_up(_interval_s: float) -> contextlib.AbstractContextManager[None]:
     """No signal interrupts a blocking call on Windows."""
     return contextlib.nullcontext()
+
+
+def typed_path(text: str) -> str:
+    """PowerShell expands `~` only for its own commands."""
+    return os.path.expanduser(text) if text[:2] in ("~", "~/", "~\\") else text  # noqa: PTH111 -- pathlib is slow to import
 
 
 def prepare_output() -> None:

@@ -1,7 +1,9 @@
-"""The event loop of replicas, instances and their supervisor on Windows.
+"""The event loop of replicas, instances, their supervisor and synod's own threads on Windows.
 
 The default loop of Windows cannot share a listening socket between processes, and still delivers connections and data after a
-close. asyncio's selector loop has neither problem, but has three others there, which this module solves: it crashes with more
+close. Creating one for another thread also keeps Ctrl-C from waking the program's own loop.
+
+asyncio's selector loop has three other problems there, which this module solves: it crashes with more
 than 512 sockets, Ctrl-C does not wake it, and it cannot start a subprocess.
 """
 

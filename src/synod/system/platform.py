@@ -231,6 +231,10 @@ reuse_address: Final = _native.reuse_address
 shared_listener: Final = _native.shared_listener
 can_accept: Final = _native.can_accept
 server_loop: Final = _native.server_loop
+in_dialing_order: Final = _native.in_dialing_order
+is_port_taken: Final = _native.is_port_taken
+error_text: Final = _native.error_text
+REFUSAL_S: Final = _native.REFUSAL_S
 
 _socket: Final[Any] = socket
 _SIOCGIFADDR: Final = 0x8915  # from netdevice(7)
@@ -310,6 +314,7 @@ def unacknowledged_bytes(fd: int) -> int:
 
 # -- the user's screen ----------------------------------------------------------------------------------------------------
 
+typed_path: Final = _native.typed_path
 prepare_output: Final = _native.prepare_output
 unbuffered_writer: Final = _native.unbuffered_writer
 

@@ -16,6 +16,8 @@ from typing import Final, TypeVar
 
 from synod.base import is_ip_address
 
+from .platform import in_dialing_order
+
 TIMED_OUT: Final = "the DNS lookup timed out"
 
 _known: Final[dict[str, list[str]]] = {}
@@ -119,4 +121,4 @@ def _look_up(name: str) -> list[str] | str:
         return getattr(failure, "strerror", None) or str(failure)
     # A Python without IPv6 returns a number in place of such an address.
     addresses = [address for *_, (address, *_) in found if isinstance(address, str)]
-    return list(dict.fromkeys(addresses)) or "it has no IP address"
+    return in_dialing_order(list(dict.fromkeys(addresses))) or "it has no IP address"

@@ -34,6 +34,14 @@ def test_text_is_stored_and_printed_unchanged(user):
     assert "库存-재고-0" in user.synod("ls", "/").finish()
 
 
+@pytest.mark.skipif(not IS_WINDOWS, reason="other shells expand it")
+def test_a_tilde_in_a_path_is_the_home_folder(user):
+    user.variables["USERPROFILE"] = str(Path.cwd())
+    user.up("--replicas", 1, "--data-dir", "~/cell")
+    user.synod("backup", "~/copy.synod").finish()
+    assert [Path(name).exists() for name in ("cell", "copy.synod", "~")] == [True, True, False]
+
+
 def test_a_cell_survives_a_kill_and_its_replicas_end_with_it(user):
     port = free_ports(3).start
     up, replicas = user.up(port=port)

@@ -78,6 +78,18 @@ except KeyboardInterrupt:
     assert "interrupted" in program.press_ctrl_c().finish()
 
 
+def test_a_blocking_system_leaves_ctrl_c_to_the_programs_event_loop(user):
+    program = user.python(f"""{START}
+async def main():
+    with synod.DistributedSystem(NODES):
+        threading.Timer(0.5, print, ['asleep']).start()
+        await asyncio.sleep(3600)
+asyncio.run(main())
+""")
+    program.prints("asleep")
+    program.press_ctrl_c().prints("KeyboardInterrupt")
+
+
 def test_a_job_moves_to_the_other_worker_after_ctrl_c(user):
     user.up("--replicas", 1)
     worker = next(text for text in programs_of("docs/start/quickstart.md") if "synod.Jobs" in text)

@@ -23,6 +23,7 @@ from synod.admin.findings import CHECKS, IDS, LEVELS, CellView, Diagnosis, Findi
 from synod.base import SynodError, UserError, counted, parse_address, printable
 from synod.client import find_credentials
 from synod.client._internal import split_chroot
+from synod.system.platform import REFUSAL_S
 from synod.tools.common import DONE, REFUSED, UNAVAILABLE
 
 from ._dashboard import fetch_page_from
@@ -66,7 +67,7 @@ WIDTH: Final = 100
 )
 @cell_option
 @json_option
-@timeout_option(2.0, "how long to wait for each response")
+@timeout_option(2.0 + REFUSAL_S, "how long to wait for each response")
 def doctor(max_backup_age: float | None, ignore: tuple[str, ...], cell: str, as_json: bool, timeout: float) -> None:
     """Find out what is wrong with a cell, and what to do.
 

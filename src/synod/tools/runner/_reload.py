@@ -78,7 +78,8 @@ class Sources:
     def _matches(self, path: Path, pattern: str) -> bool:
         """Return whether a pattern matches a file or one of its directories. A relative pattern matches at any depth."""
         glob = Path(pattern)
-        names = path if glob.is_absolute() else Path(os.path.relpath(path, self._base))
+        is_on_another_drive = path.drive != self._base.drive
+        names = path if glob.is_absolute() or is_on_another_drive else Path(os.path.relpath(path, self._base))
         return _starts_with(names.parts, ("**", *glob.parts)) or path.match(pattern)
 
     def _is_watched(self, directory: Path) -> bool:

@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import hmac
 import ipaddress
 import secrets
@@ -50,7 +49,7 @@ from synod.framework.service.peers import (
 )
 from synod.system.http_protocol import HEAD_BYTES_MAX, LimitedProtocol
 from synod.system.listeners import finish_accepting
-from synod.system.platform import reuse_address
+from synod.system.platform import is_port_taken, reuse_address
 from synod.system.uvicorn_internals import ServerState
 
 from ._instance_options import ports_text
@@ -227,7 +226,7 @@ def _listen(family: int, address: tuple[Any, ...], ports: range) -> socket.socke
             listener.listen(_BACKLOG)  # of two processes that bind at the same moment, one fails only here
         except OSError as failure:
             listener.close()
-            if failure.errno != errno.EADDRINUSE or port == 0:
+            if not is_port_taken(failure) or port == 0:
                 raise
         else:
             return listener

@@ -34,6 +34,7 @@ from synod.framework.conversion import DETAILS_SUFFIX
 from synod.framework.state.admin import line_of, line_of_call
 from synod.framework.state.location import pattern_of
 from synod.framework.state.models import decode
+from synod.system.platform import result_of
 from synod.tools.cli._output import print_error
 from synod.tools.cli._text import format_table
 from synod.tools.common import raise_on_signals
@@ -176,7 +177,7 @@ def _interruptibly(database: DuckDBPyConnection, work: Callable[[], _T]) -> _T:
 
     try:
         threading.Thread(target=run).start()
-        return step.result()
+        return result_of(step)
     finally:
         step.cancel()
         while not step.done():  # an interrupt before the statement has begun is lost
