@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import errno
 import functools
 import io
@@ -15,7 +16,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Iterable
-from ctypes import FormatError, byref, create_string_buffer, sizeof
+from ctypes import byref, create_string_buffer, sizeof
 from ctypes.wintypes import DWORD, LPVOID
 from typing import TYPE_CHECKING, Any, Final
 
@@ -196,7 +197,7 @@ def is_port_taken(error: OSError) -> bool:
 def error_text(error: OSError) -> str:
     """`os.strerror` does not know the errors of sockets."""
     number = error.winerror or error.errno
-    return FormatError(number).rstrip(".") if number else str(error)
+    return ctypes.FormatError(number).rstrip(".") if number else str(error)
 
 
 def server_loop() -> Callable[[], asyncio.AbstractEventLoop] | None:

@@ -12,11 +12,14 @@ from __future__ import annotations
 import asyncio
 import select
 import selectors
+import sys
 import time
 from collections import defaultdict
 from typing import Any, Final
 
-from ._windows_subprocess import start_subprocess, subprocess_loop
+from . import _windows_subprocess as relay
+
+assert sys.platform == "win32"
 
 SOCKETS_PER_CALL: Final = 512
 """FD_SETSIZE of the Python from python.org."""
@@ -58,8 +61,8 @@ class ServerLoop(asyncio.SelectorEventLoop):
 
     async def subprocess_exec(self, *arguments: Any, **options: Any) -> Any:  # noqa: ANN401 -- as asyncio has them
         """Start a program."""
-        return await start_subprocess(subprocess_loop().subprocess_exec, *arguments, **options)
+        return await relay.start_subprocess(relay.subprocess_loop().subprocess_exec, *arguments, **options)
 
     async def subprocess_shell(self, *arguments: Any, **options: Any) -> Any:  # noqa: ANN401 -- as asyncio has them
         """Start a command in the shell."""
-        return await start_subprocess(subprocess_loop().subprocess_shell, *arguments, **options)
+        return await relay.start_subprocess(relay.subprocess_loop().subprocess_shell, *arguments, **options)
