@@ -81,6 +81,14 @@ def test_a_truncated_or_changed_file_is_refused(path: Path) -> None:
         assert "KEY-" not in str(caught.value)
 
 
+def test_a_file_that_exceeds_the_limits_of_toml_is_refused(path: Path) -> None:
+    """Without the limits, computing the checksum would fail with a traceback."""
+    for line in ["a." * 2000 + "a = 1", "a = 0x" + "f" * 5000]:
+        path.write_text(f"{FILE.text()}{line}\n")
+        with pytest.raises(UserError, match="Copy the file"):
+            SiteFile.read(path)
+
+
 def test_a_later_version_asks_for_an_upgrade(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as later:
         later.setattr(_site_file, "VERSION", 2)

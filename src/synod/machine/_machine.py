@@ -20,13 +20,12 @@ import logging
 import os
 import threading
 import time
-import tomllib
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
-from synod.base import ConfigError, SynodError, UserError
+from synod.base import ConfigError, SynodError, UserError, parse_toml
 from synod.base._internal import MACHINE_VARIABLE
 from synod.certs import Keyring, is_superseded, write_file
 from synod.processes import ChildProcess, stop_all
@@ -439,7 +438,7 @@ class Machine:
             return Step("wait", step.text if step.action == "promote" else f"{step.text}: {answer}")
         if step.action != "promote":
             logger.info("%s", step.text)
-            config = tomllib.loads(answer["config"])
+            config = parse_toml(answer["config"])
             self._format(config, generation=answer["generation"], origin=view.members.cell.origin, backup=None)
         return step
 

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import hashlib
 import json
-import tomllib
 from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
 from typing import Any, Final
 
-from synod.base import ConfigError, format_toml
+from synod.base import ConfigError, format_toml, parse_toml
 from synod.certs import read_pem
 
 FORMAT: Final = "synod-edge-site"
@@ -57,8 +56,8 @@ class SiteFile:
         """
         text = read_pem(path, is_secret=True).text
         try:
-            document = tomllib.loads(text)
-        except (ValueError, RecursionError):  # the parser's message could quote the key
+            document = parse_toml(text)
+        except ValueError:  # the parser's message could quote the key
             document = {}
         if FORMAT not in text:
             raise ConfigError(

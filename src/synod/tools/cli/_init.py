@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import sys
-import tomllib
 from collections.abc import Sequence
 from pathlib import Path
 
 import click
 
-from synod.base import ConfigError, UserError
+from synod.base import ConfigError, UserError, parse_toml
 from synod.certs import Bundle
 from synod.tools.common import raise_on_signals
 
@@ -58,7 +57,7 @@ def make_cell(directory: Path, hosts: Sequence[str], *, days: int, client_port: 
     planned = Bundle.plan(directory, hosts, client_port)
     for machine in planned.machines:
         try:
-            parse_config(tomllib.loads(planned.config_of(machine)), f"the config of {machine.host}")
+            parse_config(parse_toml(planned.config_of(machine)), f"the config of {machine.host}")
         except ConfigError as wrong:
             raise UserError(f"{wrong}. Nothing was created.") from wrong
     with raise_on_signals():  # else SIGTERM would leave the unfinished directory, with the key of a CA

@@ -11,12 +11,11 @@ import os
 import re
 import sys
 import tempfile
-import tomllib
 from pathlib import Path
 from typing import Any, Final
 
 from synod.admin import ChangedMembers, MemberEntry, MemberList
-from synod.base import REPLICA_ID_MAX, NotApplied, OutcomeUnknown, SynodError, UserError
+from synod.base import REPLICA_ID_MAX, NotApplied, OutcomeUnknown, SynodError, UserError, parse_toml
 from synod.base._internal import EDGE_DOMAIN, SITE_ID_MIN, is_edge_address, site_name
 from synod.certs import Keyring, SiteId, find_keyring, write_file
 from synod.client import find_credentials
@@ -156,7 +155,7 @@ def _is_for(path: Path, cell_id: str, chroot: str) -> bool:
         file = SiteFile.read(path)
     except SynodError:
         return False
-    return (tomllib.loads(file.config)["cell_id"], file.chroot) == (cell_id, chroot)
+    return (parse_toml(file.config)["cell_id"], file.chroot) == (cell_id, chroot)
 
 
 def _require_upgraded(hosts: str, cell_id: str, known: MemberList, deadline: Deadline) -> None:
