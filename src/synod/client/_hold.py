@@ -49,6 +49,7 @@ class Hold:
         self.fencing_token = fencing_token
         self._cell = cell
         self._reaper = HoldReaper(cell, lease, delete)
+        # If this loop fails and starts again, the lease continues. The fencing token protects the resource meanwhile.
         self._watch = start_own_loop(
             cell, "the watch on a held lock", partial(watch_for_deletion, cell, path, fencing_token, lease)
         )

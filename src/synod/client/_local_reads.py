@@ -6,6 +6,8 @@
     why is there no response?         the cell is down           its replica is down, or its data is too old
 
 With both, the events of the included writes arrive before the barrier ends.
+
+`Cell.sync` waits for the leader on both kinds of client, because an edge site's writes need that.
 """
 
 from __future__ import annotations

@@ -10,6 +10,8 @@ or in `settings.py`, or else the one in `client.toml`. The commands are implemen
 `_synod_jobs`; Django finds them through the modules in `management/commands`.
 
 The module `sessions` is a session engine, which also works without this application.
+
+The package is not in `integrations`, because Django finds an application by its folder.
 """
 
 from __future__ import annotations

@@ -12,6 +12,9 @@ values that have the form of the caller's value, but are clearly different. If t
     a member of an enum            the other members
 
 If the field rejects all other values, the result of a text counts as an alias, with a warning.
+
+In doubt, a lookup follows only a result that resembles the caller's text. A missed record can be looked up again, but a
+deleted record is gone.
 """
 
 # ruff: noqa: ANN401 -- a value can have any type

@@ -9,6 +9,8 @@
     no caller waits long for a later function  after `_SHARE_S`, the results so far are saved, and their callers return
     other processes get the key                after `_SHARE_S`, no further function starts under the same lock
 
+A subclass that overrides `process_request` gets no sharing, because it may check or convert each value.
+
 Start with `Update.run`, which is the caller's side, and then `_KeyUpdates._serve`.
 """
 

@@ -1,4 +1,8 @@
-"""Reads the state of keys for a `Service`: `state_of`, `states` and views."""
+"""Reads the state of keys for a `Service`: `state_of`, `states` and views.
+
+`state_of(hold=False)` stays outside a transaction. Loans are exclusive, so a setting that every write reads would
+otherwise serialize those writes. A function with `busy="share"` is no substitute, because it forbids a restart.
+"""
 
 from __future__ import annotations
 

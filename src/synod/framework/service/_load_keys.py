@@ -1,4 +1,8 @@
-"""The only way from a service to the older modes."""
+"""The only way from a service to the older modes.
+
+An instance with only tables still lends keys, because an instance of 0.6.0 borrows them for `synod state --set`. The
+first loan imports the older modes.
+"""
 
 from __future__ import annotations
 

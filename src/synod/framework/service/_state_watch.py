@@ -1,4 +1,8 @@
-"""The iterator of `Service.watch`. It is a class because a generator would end when one of its steps times out."""
+"""The iterator of `Service.watch`. It is a class because a generator would end when one of its steps times out.
+
+It adds no route or wire format, so the application controls authentication. A watcher holds no key, so the move of a
+shard does not interrupt it.
+"""
 
 from __future__ import annotations
 

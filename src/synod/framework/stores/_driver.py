@@ -105,6 +105,7 @@ class Driver(abc.ABC):
         return _NoCommit(self.connection)
 
 
+# Turning `commit()` into a flush instead would mislead code that assumes durability.
 COMMIT_REFUSED: Final = (
     "commit() is not allowed inside a synod.fenced block, because a retry would apply the write again. Nothing was "
     "committed. Remove the call, or use flush() to get generated ids. The block commits when it ends."

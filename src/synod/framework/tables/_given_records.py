@@ -5,6 +5,8 @@ loaded before the transaction, the commit would not save its changes, and so wou
 
 Other code may share the objects. Assignments are observed, so a field that another task or transaction assigns is neither changed
 back nor blamed on the function. A change inside a list or a dict cannot be observed, so `Arguments` finds its author with a copy.
+
+Saving a loaded argument is not an option: it was read before the transaction, so it could overwrite a later change.
 """
 
 from __future__ import annotations

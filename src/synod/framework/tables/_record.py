@@ -2,6 +2,9 @@
 
 Most records are *exact*: pydantic's own JSON of the object is the state. Any other has a `ModelView`, which keeps unknown fields,
 converts further types, and names an invalid field.
+
+A query judges a loaded record by a trial save, because any other conversion would differ from the stored form for some
+type. Fields that no validator or serializer can change skip the trial, because each query asks every loaded record.
 """
 
 from __future__ import annotations

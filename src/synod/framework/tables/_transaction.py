@@ -6,6 +6,10 @@ must run on the engine's event loop.
 Reads take no locks, so until its commit an attempt may see records that never existed together. Two rules keep that harmless.
 An attempt that ends in any other way than by a successful commit passes `Transaction.reject`, which checks its reads. An attempt that
 may never end, because it keeps reading the same records, is checked on its way by `Transaction._note_repeat`.
+
+A query in a turn waits for the turn's earlier commits. Adding their unsaved writes to its result would save round
+trips, but needs a copy that is known to be current. A query judges the attempt's own records without yielding, or it
+could see half of another task's change.
 """
 
 from __future__ import annotations
@@ -277,6 +281,7 @@ class Transaction:
 
     async def _record_to_add(self, schema: Schema, key: str, value: object) -> Record:
         """Return the record of a key that is probably absent. One that was not read is not a record of the attempt yet."""
+        # Presuming that a random ID is unused saves a read. The commit still checks the key.
         if key in self._records or self.own is not None:
             return await self._record(schema, key)
         if schema.has_random_id(value) and not self.contention.losses and not self._has_saved:  # a restart reads it
@@ -458,6 +463,7 @@ class Transaction:
 
     def roll_back(self, mark: Mark) -> None:
         """Undo the changes and the calls since a mark. What was read meanwhile is still checked."""
+        # The caller of a nested function can catch its exception, and would otherwise commit half of that function.
         mark.contents.restore()
         for key, record in self._records.items():
             replacement = record.value

@@ -1,4 +1,4 @@
-"""`synod.local()`: a single-replica cell inside this process, for development and tests.
+"""Cells inside this process: `synod.local()` for development and tests, and the named nodes of a `DistributedSystem`.
 
 It runs the regular server and storage on a free loopback port, with an event loop in a dedicated thread. Its data is in
 memory or in a directory. `LocalReplicas` runs several replicas in this way, for the named nodes of a `DistributedSystem`.

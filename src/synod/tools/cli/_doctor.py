@@ -4,6 +4,9 @@ The command asks every replica for its status on the client port, and tries each
 locks, services, jobs and state come from one replica's dashboard data. If a replica seems down or the cell has no
 leader, the command keeps looking for two seconds, so that an election raises no alarm. It waits up to `--timeout` for
 each response. Instances report their requests only while someone looks, so the command first asks for those reports.
+
+A replica supplies the data about applications because it has the tree in memory, applies ACLs, and understands its own
+version's records.
 """
 
 from __future__ import annotations

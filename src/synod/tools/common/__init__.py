@@ -1,4 +1,4 @@
-"""What the `synod` command shares with `runner`, `guarded` and `backup`, which may not import it."""
+"""What the `synod` command shares with `runner`, `guarded`, `proxy` and `backup`, which neither import it nor print."""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Writes HAProxy's configuration. docs/internals/decisions/framework.md has the reasons for its rules."""
+"""Writes HAProxy's configuration. docs/internals/decisions/operations.md has the reasons for its rules.
+
+A 502 is retried because a machine that is cut off during a commit returns it. WebSockets stay on HTTP/1.1 because some
+releases of HAProxy break them over HTTP/2. certbot gets its challenges through the proxy, or each renewal would have to
+stop the proxy.
+"""
 
 from __future__ import annotations
 
@@ -192,6 +197,7 @@ def _redirect_rules(options: ProxyOptions) -> list[str]:
 
 def _backends(machines: Machines, spare_servers: int) -> str:
     """Return both backends. An idle stream is no load, so streams are counted apart from requests."""
+    # Otherwise a restarted machine, which has no streams, would get every request.
     requests = [
         *_RETRY_RULES,
         "option httpchk",

@@ -59,6 +59,7 @@ class Processes:
 
     async def stop_accepting(self) -> None:
         """Let the current process close each connection after its next response."""
+        # After a soft stop, it would lose its runtime API, and not learn when writes may no longer be retried.
         process, self._current = self._current, None
         if process is not None:
             try:

@@ -130,6 +130,7 @@ class KeyedAttempt:
             if key in keys.used:
                 return keys.used[key]
             self.is_joined = True
+            # The attempt fails even if this is caught, or `gather(return_exceptions=True)` would commit a part of a batch.
             if len(keys.used) + (not is_creation_key(self._key)) >= KEYS_MAX:
                 self._is_over_limit = True
                 self.refuse(_too_many_keys())
@@ -175,6 +176,7 @@ class KeyedAttempt:
 
     def idempotency_key_for(self, function: str, key: str) -> str | None:
         """Return `Run.idempotency_key` for the next call of a function. It is the same in every attempt."""
+        # Another system must tell two calls of one request apart, and recognize each after a restart.
         run = self.run
         if run.idempotency_key is None:
             return None
@@ -203,6 +205,7 @@ class KeyedAttempt:
 
     @property
     def _may_restart(self) -> bool:
+        # A route with `busy="refuse"` may restart, because it can at worst get its usual 409.
         is_replacing = self._keyed.busy == "replace"  # a second attempt would cancel a newer request
         return self._is_repeatable and not is_replacing and self.progress.may_restart
 
@@ -274,6 +277,7 @@ class KeyedAttempt:
 
     async def roll_back(self) -> None:
         """An error response depends on what the handler has read, so check the loans."""
+        # Any status can rest on an outdated read. Only a stored call needs no check, because it is retried anyway.
         self.progress.seal()
         if not self.progress.phase.has_ended and self.must_commit and self.progress.is_settled:
             loans = [loan for _, loan in sorted(self._keys.used.items())] if self._keys else []

@@ -6,6 +6,9 @@ before its handler runs. Each restart learns a key, so contention restarts a tra
 
 A running handler may also hold a thread or a pooled connection, which the holder of the key is waiting for. These have no
 order. So a handler waits only briefly even for a higher key, and does any longer wait after a restart, when it holds neither.
+
+If an owner is lost before it lends a key, its successor is asked without a restart. The handler has seen nothing of
+that key.
 """
 
 from __future__ import annotations

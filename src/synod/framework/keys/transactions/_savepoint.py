@@ -54,6 +54,7 @@ class Savepoint:
 
     async def read(self, key: str) -> bytes | None:
         """Return a key's state with the transaction's changes, and hold the key. Return None after the transaction."""
+        # Without those changes, a sum of two accounts could include a transfer's credit, but not its debit.
         async with self.lock:
             if self.is_over or self.attempt.progress.phase is not Phase.OPEN:
                 return None
@@ -79,6 +80,7 @@ class Savepoint:
                 raise NotApplied(f"{name} was not called, because its caller has already returned. Await each call.")
             if attempt.progress.phase is Phase.OPEN:
                 if key in self.states:
+                    # This is a 409: no retry can succeed, and 503 would ask for one.
                     why = f"{name} was not called, because it needs {key}, which its caller holds."
                     attempt.refuse(OwnKey(f"{why} Change that state directly in the caller."))
                 return await self._run(name, await attempt.borrow(key, keyed), keyed.run_s, function)

@@ -13,6 +13,10 @@
     any other                                                  never
 
 The rows that depend on evidence stop applying as soon as nobody waits. Start with `Scheduler.arrive`.
+
+A busy loop alone is no reason to wait. After a stall, work comes in waves even below the capacity, and holding requests
+back keeps those waves going. Operators are advised to limit one route, because long polls would use up a limit that all
+routes share.
 """
 
 from __future__ import annotations

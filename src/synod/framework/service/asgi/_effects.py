@@ -2,6 +2,9 @@
 
 A write is a call of a keyed function, a write through `Transport`, or any write that an edge site passes to its cell. Only
 writes that inherit the request's context count. The handler's other effects are unknown here.
+
+`Run.calls` is a separate count, which decides whether one run may restart. This count covers a whole request, even one
+without a run. A single count would need a context variable in every keyed write.
 """
 
 from __future__ import annotations

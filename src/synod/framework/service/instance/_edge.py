@@ -10,6 +10,8 @@ An instance at a site is a client of its service, on a read-only session of the 
 
 A `sync` that succeeds proves two things: the link works, and the observer has every write that was acknowledged before. All
 instances of a site read that observer.
+
+The login says that a process is at a site. A variable from `synod run` would not reach scripts and job processes.
 """
 
 from __future__ import annotations

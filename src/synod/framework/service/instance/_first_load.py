@@ -15,6 +15,10 @@ keys that a working instance can take.
 State in PostgreSQL needs no copy, and queries work while their indexes are built. So an instance waits for those for a limited
 time, and nothing else here applies.
 
+A stall fails the start only if another instance serves the port. Elsewhere, the service would stay down for a fault
+that affects only its queries. Other servers kill a slow start, whereas `synod run` extends its limit at the event
+`extend start`.
+
 Start with `FirstLoad.wait`.
 """
 

@@ -12,6 +12,8 @@
 
 A healthy instance writes nothing. An instance probes its database only while no statement has succeeded, so a busy
 connection pool is not mistaken for an outage. Start with `Health.check`.
+
+The instance's report could not carry these problems, because reports exist only while someone is looking.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 A table without an index is copied only once it is queried, because a copy costs memory and a read of each write. An instance
 publishes which tables it copies, and one that starts beside it loads the same. `_first_load` has the wait for them.
+
+The published list ends with the last instance, so a query that was removed is not paid for forever.
 """
 
 from __future__ import annotations

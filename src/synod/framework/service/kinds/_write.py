@@ -9,6 +9,8 @@
 
 Each kind can also arrive from another instance (`_http`). Its response is a series of ASGI messages, because that is what
 instances send to each other and store for retries.
+
+A write has no field for its transaction, because a transaction creates writes itself.
 """
 
 from __future__ import annotations

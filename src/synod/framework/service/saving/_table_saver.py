@@ -1,4 +1,8 @@
-"""Runs the writes and the tasks of a service with only tables. Start with `TableSaver.write`."""
+"""Runs the writes and the tasks of a service with only tables. Start with `TableSaver.write`.
+
+A stored response is read before the handler runs. Reading it later would save a round trip, but every retry would run
+its handler.
+"""
 
 from __future__ import annotations
 

@@ -11,6 +11,9 @@
 The site may run another release than the cell, so its key only chooses the first instance to ask. That instance computes the key
 again, and may forward the write once more.
 
+The time limits are those of the site's release. If a firewall drops only the owner's port, a sent write waits for its
+`wait_s` and `run_s`.
+
 Start with `edge_write`.
 """
 

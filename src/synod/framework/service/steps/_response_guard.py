@@ -1,5 +1,8 @@
 """Adds the fencing token to a write's response, and keeps the response from misleading the caller about the write's outcome.
 
+`Transport` retries on the header `synod-applied`, which is stripped from all that the application sends. So an error
+response that a framework sends for synod has only the field `applied`.
+
 Start with `ResponseGuard.send`, then `ResponseGuard.conclude`.
 """
 

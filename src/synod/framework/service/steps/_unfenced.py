@@ -4,6 +4,8 @@ That flag promises that the database checks every write. The service relies on t
 was lost, and keeps serving while the cell is unreachable. A handler that breaks the promise can be applied twice.
 
 `atomic=True` implies the flag. Such a service often has no database, so its warning also names the other causes.
+
+This is not an error, because it is noticed only after the write, and some routes write nothing.
 """
 
 from __future__ import annotations

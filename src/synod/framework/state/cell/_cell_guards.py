@@ -206,6 +206,7 @@ class CellGuards:
 
     def forget_clients(self) -> None:
         """List the clients again before the next narrow commit."""
+        # Each narrow commit checks the version of the clients, so a watch on them would add nothing.
         self._alike, self._list_at = None, 0.0
 
     async def _list_clients(self, member: Member, signature: str) -> None:

@@ -7,6 +7,8 @@ Nothing waits for a batch to fill, and no read joins a statement that was sent. 
     a member is canceled                the statement continues, unless no member is left
     the statement is rejected, or slow  each member runs alone: one may be the cause, and the error may quote its values
     the database is not available       each member raises its own copy of the error
+
+If a whole table is locked, a read can therefore wait for its time limit twice.
 """
 
 from __future__ import annotations

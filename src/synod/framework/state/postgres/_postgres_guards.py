@@ -2,6 +2,9 @@
 
 A guard is `SLOTS` rows of the table `synod_state_guards`. A writer advances only the row of its process, so that writers rarely
 wait for each other. It holds that row until its write is visible. So whoever locks all rows has no write to the table in flight.
+
+An advisory lock could not replace the rows, because it cannot be compared with an earlier moment. A query would need an
+open transaction around it, in which a paused process blocks others.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ the planner believes that          and would                                    
 a service has hardly any rows      read them all for `name = $1 AND id = ANY ($2)`      `rows_among` finds them
 a table is tiny                    cache a plan that reads it all, however it grows     `enable_seqscan` is off
 a query matches a share of a table compile it, which takes far longer than running it   `jit` is off
+
+The settings belong to the connection. Planning each run would cost more than the read, and a function with these
+settings needs a privilege.
 """
 
 from __future__ import annotations

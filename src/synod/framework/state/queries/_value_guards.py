@@ -46,6 +46,7 @@ class ValueGuards:
             guard: {table.spec: prefixes[table.spec] for table in tables if table.guard == guard} for guard in narrow
         }
         described = sorted(_described(*one) for specs in self._by_guard.values() for one in specs.items())
+        # Without synod's version, a correction to the comparison of values would change the guards silently.
         self.signature = xxhash.xxh3_64_hexdigest(ascii([__version__, *described]).encode())
 
     def of_write(self, key: str, old: bytes, new: bytes) -> Collection[int]:

@@ -6,6 +6,8 @@ part in a write. A query of a transaction needs no barrier if the copy has the l
 
 Each view is loaded by itself, and a query waits only for its own view. The barrier also stops that view between two commits.
 The query then queues for its turn at the tables before the feed reads on, so it sees that moment.
+
+Python computes the columns. SQLite's JSON functions would be a third implementation, beside PostgreSQL's.
 """
 
 from __future__ import annotations

@@ -220,6 +220,7 @@ class Contention:
         self, collision: TableContended, searches: Sequence[Search], commit_s: float
     ) -> None:
         """Wait for a quiet moment in some tables, or raise `Unavailable`."""
+        # This turn stops all writers of the tables, so an ordinary conflict must not lead here.
         self._count(collision)
         self._note(collision, waits=1)
         self._popularity.note_contended([search for search in searches if search.guard in collision.guards])

@@ -10,6 +10,8 @@ A table is a view of JSON Lines in a private temporary directory, so a query nee
 
 In 0.5.0, dates and decimals were text, and small dicts were STRUCTs. A statement that fails with today's types, such as one
 with `placed_at LIKE '2026-05%'`, runs again with as few of those as it needs.
+
+Queries run here so that none can slow down a replica, and so that older cells need no new route.
 """
 
 from __future__ import annotations
