@@ -214,13 +214,13 @@ def _transactions(part: Part) -> Table:
         [
             load,
             bank,
-            part.median(f"{load}: {bank}"),
+            "baseline" if bank == _transfers.SQL else part.median(f"{load}: {bank}"),
             part.ratio(f"{load}: {bank}", f"{load}: {_transfers.SQL}"),
             part.median(f"{load}: {bank}", "p99_ms"),
             part.ratio(f"{load}: {bank}", f"{_transfers.ONE_KEY}: {_transfers.IN_CELL}", "cpu_us"),
         ]
-        for load, banks in _transfers.LOADS.items()
-        for bank in banks
+        for load in _transfers.LOADS
+        for bank in _transfers.BANKS
     ]
     build = "With compiled replicas" if part.conditions["is_compiled"] else "With pure-Python replicas"
     return [[build, "Application", "Requests per second", "Relative to SQL", "p99, ms", "Relative CPU time"], *rows]
