@@ -18,7 +18,7 @@ from bench._join_machines import APP
 from deploy_machines import ROOT, Machines
 
 from _cells import SYNOD
-from _docs import page
+from _docs import example, page
 from _waiting import wait_for
 from synod.certs import Bundle, Pair, Request, issue, replica_uri
 
@@ -49,6 +49,7 @@ except OSError as failure:
 @pytest.fixture(scope="module")
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
     names = [*PODS, *HOSTS, ALONE, SPARE, "app1.example.com", *SHOP_PODS, *SHOP_CONTAINERS, *SHOP_HOSTS, "app1"]
+    names += ["cell", "worker"]
     with Machines(tmp_path_factory.mktemp("machines"), names) as machines:
         machines.build()
         yield machines
@@ -464,6 +465,33 @@ def test_the_containers_of_the_compose_file_are_a_cell(machines: Machines, tmp_p
         wait_for(lambda: machines.on(name, *check, check=False).returncode == 0, f"the health of {name}", START_S)
 
     check_containers(machines, SHOP_CONTAINERS, tmp_path, start, wait_healthy)
+
+
+@pytest.mark.thorough
+def test_the_development_cell_keeps_its_data_in_new_containers(machines: Machines, tmp_path: Path) -> None:
+    """They have the commands, variables, volume and health check of deploy/development/compose.yaml."""
+    services = yaml.safe_load((ROOT / "deploy" / "development" / "compose.yaml").read_text())["services"]
+    create, _ = example(page("operations/containers"), "development-cell").splitlines()
+    path = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    machines.here("sh", "-c", create, cwd=tmp_path, environment=path)
+
+    def start(name: str, option: str) -> None:
+        service = services[name]
+        machines.start(
+            *(name, service["image"], option, f"--env-file={tmp_path / service['env_file']}"),
+            *(f"--env={variable}={value}" for variable, value in service["environment"].items()),
+            command=service.get("command", ()),
+        )
+
+    _, *check = services["cell"]["healthcheck"]["test"]
+    for runs in (1, 2):
+        start("cell", f"--volume={services['cell']['volumes'][0]}")
+        wait_for(lambda: machines.on("cell", *check, check=False).returncode == 0, "the health of the cell", START_S)
+        start("worker", f"--entrypoint={json.dumps(services['worker']['entrypoint'])}")
+        machines.here("podman", "wait", "worker")
+        logs = machines.here("podman", "logs", "worker")
+        assert logs.stdout == f"{runs}\n", logs.stderr
+        machines.here("podman", "rm", "--force", *services)
 
 
 @pytest.mark.thorough
