@@ -15,7 +15,7 @@ from ._results import Part
 
 CHART: Final = "docs/images/performance.svg"
 PARAGRAPH: Final = """\
-These figures are for the [compiled build](docs/start/quickstart.md#choose-a-build), which `pip install .` does not give you.
+These figures are for the [compiled build](docs/operations/deploy.md#choose-a-build), which `pip install .` does not give you.
 With everything on {cores} cores, three instances and three replicas serve {transfers} transfers like the one above per second. On one
 PostgreSQL server, the same route serves {orm} with SQLAlchemy, and {sql} with plain SQL. synod stores three copies of the data, and that server stores one.
 
@@ -23,8 +23,7 @@ synod is slower than plain SQL in every test of tables. It is also slower than S
 against {orm_sign_ups}), and for some transactions that contain a query.
 
 With TLS, the replicas alone commit {writes} durable writes per second from 64 clients, where ZooKeeper commits {zookeeper}. Writes resume {killed} s after the
-leader is killed, or {frozen} s after it freezes. With default timeouts, a dead holder's lock is free after {lock} s. That wait protects the holder's
-requests that are still in flight.
+leader is killed, or {frozen} s after it freezes. With default timeouts, a dead holder's lock is free after {lock} s.
 
 Under an overload of {load} times what its threads can handle, a FastAPI route still serves {in_time} requests per second within {patience} s. Under plain
 uvicorn, it serves {uvicorn_in_time}. See [performance](docs/reference/performance.md).

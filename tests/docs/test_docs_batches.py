@@ -74,9 +74,9 @@ def import_file(synod_cell, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     exec(example(TABLES, "library"), vars(library))
 
-    def run(text):
-        (tmp_path / "members.csv").write_bytes(text.encode())
-        exec(example(TABLES, "library-import"), vars(library))
+    def run(text, *, saved_as="utf-8", read_as="utf-8-sig"):
+        (tmp_path / "members.csv").write_bytes(text.encode(saved_as))
+        exec(example(TABLES, "library-import").replace("utf-8-sig", read_as), vars(library))
         return {member.name: member.email for member in library.members.blocking.find()}
 
     return run
@@ -101,3 +101,11 @@ def test_the_import_reads_exports_of_spreadsheets_and_prints_what_it_skips(impor
 def test_the_import_names_a_missing_or_repeated_column(import_file, text, column):
     with pytest.raises(ValueError, match=f"needs one column '{column}'"):
         import_file(text)
+
+
+@pytest.mark.parametrize("encoding", ["gbk", "utf-16"])
+def test_the_import_says_how_to_read_another_encoding(import_file, encoding):
+    text = "name,email\r\n张三,a@x\r\n"
+    with pytest.raises(SystemExit, match=f'Set ENCODING.*"{encoding}"'):
+        import_file(text, saved_as=encoding)
+    assert import_file(text, saved_as=encoding, read_as=encoding) == {"张三": "a@x"}

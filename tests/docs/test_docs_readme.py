@@ -85,9 +85,10 @@ def test_ci_runs_every_command_of_the_readme() -> None:
         assert re.search(rf"python {name}\.py|synod run {name}:", "".join(shown)), name
 
     prose = re.sub("<!--.*?-->", "", fence.sub("", README))
-    *installs, pip = [span for span in re.findall("`([^`]+)`", prose) if len(span.split()) > 1]
+    first, proxy, others, pip = [span for span in re.findall("`([^`]+)`", prose) if len(span.split()) > 1]
+    assert proxy in example(README, "proxy")
     assert pip in example(README, "install")
-    for apt, group in zip(installs, ("first", "others"), strict=True):
+    for apt, group in ((first, "first"), (others, "others")):
         [installed] = re.findall(rf"^{group}=\((.*)\)", ci, re.MULTILINE)
         assert set(apt.removeprefix("apt-get install ").split()) <= set(installed.split())
 

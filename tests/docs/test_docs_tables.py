@@ -31,7 +31,7 @@ LIBRARY = "\n".join(
         for name in ("library-transaction", "library-task", "library-timer", "library-postpone")
     ]
     + [example(page("guide/changes"), name) for name in ("sse", "websocket")]
-    + [example(page("guide/middleware"), "cors")]
+    + [example(page("guide/running-services"), "cors")]
 )
 FLASK_TEST = """# test_library.py
 from library import api, members

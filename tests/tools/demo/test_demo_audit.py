@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import json
-import re
 from functools import reduce
 from typing import Any
 
 import pytest
 
-from _docs import example, page
 from synod.tools.demo import audit
 from synod.tools.demo._audit import (
-    Check,
     Run,
     answers,
     check_exactly_once,
@@ -27,7 +24,7 @@ from synod.tools.demo._audit import (
     slowest_answer,
 )
 from synod.tools.demo._ledger import NEW_ITEM, Item, Row, applied
-from synod.tools.demo.audit import check_digests, text_of
+from synod.tools.demo.audit import text_of
 
 
 def sent(at: int, id_: str, quantity: int = 5) -> dict[str, Any]:
@@ -239,34 +236,6 @@ def test_the_report_says_whether_all_holds() -> None:
     }  # fmt: skip
     assert document["instances"] == {"a": {"write": 2}, "b": {"read": 1}}
     assert not report(run, [*good, check_items(ROWS, {})])["holds"]
-
-
-def test_the_page_of_the_demo_shows_what_is_printed_today() -> None:
-    """The numbers may differ, but the lines and their order must be the same."""
-    kills = [
-        {"event": "restarting", "at": 45, "what": "instance c"},
-        {"event": "restarted", "at": 55, "what": "instance c"},
-        {"event": "kill", "at": 61, "what": "replica 1, the leader"},
-        {"event": "kill", "at": 62, "what": "instance b"},
-    ]
-    answers = [{"event": "answer", "at": 50, "id": "r-1", "instance": name, "stock": 10, "version": 2} for name in "bc"]
-    run = run_of(*HISTORY, *answers, *kills)
-    checks = [
-        check_exactly_once(ROWS, stored(*ROWS)),
-        check_order(run, ROWS),
-        check_tokens(ROWS),
-        check_items(ROWS, stored(*ROWS)),
-        check_restarts(run),
-    ]
-    document = report(run, [*checks, Check(check_digests("", []).name)])
-    shown = example(page("start/quickstart"), "demo-report").splitlines()
-    reported = [line for line in shown if not line.startswith(("killed ", "gracefully ", "instance b is serving"))]
-    untimed = [line for line in text_of(document).splitlines() if not re.search(r"\d m?s\b", line)]
-    assert [shape(line) for line in reported] == [shape(line) for line in untimed]
-
-
-def shape(line: str) -> str:
-    return re.sub(r"\d+(\.\d+)?", "0", line)
 
 
 def test_the_audit_waits_for_a_replica_that_starts_again(monkeypatch) -> None:
