@@ -3,6 +3,9 @@
 Every child runs the `synod` command, and inherits one pipe. The pipe brings a line with the child's sockets, and then one byte
 for each signal. Each child is in a job object, to which only its parent has a handle. When that handle closes, even through a
 crash, Windows kills the child and all of its descendants.
+
+If the child owned the job object, it would have to notice the crash itself, and a hung child would outlive its
+parent.
 """
 
 from __future__ import annotations
@@ -185,7 +188,7 @@ def inherited_socket(number: int) -> socket.socket:
 
 
 def inherited_channel(number: int) -> int:
-    """A channel is a socket pair."""
+    """A channel is a socket pair, because a pipe on Windows cannot be non-blocking before Python 3.12."""
     return inherited_socket(number).detach()
 
 

@@ -5,6 +5,9 @@ close. Creating one for another thread also keeps Ctrl-C from waking the program
 
 asyncio's selector loop has three other problems there, which this module solves: it crashes with more
 than 512 sockets, Ctrl-C does not wake it, and it cannot start a subprocess.
+
+Further sockets are polled in groups. A cap of 512 connections would turn callers away, and could not count the
+sockets that the application opens itself.
 """
 
 from __future__ import annotations

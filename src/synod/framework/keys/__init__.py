@@ -9,6 +9,9 @@ service uses one of these modes, or when another instance asks for a loan. Each 
     `state`          `synod.state()`, and writes that share a commit
 
 `_instance` plugs these into an instance. The other modules at the top are the public API.
+
+Tables have a `Saver` and an `Attempt` of their own. The two sides share parts, such as the rule for restarts, instead
+of a base class. A service with both tables and keys uses the classes of this package.
 """
 
 from __future__ import annotations

@@ -12,6 +12,8 @@ when a new table is due:
                                                   and after 5 minutes at the latest
 
 In a rolling deploy, the shards of each old instance therefore go directly to new instances, and each shard moves only once.
+
+Shards do not move by load, and their number is fixed while instances run.
 """
 
 from __future__ import annotations

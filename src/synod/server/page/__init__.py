@@ -1,5 +1,7 @@
 """A replica's dashboard: blocked locks and their clients, services, jobs, settings, state, and a tree browser.
 
+Alerts, editing znodes and showing several cells are left out on purpose.
+
 All data is read from this replica's memory, in short time slices, and only on request. Start with `_authorized_view`,
 which applies ACLs to everything that is shown. `_locks` finds the locks, `synod.admin.findings` the problems, and `_routes`
 serves the files and the data. `_result_cache` shares results among viewers and limits their CPU cost.

@@ -3,6 +3,9 @@
 A 502 is retried because a machine that is cut off during a commit returns it. WebSockets stay on HTTP/1.1 because some
 releases of HAProxy break them over HTTP/2. certbot gets its challenges through the proxy, or each renewal would have to
 stop the proxy.
+
+A machine that fails its health check gets no requests, even as a last resort, because the status does not tell a
+machine without a cell from one that is starting or stopping.
 """
 
 from __future__ import annotations

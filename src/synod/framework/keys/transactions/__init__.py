@@ -14,6 +14,9 @@ that no commit will follow, or after the lender has advanced the fence's version
 read was written in between. The argument needs no clock, and covers keys that are absent, recreated or only read.
 
 In PostgreSQL, the commit compares and locks every row that the transaction has used.
+
+With `atomic=True`, a write without a key is a transaction too. Otherwise, the keyed functions that it awaits would
+commit separately, and a failed transfer could keep its debit.
 """
 
 from __future__ import annotations

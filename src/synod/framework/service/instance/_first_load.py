@@ -1,6 +1,7 @@
 """Decides how long a starting instance waits for its copy of the tables, and whether it is ready meanwhile.
 
 A load *stalls* if it makes no progress for `STALL_S`. A *working* instance is one that has loaded its copy.
+The total duration has no limit, because no fixed limit fits every table and network.
 
     the instance starts                          it joins                     if the load stalls
     -------------------------------------------  ---------------------------  ---------------------------------

@@ -14,6 +14,9 @@ again, and may forward the write once more.
 The time limits are those of the site's release. If a firewall drops only the owner's port, a sent write waits for its
 `wait_s` and `run_s`.
 
+A write in flight has no fixed time limit for a lost network, because such a limit would cut slow handlers short. The
+site gives up when both its `sync` and its pings fail.
+
 Start with `edge_write`.
 """
 

@@ -21,7 +21,10 @@ CALL_BYTES_DEFAULT: Final = 64 << 20
 
 REQUESTS_PERCENT: Final = 80
 """The part of the quota that requests may fill. At a full quota, ZooKeeper rejects even a transaction that replaces one call
-with another, so a backlog could not drain."""
+with another, so a backlog could not drain.
+
+Only the commit that deletes a delivered call may use the rest. So a function that a stored call awaits counts as a
+request if it commits separately."""
 
 _LISTS_MAX: Final = 16
 """How many buckets are listed at a time. Requests and pings share the connection."""

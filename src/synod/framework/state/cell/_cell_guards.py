@@ -12,6 +12,9 @@ commit also advances that guard, unless it has moved since the last process join
 
 A query reads its guards first. If the copy already has their latest change, the query runs without a barrier, and its commit
 checks these versions without reading them again.
+
+That applies to a transaction's query: reading its guards shares a request with other reads, and lets the copy be
+updated in large batches. A read request has no commit and gains nothing from that, so it keeps its barrier.
 """
 
 from __future__ import annotations

@@ -17,6 +17,8 @@ are *stale*, and the next pass reads them. The view is whole as soon as one of t
 
 Neither happens while each commit changes a key that the commit before has created, faster than one round trip. The old
 values are then gone before they can be read, and the round gives up.
+
+A transaction's queries do not wait for a whole view, because its commit validates them.
 """
 
 from __future__ import annotations
