@@ -1,6 +1,6 @@
-"""Transfers with `atomic=True`, beside the same route with `SELECT FOR UPDATE`, and one-key writes beside a frozen release.
+"""Transfers with `atomic=True`, beside the same route with `SELECT FOR UPDATE`.
 
-A frozen release is pure Python, so the instances of all banks run from source. Only the replicas use the build that is installed.
+The instances of all banks run from source. Only the replicas use the build that is installed.
 """
 
 from __future__ import annotations
@@ -18,27 +18,22 @@ from bench._timers_systems import patient_cell
 
 from ._rounds import Effort, Result, require, take_turns
 
-RELEASE: Final = "0.4.0"
 INSTANCES: Final = 3
 
 SQL: Final = "`SELECT FOR UPDATE` without synod"
 IN_CELL: Final = "`atomic=True`, state in the cell"
 ONE_REPLICA: Final = "`atomic=True`, cell of one replica"
 ON_POSTGRES: Final = "`atomic=True`, state on PostgreSQL"
-RELEASED: Final = f"synod {RELEASE}, state in the cell"
 BANKS: Final = (SQL, IN_CELL, ONE_REPLICA, ON_POSTGRES)
-"""Those whose transfers are transactions."""
 
 SPREAD: Final = "Transfer among 1,000 keys"
 CONTENDED: Final = "Transfer among 4 keys"
 ONE_KEY: Final = "Write to one of 1,000 keys"
-LOADS: Final = {SPREAD: BANKS, CONTENDED: BANKS, ONE_KEY: (*BANKS, RELEASED)}
+LOADS: Final = (SPREAD, CONTENDED, ONE_KEY)
 
 
 def compare(directory: Path, effort: Effort) -> Result:
     """Measure, and audit the money."""
-    from tests.releases import unpacked
-
     require(Postgres.missing())
     with ExitStack() as running:
         postgres = running.enter_context(Postgres(directory / "postgres", 1))
@@ -46,15 +41,14 @@ def compare(directory: Path, effort: Effort) -> Result:
         single, _ = running.enter_context(patient_cell(directory / "single", 1))
         source = Path(__file__).parents[2] / "src"
         setups = {
-            SQL: ("select_for_update", source, {"store": postgres}),
-            IN_CELL: ("atomic", source, {"cell": cell}),
-            ONE_REPLICA: ("atomic", source, {"cell": single}),
-            ON_POSTGRES: ("atomic", source, {"cell": cell, "store": postgres}),
-            RELEASED: ("service", unpacked(RELEASE), {"cell": cell}),
+            SQL: ("select_for_update", {"store": postgres}),
+            IN_CELL: ("atomic", {"cell": cell}),
+            ONE_REPLICA: ("atomic", {"cell": single}),
+            ON_POSTGRES: ("atomic", {"cell": cell, "store": postgres}),
         }
         banks = {}
-        for number, (title, (app, path, servers)) in enumerate(setups.items()):
-            options = {"count": INSTANCES, "environment": patience | {"PYTHONPATH": str(path)}, **servers}
+        for number, (title, (app, servers)) in enumerate(setups.items()):
+            options = {"count": INSTANCES, "environment": patience | {"PYTHONPATH": str(source)}, **servers}
             front = running.enter_context(Instance(directory / f"bank{number}", f"bench._bank_app:{app}", **options))
             if "cell" in servers:
                 asyncio.run(settled_table(servers["cell"].hosts, front.name, INSTANCES))
@@ -63,8 +57,8 @@ def compare(directory: Path, effort: Effort) -> Result:
         among = {SPREAD: effort.size, CONTENDED: 4, ONE_KEY: None}
         cases = {
             f"{load}: {title}": partial(measure, *banks[title], among[load], effort.turn_s)
-            for load, titles in LOADS.items()
-            for title in titles
+            for load in LOADS
+            for title in BANKS
         }
         results = take_turns(cases, effort.turns)
         for front, books in banks.values():
