@@ -37,7 +37,7 @@ def checked(balance: int) -> int:
     return balance
 
 
-async def service(setup: Setup, **options: bool) -> object:
+async def atomic(setup: Setup) -> object:
     """`synod.state()`: on PostgreSQL if there is a store, otherwise in the cell."""
 
     def book(amount: int) -> int:
@@ -55,17 +55,13 @@ async def service(setup: Setup, **options: bool) -> object:
 
     state = setup.postgres_url if setup.store else True
     api = _api(deposit, pay)
-    app = synod.Service(setup.name, api, key="/items/{sku}", cell=setup.cell, state=state, fenced=True, **options)
+    app = synod.Service(setup.name, api, key="/items/{sku}", cell=setup.cell, state=state, atomic=True)
 
     @app.writes(key="/items/{sku}")
     async def credit(sku: str, amount: int) -> None:  # noqa: ARG001 -- selects the key
         book(amount)
 
     return app
-
-
-async def atomic(setup: Setup) -> object:
-    return await service(setup, atomic=True)
 
 
 async def select_for_update(setup: Setup) -> object:
