@@ -188,7 +188,7 @@ def inherited_socket(number: int) -> socket.socket:
 
 
 def inherited_channel(number: int) -> int:
-    """A channel is a socket pair, because a pipe on Windows cannot be non-blocking before Python 3.12."""
+    """A channel is a socket pair."""
     return inherited_socket(number).detach()
 
 
