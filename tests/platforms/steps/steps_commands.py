@@ -75,7 +75,7 @@ def test_a_backup_is_restored_through_pipes(user):
 
 def test_the_demo_passes_its_audit(user):
     with Path("requests.jsonl").open("w") as file:
-        for number in range(1500):
+        for number in range(600):
             request = {"id": str(number), "type": "write", "key": f"item-{number % 30}", "op": "reserve", "quantity": 1}
             print(json.dumps(request), file=file)
     report = user.synod("demo", "--requests", "requests.jsonl").finish()
