@@ -48,9 +48,11 @@ class Machines:
     def list(self, numbers: str = "012") -> str:
         return ",".join(str(self.entries[int(number)]) for number in numbers)
 
-    def start(self, number: int, *words: str, listed: str = "012", secrets: tuple[Secret, ...] = ()) -> None:
+    def start(
+        self, number: int, *words: str, listed: str = "012", secrets: tuple[Secret, ...] = (), **variables: str
+    ) -> None:
         """Start an interpreter of its own: the supervisor has threads, so its children must not be mere forks."""
-        variables = {
+        variables |= {
             "SYNOD_SECRET": ",".join(secret.reveal() for secret in secrets or (self.secret,)),
             "SYNOD_HOST": str(self.entries[number]),
             "SYNOD_DATA_DIR": f"data-{number}",

@@ -48,13 +48,14 @@ def test_three_machines_form_a_cell_and_heal_a_wiped_one(machines: Machines) -> 
 
 
 @pytest.mark.slow
-def test_a_service_runs_beside_its_replica(machines: Machines) -> None:
+@pytest.mark.parametrize("variables", [{}, {"SYNOD_CONFIG": "/dev/null"}], ids=["default", "no login file"])
+def test_a_service_runs_beside_its_replica(machines: Machines, variables) -> None:
     """No child gets the secret, SIGHUP restarts only the instances, and SIGTERM ends everything."""
     (machines.path / "shop.py").write_text(APP)
     port = machines.public_port
     internal = f"{machines.entries[1].port}-{machines.entries[5].port}"
     options = ["--name=shop", "--key=/items/{sku}", f"--port={port}", f"--internal-ports={internal}", "--linger=0"]
-    machines.start(0, "run", "shop:app", *options, listed="0")
+    machines.start(0, "run", "shop:app", *options, listed="0", **variables)
     machines.says(0, "1 instance at")
     machines.says(0, f"a new, empty cell, and this one keeps its data in {machines.path / 'data-0'}")
     answer = wait_for(lambda: (got := http(port, "/"))[0] == 200 and got[1], "a response")

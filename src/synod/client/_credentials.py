@@ -51,6 +51,9 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("synod.client._credentials")
 
+_NO_FILE: Final = (Path(os.devnull), Path("/dev/null"))
+"""The values of SYNOD_CONFIG that only turn off the user's own file."""
+
 CONFIG: Final = "SYNOD_CONFIG"
 TOKEN_FILE: Final = "SYNOD_TOKEN_FILE"  # noqa: S105 -- the name of a variable
 _VARIABLES: Final = {
@@ -252,7 +255,7 @@ def find_credentials(hosts: str | None = None, *, ignore_secret: bool = False) -
         return Credentials(cell, None, dict)
     secret = None if ignore_secret else secret_variable()
     path = credentials_file()
-    if path in (Path(os.devnull), Path("/dev/null")):  # the way to ignore the user's own file
+    if path in _NO_FILE:
         path = None
 
     def read() -> dict[str, _Setting]:
@@ -344,6 +347,11 @@ def credentials_file() -> Path | None:
     except RuntimeError:  # this user has no home
         return None
     return path if os.access(path, os.F_OK) else None
+
+
+def is_login_file_named() -> bool:
+    """Return whether SYNOD_CONFIG names a real file."""
+    return bool(os.environ.get(CONFIG)) and credentials_file() not in _NO_FILE
 
 
 def is_at_edge() -> bool:
