@@ -97,6 +97,11 @@ def lock_file(fd: int, *, shared: bool) -> None:
     fcntl.flock(fd, fcntl.LOCK_NB | (fcntl.LOCK_SH if shared else fcntl.LOCK_EX))
 
 
+def why_no_folders(_names: Iterable[str]) -> str | None:
+    """Return why these names cannot each have a folder even with their punctuation escaped, or None."""
+    return None
+
+
 def set_mode(fd: int, mode: int) -> None:
     """Set the permissions of a file."""
     os.fchmod(fd, mode)
@@ -167,6 +172,13 @@ def waking_up(interval_s: float) -> Iterator[None]:
     finally:
         signal.setitimer(signal.ITIMER_REAL, *timer)
         signal.signal(signal.SIGALRM, handler)
+
+
+def command_line(*words: str) -> str:
+    """Quote words so that the user can paste them into a shell."""
+    import shlex
+
+    return shlex.join(words)
 
 
 def typed_path(text: str) -> str:

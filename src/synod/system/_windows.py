@@ -10,6 +10,7 @@ import io
 import math
 import msvcrt
 import os
+import re
 import select
 import signal
 import socket
@@ -145,6 +146,17 @@ def lock_file(fd: int, *, shared: bool) -> None:
         raise
 
 
+def why_no_folders(names: Iterable[str]) -> str | None:
+    """Windows reserves the names of devices, and ignores case."""
+    seen: dict[bytes, str] = {}
+    for name in names:
+        if re.fullmatch("con|prn|aux|nul|com[1-9]|lpt[1-9]", name.lower()):
+            return f"Windows reserves the name {name!r}"
+        if (other := seen.setdefault(name.encode().lower(), name)) != name:  # letters beyond ASCII are escaped
+            return f"Windows does not distinguish {other!r} from {name!r}"
+    return None
+
+
 def set_mode(fd: int, mode: int) -> None:
     """Windows has no modes, so a file from `open_file` stays private."""
 
@@ -222,6 +234,11 @@ signal_main_thread: Final = signal.raise_signal
 def waking_up(_interval_s: float) -> contextlib.AbstractContextManager[None]:
     """No signal interrupts a blocking call on Windows."""
     return contextlib.nullcontext()
+
+
+def command_line(*words: str) -> str:
+    """`cmd` would take single quotes as a part of a path. Both it and PowerShell know double quotes."""
+    return " ".join(word if re.fullmatch(r"[\w./\\:-]+", word) else f'"{word}"' for word in words)
 
 
 def typed_path(text: str) -> str:

@@ -93,6 +93,7 @@ rename: Final = _native.rename
 delete_name: Final = _native.delete_name
 lock_file: Final = _native.lock_file
 set_mode: Final = _native.set_mode
+why_no_folders: Final = _native.why_no_folders
 
 _OPEN_FILES_MACOS: Final = 10_240
 """OPEN_MAX of macOS, which reports an unlimited hard limit but refuses to grant it."""
@@ -314,6 +315,7 @@ def unacknowledged_bytes(fd: int) -> int:
 
 # -- the user's screen ----------------------------------------------------------------------------------------------------
 
+command_line: Final = _native.command_line
 typed_path: Final = _native.typed_path
 prepare_output: Final = _native.prepare_output
 unbuffered_writer: Final = _native.unbuffered_writer

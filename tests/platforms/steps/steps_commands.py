@@ -68,8 +68,9 @@ def test_a_backup_is_restored_through_pipes(user):
 
     Path("copy.gz").write_bytes(gzip.compress(backup))
     port = free_ports(3).start
-    user.synod("restore", "copy.gz", "--data-dir", "restored", "--client-port", port).finish()
-    user.up("--data-dir", "restored", port=port)
+    advice = user.synod("restore", "copy.gz", "--data-dir", "my cell", "--client-port", port).finish()
+    assert ('--data-dir "my cell"' if IS_WINDOWS else "--data-dir 'my cell'") in advice
+    user.up("--data-dir", "my cell", port=port)
     assert "one\ntwo" in user.synod("get", "/note").finish()
 
 

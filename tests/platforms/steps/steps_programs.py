@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from _terminals import ROOT, programs_of
+from _terminals import IS_WINDOWS, ROOT, programs_of
 
 from synod.server import free_ports
 
@@ -42,6 +42,14 @@ def test_the_tour_joins_a_cell(user):
     assert "leader" in user.synod("status").finish()
     assert "visits" in user.synod("state", "system:default", "--export").finish()
     machine.press_ctrl_c().prints("KeyboardInterrupt")
+
+
+@pytest.mark.skipif(not IS_WINDOWS, reason="Linux has no such names")
+@pytest.mark.parametrize("names", [["a", "A", "b"], ["main", "aux", "spare"]])
+def test_names_that_cannot_be_folders_are_refused(user, names):
+    program = user.python(f"import synod; synod.DistributedSystem({names}, data_dir='data').write('k', 1)")
+    program.prints(f"DataDirError: .*'{names[1]}'.*Choose another name")
+    assert not list(Path("data").glob("*/identity.json"))
 
 
 def test_a_data_dir_has_one_user_and_survives_a_crash(user):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shlex
 import sys
 from collections.abc import Sequence
 from functools import partial
@@ -16,6 +15,7 @@ from synod.admin import RefusedByCell, read_response
 from synod.base import UserError, counted
 from synod.certs import SHARED, Bundle
 from synod.client import parse_hosts, split_chroot
+from synod.system import platform
 from synod.tools.backup import (
     GAP_MAX,
     as_backup_file,
@@ -185,7 +185,7 @@ def restore(
                     "data_dir": str(Path(str(data_dir)).absolute()),
                 }
             )
-        up = f"synod up --data-dir {shlex.quote(str(data_dir))}"
+        up = platform.command_line("synod", "up", "--data-dir", str(data_dir))
         up += f" --replicas {replicas}" if replicas != 3 else ""
         up += f" --client-port {client_port}" if client_port != 2181 else ""
         sys.stderr.write(f"restored {source} into a new local cell of {replicas}. Start it with: {up}\n")

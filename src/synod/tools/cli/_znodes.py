@@ -6,7 +6,6 @@ Each command validates its path before it connects, so that an unreachable cell 
 from __future__ import annotations
 
 import asyncio
-import shlex
 import sys
 from typing import TYPE_CHECKING
 
@@ -14,6 +13,7 @@ import click
 
 from synod.base import BadArguments, NoNode, NotEmpty, SessionExpired, UserError, text_of
 from synod.client import VALUE_BYTES_MAX, validate_path
+from synod.system import platform
 from synod.system.files import MIB, FileTooLarge, read_file, read_stream
 
 from ._connect import with_cell
@@ -62,7 +62,9 @@ def _check_path(path: str, state_options: str = "", *, has_key: bool = True, seq
             raise
         words = ["synod state system:default"]
         if has_key:
-            words.append(shlex.quote(path) if path.isprintable() and len(path) <= _KEY_CHARACTERS_MAX else "KEY")
+            words.append(
+                platform.command_line(path) if path.isprintable() and len(path) <= _KEY_CHARACTERS_MAX else "KEY"
+            )
         if state_options:
             words.append(state_options)
         raise BadArguments(
