@@ -362,6 +362,8 @@ def add_signal_handler(loop: asyncio.AbstractEventLoop, number: int, handle: Cal
                 loop.call_soon_threadsafe(handle)
 
         signal.signal(number, relay)
+        # Python wakes the loop through the same socket as `relay`. One byte is enough, so a busy socket needs no traceback.
+        signal.set_wakeup_fd(signal.set_wakeup_fd(-1), warn_on_full_buffer=False)
 
 
 def remove_signal_handler(loop: asyncio.AbstractEventLoop, number: int) -> None:

@@ -98,6 +98,27 @@ asyncio.run(main())
     program.press_ctrl_c().prints("KeyboardInterrupt")
 
 
+@pytest.mark.skipif(not IS_WINDOWS, reason="only there does a signal arrive in another thread")
+def test_a_signal_that_races_with_its_handler_prints_nothing(user):
+    source = """
+        import asyncio, signal, threading
+        from synod.system.platform import add_signal_handler
+
+        def press(handled):
+            for _ in range(1500):
+                signal.raise_signal(signal.SIGINT)
+                handled.acquire()
+
+        async def main():
+            handled = threading.Semaphore(0)
+            add_signal_handler(asyncio.get_running_loop(), signal.SIGINT, handled.release)
+            await asyncio.to_thread(press, handled)
+
+        asyncio.run(main())
+    """
+    assert user.python(source).finish() == ""
+
+
 def test_a_job_moves_to_the_other_worker_after_ctrl_c(user):
     user.up("--replicas", 1)
     worker = next(text for text in programs_of("docs/start/quickstart.md") if "synod.Jobs" in text)
