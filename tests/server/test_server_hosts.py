@@ -126,10 +126,10 @@ def test_all_addresses_are_those_of_ipv4_where_there_is_no_ipv6(monkeypatch) -> 
     """`[::]` works without IPv6 too, because `synod init` writes it for every host name."""
     made, [port] = socket.socket, free_ports(1)
 
-    def without_ipv6(family: int, kind: int) -> socket.socket:
+    def without_ipv6(family: int, kind: int, protocol: int) -> socket.socket:
         if family == socket.AF_INET6:
             raise OSError(errno.EAFNOSUPPORT, "Address family not supported by protocol")
-        return made(family, kind)
+        return made(family, kind, protocol)
 
     monkeypatch.setattr(socket, "socket", without_ipv6)
     with listening_socket(Address("::", port)) as listening:

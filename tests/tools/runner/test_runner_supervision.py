@@ -19,6 +19,7 @@ import synod
 from _cells import SYNOD, clean_environment, free_ports
 from _forks import started
 from _waiting import wait_for
+from synod.processes import open_channel
 from synod.tools.runner import _watchdog
 from synod.tools.runner._heartbeat import ALIVE, ATTACHED, BLOCKED, PAUSED, HeartbeatReceiver
 from synod.tools.runner._instance_process import InstanceProcess
@@ -51,7 +52,7 @@ class Scripted:
     extra_start_s = 0.0
 
     def __init__(self, beats: list[bytes], *, is_ready: bool = True, is_stopping: bool = False) -> None:
-        reading, self._writing = os.pipe()
+        reading, self._writing = open_channel()
         self.pulse, self._beats = HeartbeatReceiver(reading), beats
         self.is_ready, self.is_stopping = is_ready, is_stopping
         self.signals: list[int] = []
