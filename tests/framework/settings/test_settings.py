@@ -17,7 +17,7 @@ from typing_extensions import TypeAliasType
 import synod
 from _cells import synod as synod_command
 from _waiting import cancel_after, wait_until
-from synod.base import LocalProtocolError, NoAuth, NotApplied, UserError
+from synod.base import ConnectionLoss, LocalProtocolError, NoAuth, NotApplied, UserError
 from synod.client import ACL, PERM_ALL, PERM_READ, CellHandle
 from synod.core.replica import digest_identity
 from synod.framework.settings import _trials
@@ -628,3 +628,21 @@ async def test_settings_stop_while_the_cell_refuses_their_entry(cell, monkeypatc
         serving = asyncio.create_task(_trials.SettingsInstance(client, PATH, Model(Shop).shape, print).serve())
         await refused.wait()
         assert await cancel_after(serving, steps)
+
+
+async def test_only_a_refusal_advises_other_rights(cell, monkeypatch, caplog):
+    """Each kind of failure is logged once, so a lost connection does not hide a later refusal."""
+    errors = [ConnectionLoss(PATH), NoAuth(PATH), NoAuth(PATH)]
+    recovered = asyncio.Event()
+
+    async def fail(*_):
+        if errors:
+            raise errors.pop(0)
+        recovered.set()
+
+    monkeypatch.setattr(_trials, "store_fields", fail)
+    monkeypatch.setattr(_trials, "PAUSE_S_MAX", 0)
+    async with Settings(Shop, PATH, cell=cell):
+        await recovered.wait()
+    warnings = [message for message in caplog.messages if "cannot validate" in message]
+    assert ["Allow it to create znodes" in message for message in warnings] == [False, True]

@@ -113,20 +113,30 @@ class SettingsInstance:
     async def serve(self) -> None:
         """Be listed, and answer proposals, until this is cancelled. The settings are followed even if the cell refuses this."""
         pause = REPORT_S
+        reported: set[type] = set()
         while True:
             try:
                 await run_together(self._stay(), self._answer())
             except* SynodError as failures:
-                if pause == REPORT_S:
-                    _log.warning(
-                        "settings: %s: this process cannot validate proposed changes: %s. Allow it to create znodes in "
-                        "`instances` and `trials` below the settings. Until then, `synod settings` asks other instances",
-                        self._path,
-                        failures.exceptions[0],
-                    )
+                error = failures.exceptions[0]
+                if type(error) not in reported:
+                    reported.add(type(error))
+                    self._warn(error)
             self._listed.set()  # there is nothing to wait for
             await asyncio.sleep(pause)
             pause = min(2 * pause, PAUSE_S_MAX)
+
+    def _warn(self, error: Exception) -> None:
+        cure = "It will try again"
+        if isinstance(error, NoAuth):
+            cure = "Allow it to create znodes in `instances` and `trials` below the settings"
+        _log.warning(
+            "settings: %s: this process cannot validate proposed changes: %s. %s. "
+            "Until then, `synod settings` asks other instances",
+            self._path,
+            error,
+            cure,
+        )
 
     async def leave(self) -> None:
         """Remove this process from the list: the client, which may belong to the program, stays open."""
