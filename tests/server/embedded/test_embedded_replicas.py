@@ -45,12 +45,21 @@ async def test_only_clients_need_a_port_and_only_a_directory_needs_threads(direc
         assert started.count("synod-disk") == (0 if directory is None else len(NAMES))
 
 
+def keeps_log_for_a_peer(core):
+    """Return whether a peer has fetched slots in the last seconds, as it may while the cell starts."""
+    return any(pin.is_live(core._now) for pin in list(core.snapshots.sender._by_peer.values()))
+
+
 async def test_a_replica_behind_the_short_log_installs_a_snapshot_and_restarts_from_it():
     async with running(None) as (replicas, cell):
         await replicas.stop("c")
+        cores = [replicas._replicas[name].core for name in "ab"]
+        await wait_until(lambda: not any(map(keeps_log_for_a_peer, cores)))
         for seed in range(30):
             value = random.Random(seed).randbytes(300_000)  # several chunks of a transfer
             await cell.set("/key", value)
+            # Snapshots are paced by the clock, so quick writes could all end before the log is cut.
+            await wait_until(lambda: not any(core.snapshots.is_under_way for core in cores))
 
         async def has_caught_up():
             return (await replicas.data_at("/key"))["c"] == value
