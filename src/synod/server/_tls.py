@@ -185,7 +185,7 @@ class TlsConnection:
         if not self.settled.done():
             self.settled.set_result(True)
         above = self._above
-        self._above = self._on_opened = self._on_failed = None  # break the reference cycle: garbage is rarely collected
+        self._above = self._on_opened = self._on_failed = None  # break the reference cycle
         above.connection_lost(exc)
 
     # -- the handshake ---------------------------------------------------------------------------------------
@@ -224,7 +224,7 @@ class TlsConnection:
         except ssl.SSLWantReadError:
             pass
         except Exception as error:  # noqa: BLE001 -- a malformed certificate may raise anything
-            failure = error
+            failure = error.with_traceback(None)  # the traceback would refer to this frame, in a cycle
         with contextlib.suppress(RuntimeError):  # the loop is closed: the process is on its way out
             self._loop.call_soon_threadsafe(self._stepped, done, failure)
 
@@ -295,7 +295,7 @@ class TlsConnection:
         except ssl.SSLZeroReturnError:
             has_ended = True
         except ssl.SSLError as error:
-            failure = error
+            failure = error.with_traceback(None)  # as in `_step`
         if self._outgoing.pending:
             self._write_out()  # the answer to a key update, or an alert
         if parts:

@@ -127,6 +127,8 @@ class LimitedProtocol(HttpToolsProtocol):
         if exc is not None and self.is_busy and self.scheme == "http":  # TLS has already given up its socket
             self._caller.ask_kernel()
         self._caller.note_left()
+        was_uploading = self.cycle is not None and self.cycle.more_body
+        self._caller.is_uploading = lambda: was_uploading  # break the reference cycle; admission may still ask
         if self._linger is not None:
             self._linger.cancel()
         super().connection_lost(exc)

@@ -202,6 +202,7 @@ class _TlsDetector(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 -- the protocol's signature
         """Remove a caller that disconnected without sending anything."""
         self._http.caller.disconnected()
+        self._http.parser = None  # type: ignore[assignment]  # break the reference cycle, as uvicorn does
 
 
 class AuthMiddleware:
