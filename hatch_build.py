@@ -18,6 +18,7 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 HOT_PACKAGES = ("core/paxos", "core/tree", "core/replica")
 HOT_MODULES = (
+    "base/_acyclic.py",
     "base/_change.py",
     "base/_invariant.py",
     "wire/_frames.py",

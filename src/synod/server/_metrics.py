@@ -80,6 +80,10 @@ FAMILIES: Final[dict[str, tuple[Kind, str]]] = {
     "synod_leader_changes": ("counter", "Leader changes seen by this replica"),
     "synod_stalls": ("counter", "Long stalls of this replica's event loop or disk"),
     "synod_snapshots": ("counter", "Snapshots completed by this replica"),
+    "synod_gc_freezes": (
+        "counter",
+        "Garbage collections that took so long that their survivors were frozen. Reference cycles among those objects leak",
+    ),
     "synod_refusals": ("counter", "Rejected client connections, peer connections and frames"),
     "synod_requests": ("counter", "Client requests received by this replica"),
     "synod_request_seconds": ("histogram", "Request latency, sampled one request at a time"),
@@ -257,6 +261,7 @@ class Measures:
         self.refusals = {"frames": 0, "connections": 0, "slow reader": 0, "peer": 0, "tls": 0}
         self.leader_changes = 0
         self.snapshots = 0
+        self.gc_freezes = 0
         self.last_election: Election | None = None
         self._cause = ("start", "this replica has just started")
         self._caused_at = now

@@ -445,6 +445,16 @@ def return_free_memory() -> None:
         malloc_trim(0)
 
 
+def gc_untracker() -> Callable[[object], None] | None:
+    """Return a function that hides an object from the cycle collector, or None. The collector must be tracking the object."""
+    ctypes = _module("ctypes")
+    if not hasattr(getattr(ctypes, "pythonapi", None), "PyObject_GC_UnTrack"):
+        return None
+    prototype = ctypes.PYFUNCTYPE(None, ctypes.py_object)
+    untrack: Callable[[object], None] = prototype(("PyObject_GC_UnTrack", ctypes.pythonapi))
+    return untrack
+
+
 def _from_libc(name: str) -> Any:  # noqa: ANN401 -- a C function
     ctypes = _module("ctypes")
     return getattr(ctypes.CDLL(None), name, None) if ctypes and IS_POSIX else None

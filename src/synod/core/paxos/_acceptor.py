@@ -41,6 +41,7 @@ from __future__ import annotations
 from typing import Final
 
 from synod.base import Ballot, Entry, Slot, invariant
+from synod.base._internal import mark_acyclic
 
 from ._host import Durable
 from ._messages import Promise
@@ -102,6 +103,8 @@ class Acceptor:
             invariant(held.ballot != ballot or held.value == value, "one value per ballot and slot")
             self.bytes -= len(held.value) + ENTRY_OVERHEAD_BYTES
         self.entries[slot] = entry
+        mark_acyclic(entry)
+        mark_acyclic(self.entries)
         if self.unknown:
             self.unknown.discard(slot)
         self.bytes += len(value) + ENTRY_OVERHEAD_BYTES

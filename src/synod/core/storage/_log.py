@@ -26,6 +26,7 @@ from itertools import dropwhile, takewhile
 from typing import Final
 
 from synod.base import BALLOT_ZERO, Ballot, Corruption, Entry, NoSpace, Slot, StorageError
+from synod.base._internal import mark_acyclic
 
 from ._files import ZEROS, File, FileSystem, join
 from ._segment import (
@@ -80,6 +81,7 @@ class _Segment:
         self.slot_max: Slot = 0
         self.slots: list[Slot] = []  # every slot with a value in this segment, even one that a later value replaced
         self.uncached = 0  # bytes at the start that were dropped from the kernel's cache
+        mark_acyclic(self.slots)
 
     def read(self, fs: FileSystem, offset: int, size: int) -> bytes:
         """Read bytes of the file, also after `close`."""
@@ -106,6 +108,8 @@ class _Location:
         self.segment = segment
         self.group_offset = group_offset
         self.row = row
+        mark_acyclic(self)
+        mark_acyclic(row)
 
 
 class Composed:
@@ -387,6 +391,7 @@ class Log:
                 if self.unknown:
                     self.unknown.pop(row.slot, None)
             segment.slot_max = max(segment.slot_max, row.slot)
+        mark_acyclic(self._locations)
         segment.at += len(data)
         self._number += 1
         self._crc = crc

@@ -611,5 +611,6 @@ class Store:
 
     def close(self) -> None:
         """Close the files and the lock; nothing is written."""
+        self._fs.on_sync = None  # it leads back to the log's index, which the cycle collector does not see
         self._log.close()
         self._lock.close()

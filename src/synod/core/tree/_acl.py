@@ -9,6 +9,7 @@ from __future__ import annotations
 import struct
 from typing import Final
 
+from synod.base._internal import mark_acyclic
 from synod.wire import PERM_ALL, PERM_READ
 
 from ._limits import ACL_AUTH_BYTES_MAX, ACL_ENTRIES_MAX, ACLS_SHARED_MAX
@@ -57,6 +58,9 @@ class Acl:
         self.known = False
         self.given: dict[Identity, int] = {}
         self.networks: dict[tuple[int, int], int] = {}
+        mark_acyclic(self)
+        mark_acyclic(self.given)
+        mark_acyclic(self.networks)
 
     @property
     def entries(self) -> tuple[AclEntry, ...]:
@@ -122,6 +126,7 @@ class AclCache:
         if len(self._shared) >= ACLS_SHARED_MAX:
             self._shared.clear()
         self._shared[acl.wire] = acl
+        mark_acyclic(self._shared)
         return acl
 
 

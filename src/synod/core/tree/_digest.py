@@ -17,6 +17,8 @@ import hashlib
 from collections.abc import Iterator
 from typing import Final
 
+from synod.base._internal import mark_acyclic
+
 from ._session import Session
 from ._znode import Znode
 
@@ -93,6 +95,7 @@ class Digest:
         self._freeze_before = 0
         self._head = 0
         self._slot = 0
+        mark_acyclic(self._dirty)
 
     def added(self, entity: Entity) -> None:
         """Note a new entity."""
@@ -120,6 +123,7 @@ class Digest:
         while self.step(FROZEN_LEFT_MAX):
             pass
         self._frozen, self._dirty = self._dirty, []
+        mark_acyclic(self._dirty)
         self._freeze_before, self._freeze_era = self._freeze_era, era
         self._head = hash_of(head, PERSON_HEAD)
         self._slot = slot

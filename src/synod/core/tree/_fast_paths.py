@@ -10,6 +10,7 @@ import struct
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
+from synod.base._internal import mark_acyclic
 from synod.wire import (
     OK,
     OP_CREATE,
@@ -92,7 +93,9 @@ class Tree(PlainTree):
         """
         tree = cls(supported_level=supported_level)
         for _ in tree._load(chunks):
+            mark_acyclic(tree.nodes)  # a new znode may have removed the mark
             yield None
+        mark_acyclic(tree.nodes)
         yield tree
 
     def _apply_slice(

@@ -17,9 +17,11 @@ from __future__ import annotations
 
 import bisect
 import heapq
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from synod.base import invariant
+from synod.base._internal import mark_acyclic
 
 from ._limits import (
     CONTAINER_REAP_FIRST_MS,
@@ -106,6 +108,9 @@ class _Second:
     def __init__(self) -> None:
         self.due_ms: dict[bytes, int] = {}
         self.heap: list[bytes] = []
+        mark_acyclic(self)
+        mark_acyclic(self.due_ms)
+        mark_acyclic(self.heap)
 
     def expired(self, now_ms: int) -> _Second:
         """Copy the part that has expired."""
@@ -117,6 +122,7 @@ class _Second:
     def rebuild(self) -> None:
         """Build the heap without stale paths."""
         self.heap = list(self.due_ms)
+        mark_acyclic(self.heap)
         heapq.heapify(self.heap)
 
 
@@ -139,6 +145,7 @@ class TtlIndex:
         """The most by which the wall clock was ahead of cell time when an added znode was last written. Not replicated."""
         self._queue: dict[int, _Second] = {}
         self._seconds: list[int] = []
+        mark_acyclic(self._seconds)
 
     def add(self, node: TtlZnode) -> None:
         """Add a znode."""
@@ -163,6 +170,7 @@ class TtlIndex:
             node.second = second
             if second not in self._queue:
                 self._queue[second] = _Second()
+                mark_acyclic(self._queue)
                 bisect.insort(self._seconds, second)
             heapq.heappush(self._queue[second].heap, node.path)
         self._queue[second].due_ms[node.path] = due_ms
@@ -206,6 +214,14 @@ class TtlIndex:
             if path in here.due_ms and not (found and found[-1] == path):
                 found.append(path)
         return found
+
+    def release(self) -> Iterator[int]:
+        """Free the queue path by path, after the state was dropped. Yields the cost of each step."""
+        while self._seconds:
+            here = self._queue.pop(self._seconds.pop())
+            while here.heap:
+                here.due_ms.pop(here.heap.pop(), None)
+                yield 1
 
     def check(self, nodes: dict[bytes, Znode]) -> None:
         """Assert the invariant; slow, for tests and the simulator.

@@ -5,6 +5,8 @@ from __future__ import annotations
 import struct
 from typing import Final
 
+from synod.base._internal import mark_acyclic
+
 from ._acl import Identity
 
 _RECORD: Final = struct.Struct(">qiI16sqBI")
@@ -44,6 +46,7 @@ class Session:
         self.era = era
         self.snap = snap
         self.hash = 0
+        mark_acyclic(self.ephemerals)
 
     def record(self) -> bytes:
         """Encode all replicated fields in a canonical form, without the ephemerals: these name their owner."""

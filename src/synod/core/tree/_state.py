@@ -14,9 +14,11 @@ children, ephemerals, containers and counts.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Final
 
 from synod.base import BALLOT_ZERO, Ballot, ConfigError, Configuration, Corruption, invariant
+from synod.base._internal import mark_acyclic
 
 from ._acl import OPEN_ACL, OPEN_WIRE, READ_ONLY_ACL, Acl, AclCache, Identity, permits, scan_entries
 from ._batch import FEATURE_LEVEL, FEATURE_LEVEL_FIRST, PASSWORD_HASH_BYTES
@@ -133,6 +135,7 @@ class TreeState:
         self._digest = Digest()
         self._snapshot_epoch = 1
         self._walk: SnapshotWalk | None = None
+        mark_acyclic(self.containers)
         self._create_reserved_znodes()
 
     def _create_reserved_znodes(self) -> None:
@@ -208,6 +211,7 @@ class TreeState:
         if parent is not None:
             if parent.children is None:
                 parent.children = {path: None}
+                mark_acyclic(parent.children)
                 if parent.owner < 0:
                     self.idle.pop(parent.path, None)
                     if isinstance(parent, TtlZnode):
@@ -450,7 +454,8 @@ class TreeState:
             if left <= 0:
                 left = ENTITIES_PER_STEP
                 yield
-        for cost in self._digest.release():
+        nodes.clear()  # an emptied dict keeps its table
+        for cost in chain(self._digest.release(), self.ttls.release()):
             left -= cost
             if left <= 0:
                 left = ENTITIES_PER_STEP

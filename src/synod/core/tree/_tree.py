@@ -31,6 +31,7 @@ from synod.base import (
     InvariantViolation,
     is_change,
 )
+from synod.base._internal import mark_acyclic
 from synod.wire import (
     ERR_AUTH_FAILED,
     ERR_MARSHALLING,
@@ -231,6 +232,11 @@ class PlainTree(TreeState):
             UnknownCommand: this version does not support part of the batch. Nothing was applied.
             InvariantViolation: this is not the next slot, or the state is inconsistent.
         """
+        is_complete = self._apply_slot(slot, batch, sink, work_max)
+        mark_acyclic(self.nodes)  # a new znode may have removed the mark
+        return is_complete
+
+    def _apply_slot(self, slot: int, batch: bytes, sink: Sink, work_max: int) -> bool:
         if slot != self.slot + 1:
             raise InvariantViolation(f"slot {slot} is applied right after slot {slot - 1}, not {self.slot}")
         digest_now = slot % DIGEST_SLOTS == 0

@@ -26,6 +26,7 @@ from collections.abc import Mapping
 from typing import Final, Protocol
 
 from synod.base import invariant
+from synod.base._internal import mark_acyclic
 from synod.wire import (
     EVENT_CHILDREN_CHANGED,
     EVENT_CREATED,
@@ -86,6 +87,7 @@ class _Watcher:
         self.session = session
         self.path_bytes = 0
         self.paths: dict[bytes, None] = {}
+        mark_acyclic(self.paths)
 
 
 class Watches:
@@ -145,7 +147,9 @@ class Watches:
         if kind & RECURSIVE and not kinds & RECURSIVE:
             self.recursive += 1
         if here is None:
-            self.table[path] = {conn: kind}
+            here = self.table[path] = {conn: kind}
+            mark_acyclic(here)
+            mark_acyclic(self.table)
         else:
             here[conn] = (kinds & ~((kind & ONE_SHOT) << _MISSED)) | kind
         return True

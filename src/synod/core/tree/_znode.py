@@ -8,6 +8,8 @@ from __future__ import annotations
 import struct
 from typing import Final
 
+from synod.base._internal import mark_acyclic
+
 from ._acl import Acl
 
 _PACK_STAT: Final = struct.Struct(">qqqqiiiqiiq").pack
@@ -115,6 +117,7 @@ class Znode:
         self.era = era
         self.snap = snap
         self.hash = 0
+        mark_acyclic(self)
 
     def is_plain(self) -> bool:
         """Whether it has no owner, and has never had a child or another ACL. Most znodes are like this."""

@@ -126,6 +126,7 @@ class _Collector(Collector):
             "synod_outstanding_requests": status["outstanding"],
             "synod_leader_changes": measures.leader_changes,
             "synod_snapshots": measures.snapshots,
+            "synod_gc_freezes": measures.gc_freezes,
             "synod_requests": status["received"],
             "synod_digest_slot": status["digest_slot"] or status["snapshot_slot"],  # a snapshot has no digest yet
             "synod_backup_last_timestamp_seconds": status["last_backup"] or 0,
