@@ -241,7 +241,7 @@ def test_no_group_is_written_into_a_segment_of_an_earlier_life() -> None:
     Group(Ballot(1, 1), 0, (entry(2),)).append_to(store)
     store.sync()
     assert len(segments(fs)) == 2
-    assert content(fs, path_of(fs, "log-", 0)) == before
+    assert content(fs, path_of(fs, "log-", 0))[BLOCK:] == before[BLOCK : 2 * BLOCK], "shrunk to its only group"
     assert reopen(store, fs).recovered.entries == (entry(1), entry(2))
 
 

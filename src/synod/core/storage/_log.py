@@ -9,7 +9,8 @@ that are known to be chosen.
 Each segment header repeats the promise, so that older segments can be deleted. It also records the number of the last
 valid group before it, so that a torn tail stays discarded once a recovery has discarded it.
 
-Every restart begins a new segment. No group is ever written over bytes that an earlier process may have written.
+Every restart begins a new segment. No group is ever written over bytes that an earlier process may have written. So that
+restarts do not fill the disk, a start also drops the unused space of the earlier segments: see `shrink`.
 
 A stray file whose name resembles a segment's, such as `log-old.seg`, prevents the start, and the error names it. A file
 such as `snapshot-old.snap` is ignored.
@@ -20,6 +21,7 @@ Read `append` for the hot path, and `_recover_segment` for how a torn write is d
 from __future__ import annotations
 
 import bisect
+import contextlib
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import dropwhile, takewhile
@@ -611,6 +613,43 @@ class Log:
         return not self._segments
 
     # -- trimming ------------------------------------------------------------------------------------------
+
+    def shrink(self) -> None:
+        """Drop the unused end of each segment that is at most half full. Call it before the first write.
+
+        Trimming needs snapshots, and therefore a majority and time. A replica in a restart loop may have neither.
+        On a full disk, the remaining segments keep their size until the next start.
+        """
+        assert self._active is None
+        assert self._prepared is None
+        try:
+            for segment in self._segments:
+                if 2 * segment.at <= segment.size:  # so that the copy is never larger than the space that it frees
+                    self._replace_by_used_part(segment)
+        except NoSpace:
+            with contextlib.suppress(NoSpace):
+                self._drop_prepared()
+
+    def _replace_by_used_part(self, segment: _Segment) -> None:
+        """Rename a shorter copy over a segment. Both files have the same groups, so a crash may leave either.
+
+        Truncating the file would not be atomic, because its header states its size.
+        """
+        header = segment.header.with_size(segment.at)
+        temporary = join(self._directory, PREPARED_NAME)  # every version deletes this file at its start
+        copy = self._fs.append_new(temporary)
+        try:
+            copy.pwrite(0, header.encode() + segment.read(self._fs, SECTOR, segment.at - SECTOR))
+            copy.sync()
+        finally:
+            copy.close()
+        was_open = segment.is_open
+        segment.close()  # Windows does not replace an open file
+        self._fs.rename(temporary, segment.path)
+        segment.header, segment.size = header, header.size
+        if was_open:
+            segment.file, segment.is_open = self._fs.open(segment.path), True
+        self._fs.sync_dir(self._directory)
 
     def trim(self, slot: Slot, *, at_once: bool = False) -> None:
         """Delete the segments that have no entry past a slot. The active one stays, and its header has the promise.

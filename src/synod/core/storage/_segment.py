@@ -111,6 +111,20 @@ class SegmentHeader:
         self.inner_tag = inner if any(inner) else b"\x0f" * TAG
         """First bytes of the other sectors; never all zero. Older versions write `tag` there, too, and read both."""
 
+    def with_size(self, size: int) -> SegmentHeader:
+        """Return the header for a copy of another size. The groups stay valid: their checksums do not cover the size."""
+        return SegmentHeader(
+            index=self.index,
+            cell_id=self.cell_id,
+            replica=self.replica,
+            incarnation=self.incarnation,
+            nonce=self.nonce,
+            promised=self.promised,
+            size=size,
+            groups_before=self.groups_before,
+            configuration=self.configuration,
+        )
+
     def encode(self) -> bytes:
         """Encode the header as one sector."""
         body = _SEGMENT.pack(

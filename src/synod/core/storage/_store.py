@@ -122,6 +122,7 @@ class Store:
             self._determine_floor()
             self._recover()
             self._upgrade_if_blank()
+            self._log.shrink()  # last, so that a directory that is refused keeps its segments as they are
         except BaseException:
             self._lock.close()
             raise
