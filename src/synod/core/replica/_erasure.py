@@ -50,6 +50,7 @@ class ErasureSchedule:
         "_replay_upto",
         "_zxid",
         "is_due",
+        "was_due_at_start",
     )
 
     def __init__(self, every: Micros, recovered: Recovered, now: Micros, wall_ms: int) -> None:
@@ -64,6 +65,7 @@ class ErasureSchedule:
         self._log_start: Slot = 0  # after the latest snapshot of this process
         self.is_due = False
         """Whether a timed snapshot should begin."""
+        self.was_due_at_start = self._due_at <= now
 
     @property
     def _is_clean(self) -> bool:
