@@ -124,6 +124,7 @@ class Disk:
         self._done = 0
         self._worker = threading.Thread(target=self._run, name="synod-disk", daemon=True)
         self._stopping = False
+        self._stop_by_s = 0.0  # on the monotonic clock, once it is stopping
         self._full = False
         self._reclaimed = False  # since there was no disk space for the next segment
         self._runner = JobRunner(store, events, self._snapshot_dropped, call)
@@ -149,19 +150,26 @@ class Disk:
         self._waiting.append(job)
         self._dispatch()
 
-    def stop(self) -> None:
-        """Finish the queued jobs and end the thread; wait at most `STOP_S` for a disk that hangs."""
+    def begin_stop(self) -> None:
+        """Tell the thread to end after the queued jobs. `STOP_S` counts from here, so several disks can share that wait."""
+        if self._stopping:
+            return
         self._stopping = True
+        self._stop_by_s = time.monotonic() + STOP_S
         ring, self._ring = self._ring, None
         if ring is not None:
             result = 0 if self._in_flight is None else ring.wait(STOP_S)
             if result is not None and (self._in_flight is None or self._complete(self._in_flight, result)):
                 self._enqueue_waiting()
-        self._queue.put(None)
-        if self._worker.is_alive():
-            self._worker.join(timeout=STOP_S)
-        if ring is not None:
             ring.close()
+        self._queue.put(None)
+
+    def stop(self) -> bool:
+        """Finish the queued jobs and end the thread. Returns False if the disk has not done so within `STOP_S`."""
+        self.begin_stop()
+        if self._worker.is_alive():
+            self._worker.join(timeout=max(0.0, self._stop_by_s - time.monotonic()))
+        return self._in_flight is None and not self._worker.is_alive()
 
     # -- on the event loop -----------------------------------------------------------------------------------
 

@@ -30,6 +30,9 @@ from ._connection_filter import ConnectionFilter
 
 MEMORY_SEGMENT_BYTES: Final = 256 * 1024
 
+_DISK_SEGMENT_BYTES: Final = 1 << 20
+"""A directory with little data has two such files. With a quarter of this size, large writes are a quarter slower."""
+
 MEMORY_LOG_BYTES: Final = 16 << 20
 """Growth of a log in memory after which a snapshot is taken. The process needs up to three times as much for the log."""
 
@@ -89,6 +92,7 @@ class LocalCell:
             timeout_ms_min=session_timeout_ms_min,
             timeout_ms_max=max(session_timeout_ms_min, _SESSION_TIMEOUT_MS_MAX),
             limits=Limits(snapshot_log_bytes=MEMORY_LOG_BYTES) if directory is None else Limits(),
+            keeps_log_short=directory is not None,
         )
         self._guard = ForkGuard()
         self._mutex = threading.RLock()  # reentrant: a signal handler may use the cell while the interrupted code does
@@ -96,10 +100,11 @@ class LocalCell:
         self._blocking: dict[str, BlockingCell] = {}  # the shared one, if any; see `setdefault` below
         self._filter = ConnectionFilter()
         self._ahead_ms = 0
+        segment_bytes = MEMORY_SEGMENT_BYTES if directory is None else _DISK_SEGMENT_BYTES
         self._server = Server(
             self._config,
             fs=fs,
-            store_options=StoreOptions(segment_bytes=MEMORY_SEGMENT_BYTES) if directory is None else None,
+            store_options=StoreOptions(segment_bytes=segment_bytes),
             owns_process=False,
             wall=self._wall_ms,
             connection_filter=self._filter.protocol,
@@ -107,7 +112,7 @@ class LocalCell:
         )
         self._failure: Exception | None = None  # why the server did not stop as it should
         self._runner = threads.LoopThread("synod-local", event_loop())
-        starting = threads.Call(self._server.start(), None)
+        starting = threads.Call(self._start_server(), None)
         try:
             self._runner.call(starting.run)
         except BaseException:
@@ -116,6 +121,10 @@ class LocalCell:
             raise
         if directory is None:
             hosted_here.add(self.hosts)
+
+    async def _start_server(self) -> None:
+        await self._server.start()
+        await self._server.host.finish_overdue_snapshot()
 
     def _stop(self) -> None:
         """Stop the server and its thread. If this is interrupted, the shutdown continues, and another call waits for it."""
