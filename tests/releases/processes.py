@@ -114,3 +114,13 @@ class Site:
 def state_command(site, version, *words):
     database = ["--database", "env:BANK_DATABASE"] if "BANK_DATABASE" in site.variables else []
     return site.run(version, *SYNOD, "state", "bank", *database, *words)
+
+
+def wait_for_finding(site, version, level, name):
+    def finding():
+        command = [sys.executable, *SYNOD, "doctor", "--json"]
+        done = subprocess.run(command, capture_output=True, check=False, **site.options(version))
+        findings = json.loads(done.stdout)["findings"]
+        return next((found for found in findings if (found["level"], found["id"]) == (level, name)), None)
+
+    return wait_for(finding, f"the finding {name}")

@@ -4,8 +4,6 @@ The buckets of its tasks are in `test_release_tasks`.
 """
 
 import json
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -13,7 +11,7 @@ import pytest
 import synod
 from _cells import config_document, write_config
 from _waiting import wait_for
-from releases.processes import NEW, PATIENCE_S, SYNOD, Site
+from releases.processes import NEW, PATIENCE_S, SYNOD, Site, wait_for_finding
 
 OLD = "0.8.0"
 SERVICE = Path(__file__).with_name("service_with_tasks.py")
@@ -57,16 +55,6 @@ def site(reader, tmp_path):
     with site.process(reader, *SYNOD, "serve", config):
         site.run(reader, *SYNOD, "ls", "/", "--timeout", str(PATIENCE_S))
         yield site
-
-
-def wait_for_finding(site, version, level, name):
-    def finding():
-        command = [sys.executable, *SYNOD, "doctor", "--json"]
-        done = subprocess.run(command, capture_output=True, check=False, **site.options(version))
-        findings = json.loads(done.stdout)["findings"]
-        return next((found for found in findings if (found["level"], found["id"]) == (level, name)), None)
-
-    return wait_for(finding, f"the finding {name}")
 
 
 def test_a_failing_loop_is_reported(site, writer, reader):

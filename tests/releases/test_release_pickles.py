@@ -50,8 +50,10 @@ for path in sorted(pathlib.Path().glob("*.pickle")):
         thorough(NEW, "0.6.0"),
         thorough("0.7.0", NEW),
         thorough(NEW, "0.7.0"),
-        ("0.8.0", NEW),
-        (NEW, "0.8.0"),
+        thorough("0.8.0", NEW),
+        thorough(NEW, "0.8.0"),
+        ("0.9.0", NEW),
+        (NEW, "0.9.0"),
     ],
 )
 def test_a_pickle_loads_in_the_other_release(writer, reader, tmp_path):
@@ -77,7 +79,16 @@ for number, value in enumerate(values):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("writer", "reader"),
-    [("0.6.0", NEW), thorough(NEW, "0.6.0"), ("0.7.0", NEW), (NEW, "0.7.0"), ("0.8.0", NEW), (NEW, "0.8.0")],
+    [
+        ("0.6.0", NEW),
+        thorough(NEW, "0.6.0"),
+        ("0.7.0", NEW),
+        (NEW, "0.7.0"),
+        thorough("0.8.0", NEW),
+        thorough(NEW, "0.8.0"),
+        ("0.9.0", NEW),
+        (NEW, "0.9.0"),
+    ],
 )
 def test_a_pickle_of_a_service_loads_in_the_other_release(writer, reader, tmp_path):
     site = Site(tmp_path)

@@ -13,7 +13,16 @@ SERVICE = Path(__file__).with_name("service_0_3_0.py")
 
 
 @pytest.mark.parametrize(
-    "old", [thorough("0.3.0"), thorough("0.4.0"), thorough("0.5.0"), thorough("0.6.0"), thorough("0.7.0"), "0.8.0"]
+    "old",
+    [
+        thorough("0.3.0"),
+        thorough("0.4.0"),
+        thorough("0.5.0"),
+        thorough("0.6.0"),
+        thorough("0.7.0"),
+        thorough("0.8.0"),
+        "0.9.0",
+    ],
 )
 def test_the_cell_and_the_backup_of_a_release_are_read(old, tmp_path):
     document = config_document(tmp_path)

@@ -4,6 +4,7 @@ import pytest
 
 from synod.admin.findings._services import refusal_findings, service_findings
 from synod.formats.services import BUCKETS, COUNTS, ERROR, OK, InstanceReport, Refusal, RouteCounts
+from synod.server.page._summary import summarize
 from synod.server.page._traffic import route_samples, traffic_of
 
 
@@ -93,3 +94,13 @@ def test_failing_requests_are_critical_if_nearly_all_fail(routes, instance, leve
     service = {"name": "shop", "is_down": False, "instances": [healthy | about | instance]}
     findings = service_findings([service | traffic_of([InstanceReport(0, 0, 0, 0, (), False, "", counts)])], 0)
     assert [finding.level for finding in findings if finding.id == "service-requests-failing"] == levels
+
+
+def test_the_versions_of_a_rollout_are_listed_from_the_oldest_to_the_newest():
+    healthy = {"process": "web1:7", "health": "serving", "weight": 1, "can_report": True, "rate": 1, "started_ms": 0}
+    versions = [("1.10", "0.10.0"), ("1.9", "0.10.0"), ("1.9", "0.9.0")]
+    instances = [healthy | {"version": own, "synod": of_synod} for own, of_synod in versions]
+    service = {"name": "shop", "is_down": False, "free": 0, "instances": instances} | traffic_of([])
+    [finding] = service_findings([service], 0)
+    assert finding.details[0][1] == "1.9 (synod 0.9.0), 1.9 (synod 0.10.0), 1.10 (synod 0.10.0)"
+    assert summarize(services=[service], jobs=[])["services"]["rows"][0]["versions"] == ["1.9", "1.10"]

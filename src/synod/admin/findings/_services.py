@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from synod.base import printable
+from synod.base._internal import natural_order
 from synod.formats.services import REMEDIES, SERVED_MARK, Bottleneck, limits_for
 
 from ._coverage import located
@@ -327,7 +328,7 @@ def _of_service(service: Document, now_ms: int) -> Iterator[Finding]:
             "service-mixed-versions",
             name,
             ["Service {0} runs several versions", name],
-            [["The versions are {0}.", _listed(sorted(versions))]],
+            [["The versions are {0}.", _listed(sorted(versions, key=natural_order))]],
             [["Finish the rollout, or roll it back."]],
             {**_TAB, "at_ms": started_ms},
         )

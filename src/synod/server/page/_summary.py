@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from synod.base._internal import natural_order
+
 from ._authorized_view import Document
 
 ROWS_MAX: Final = 5
@@ -34,7 +36,7 @@ def _service(service: Document) -> Document:
         "instances": len(instances),
         "serving": serving,
         "is_down": service["is_down"],
-        "versions": sorted({instance["version"] for instance in instances if instance["version"]}),
+        "versions": sorted({instance["version"] for instance in instances if instance["version"]}, key=natural_order),
         "is_healthy": 0 < serving == len(instances) and not service["free"],
     }
 
