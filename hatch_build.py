@@ -21,6 +21,7 @@ HOT_MODULES = (
     "base/_acyclic.py",
     "base/_change.py",
     "base/_invariant.py",
+    "base/_versions.py",
     "wire/_frames.py",
     "wire/_jute.py",
     "core/storage/_segment.py",

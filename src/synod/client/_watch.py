@@ -13,6 +13,7 @@ import contextlib
 from typing import TYPE_CHECKING, NamedTuple, Self
 
 from synod.base import NoAuth, NoNode, SessionExpired, SynodError
+from synod.base._internal import next_version
 from synod.wire import (
     EVENT_CREATED,
     EVENT_DELETED,
@@ -209,7 +210,11 @@ def _has_gap(last: Change, present: Change, cause: WatcherEvent | None) -> bool:
         return present.stat is None or kind != EVENT_CREATED or _count(present) != 0
     if present.stat is None:
         return kind != EVENT_DELETED
-    return last.stat.czxid != present.stat.czxid or _count(present) != _count(last) + 1
+    if last.stat.czxid != present.stat.czxid:
+        return True
+    if present.children is None:
+        return present.stat.version != next_version(last.stat.version)
+    return (present.stat.cversion - last.stat.cversion) % (1 << 32) != 1  # it wraps too, but does not skip -1
 
 
 async def _was_recreated(cell: Cell, last: Change, present: Change, zxid: int | None) -> bool:

@@ -21,8 +21,9 @@ from tree_world import (
     text,
 )
 
+from synod.base._internal import next_version
 from synod.core.tree import Tree
-from synod.core.tree._znode import int32, next_version
+from synod.core.tree._znode import int32
 
 
 @pytest.fixture

@@ -17,6 +17,7 @@ from dataclasses import replace
 import pytest
 
 import synod
+from _old_znodes import HIGHEST, LAST, age_by_seed, seeds_of
 from _waiting import PATIENCE_S, wait_for
 from framework.distributed_system.system_history import GUARDED, KEYS, SOME_VALUE, History, Step, is_linearizable
 from framework.distributed_system.system_twins import NODES, Blocking, run_blocking
@@ -44,7 +45,12 @@ def test_the_checker_finds_anomalies(later, verdict):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "seeds", [range(3), *(pytest.param(range(n, n + 10), marks=pytest.mark.thorough) for n in range(3, 60, 10))]
+    "seeds",
+    [
+        range(3),
+        pytest.param([*seeds_of(HIGHEST, 2), *seeds_of(LAST, 1)], id="old-znodes"),
+        *(pytest.param(range(n, n + 10), marks=pytest.mark.thorough) for n in range(3, 60, 10)),
+    ],
 )
 def test_tasks_through_crashes_partitions_and_lost_sessions(seeds):
     """Random faults seldom hit a holder, so each run also freezes one until it has lost its lock."""
@@ -84,7 +90,10 @@ def test_tasks_through_crashes_partitions_and_lost_sessions(seeds):
         world.at_end(history.verify)
 
     plan = replace(Plan.calm(), client_cuts=True, client_pauses=True, resets=True, crashes=True, partitions=True)
-    check(scenario, seeds=seeds, plan=plan, seconds=20)
+    for seed in seeds:
+        with pytest.MonkeyPatch.context() as patch:
+            age_by_seed(patch, seed)
+            check(scenario, seeds=[seed], plan=plan, seconds=20)
 
 
 def test_a_seed_repeats_the_run_of_a_system(monkeypatch):

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 import synod
+from _old_znodes import age_by_seed
 from framework.keys.saving.state_history import Request
 from framework.service.shop_world import SHARDS, repeatable, until
 from synod.base import SECOND, STATE_BUCKETS
@@ -37,12 +38,13 @@ async def until_no_call_is_stored(world: Simulation, service: str) -> None:
 
 @contextlib.contextmanager
 def repeatable_writes(seed: int, worlds: list) -> Iterator[pytest.MonkeyPatch]:
-    """Like `repeatable`, and also take the IDs of writes from the seed. Further patches end with the block."""
+    """Like `repeatable`, and also take the IDs of writes and the age of znodes from the seed. Further patches end with the block."""
     rng = random.Random(f"{seed}/writes")
     logging.disable(logging.CRITICAL)
     try:
         with repeatable(seed, worlds), pytest.MonkeyPatch.context() as patch:
             patch.setattr("secrets.token_hex", lambda size: rng.randbytes(size).hex())
+            age_by_seed(patch, seed)
             yield patch
     finally:
         logging.disable(logging.NOTSET)

@@ -16,6 +16,7 @@ import pytest
 from pydantic import BaseModel
 
 import synod
+from _old_znodes import only_tree
 from _waiting import wait_until
 from synod.framework.state import Conflict
 from synod.framework.state.admin import StateAdmin
@@ -230,11 +231,12 @@ async def pair(town):
 
 
 def simulate(script, *, patience_s=120):
-    """Run `script(town)` in virtual time, without faults."""
+    """Run `script(town)` in virtual time, without faults. `town.tree` is the tree of the only replica."""
 
     async def main(world):
         async with synod.connect(world.hosts) as cell, contextlib.AsyncExitStack() as stack:
             town = Town(patch, cell, cell=world.hosts, session_timeout_ms=40_000)
+            town.tree = only_tree(world)
             stack.push_async_callback(town.close)
             try:
                 await script(town)

@@ -8,10 +8,12 @@ from contextvars import Context
 
 import pytest
 
-from framework.tables.guards_world import CLIENTS, INDEXES, UNDISTURBED, Book, Cost, Note, pair, simulate, town
+from _old_znodes import set_version
+from framework.tables.guards_world import CLIENTS, INDEXES, NAME, UNDISTURBED, Book, Cost, Note, pair, simulate, town
 from synod.framework.state.admin import parse_lines
 from synod.framework.state.cell import CellCommits
 from synod.framework.state.changes import _copy_feed
+from synod.framework.state.commit import guard_of
 from synod.framework.state.queries import _value_guards
 
 REPEATED = Cost(runs=1, repeats=1, refusals=1)
@@ -95,6 +97,17 @@ async def test_only_one_writer_advances_the_guard_of_a_table_after_a_join(town):
     reader, first, second = [await town.join() for _ in range(3)]
     await town.settle(first)
     assert await town.cost_of_other_write(reader, second) == UNDISTURBED
+
+
+def test_a_guard_with_a_negative_version_counts_as_advanced():
+    async def script(town):
+        reader, first, second = [await town.join() for _ in range(3)]
+        await town.settle(first)
+        set_version(town.tree, f"/state/{NAME}/guards/{guard_of('/books'):03x}", -100)
+        await reader.books.count(title="emma")
+        assert await town.cost_of_other_write(reader, second) == UNDISTURBED
+
+    simulate(script)
 
 
 async def test_a_listing_of_the_clients_ends_with_its_session(town, synod_cell):

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from _old_znodes import HIGHEST, LAST, seeds_of
 from framework.keys.saving.simulated_world import CALM_CELL, SEQUENTIAL_CELL, SESSION_MS
 from framework.keys.saving.state_history import EMPTY, Attempt, Request
 from framework.tables import table_scenarios as scenarios
@@ -145,6 +146,13 @@ def test_tables_are_serializable_while_instances_fail():
         if seen.keys() >= SITUATIONS:
             break
     assert seen.keys() >= SITUATIONS
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("wrap", [HIGHEST, LAST], ids=["to-negative", "to-zero"])
+def test_tables_are_serializable_where_versions_wrap(wrap):
+    for seed in seeds_of(wrap, 3):
+        checked(seed, CALM_CELL, rounds=())
 
 
 @pytest.mark.slow

@@ -150,13 +150,14 @@ async def test_only_containers_that_the_cell_would_delete_lose_their_counters(ce
     assert [await issued(cell, path) for path in ("/lock", "/queue", "/valued")] == [0, 7, 4]
 
 
-async def test_what_goes_back_is_reported(cell, capsys):
+@pytest.mark.parametrize("in_backup", [4, -4])
+async def test_what_goes_back_is_reported(cell, capsys, in_backup):
     """That is a version, and the counter of a directory that the backup does not have."""
     for path in ("/new", "/plain", "/plain/child"):
         await cell.create(path)
     await cell.delete(await cell.create("/new/n-", sequential=True))
     tree = tree_with({"/metadata": 0, "/same": 0})
-    tree.nodes[b"/metadata"].version = 4
+    tree.nodes[b"/metadata"].version = in_backup
     await restore(cell, tree)
     deleted, version = capsys.readouterr().err.splitlines()
     assert "deleting /new, which" in deleted

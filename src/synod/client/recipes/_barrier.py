@@ -256,7 +256,7 @@ class DoubleBarrier:
                     if me.name not in names:
                         raise SessionExpired
                     earlier: frozenset[str] = frozenset()
-                    version = -1
+                    version: int | None = None
                     if stat is not None:
                         written, stat = await self._cell.get(ready)
                         earlier, version = _names(written), stat.version
@@ -334,10 +334,10 @@ class DoubleBarrier:
             stat = await self._cell.exists(path)
             return None if stat is None else (name, b"", stat._replace(version=_HIDDEN))
 
-    async def _let_in(self, ready: str, present: dict[str, int], version: int) -> None:
+    async def _let_in(self, ready: str, present: dict[str, int], version: int | None) -> None:
         """Begin a round: write the members' names into `ready`, unless one of them has left or given up."""
         data = "\n".join(sorted(present)).encode()
-        write = Create(ready, data) if version < 0 else SetData(ready, data, version)
+        write = Create(ready, data) if version is None else SetData(ready, data, version)
         checks = [Check(waiting.child_of(self.path, name), of) for name, of in present.items() if of != _HIDDEN]
         try:
             await self._cell.multi([*checks, write])

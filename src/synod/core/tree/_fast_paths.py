@@ -10,7 +10,7 @@ import struct
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
-from synod.base._internal import mark_acyclic
+from synod.base._internal import mark_acyclic, next_version
 from synod.wire import (
     OK,
     OP_CREATE,
@@ -39,7 +39,7 @@ from ._session import Session
 from ._state import SPECIAL
 from ._tree import PACK_REPLY, PlainTree, Sink
 from ._watches import CHILD, DATA, Outputs
-from ._znode import PLAIN_STAT, STAT_BYTES, Znode, names_bytes, next_version, stat_bytes
+from ._znode import PLAIN_STAT, STAT_BYTES, Znode, names_bytes, stat_bytes
 
 if TYPE_CHECKING:
     from mypy_extensions import i64

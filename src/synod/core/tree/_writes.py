@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from synod.base._internal import next_version
 from synod.wire import (
     ERR_BAD_ARGUMENTS,
     ERR_BAD_VERSION,
@@ -47,7 +48,7 @@ from ._quotas import QUOTA_PREFIX, RESERVED, described_by, limited_by
 from ._session import Session
 from ._state import CONFIG, FEATURES, SPECIAL, TreeState
 from ._watches import NO_ZXID, Outputs, Watches
-from ._znode import CONTAINER, TTL, TTL_MS_MAX, TtlZnode, Znode, next_version
+from ._znode import CONTAINER, TTL, TTL_MS_MAX, TtlZnode, Znode
 
 EPHEMERAL: Final = 1
 SEQUENTIAL: Final = 2

@@ -48,16 +48,8 @@ def ttl_of(owner: int) -> int:
 
 
 def int32(value: int) -> int:
-    """Wrap a value to a signed 32-bit integer, as Java's int does. `next_version` wraps, too."""
+    """Wrap a value to a signed 32-bit integer, as Java's int does."""
     return (value + _INT32_HALF) % _INT32_SPAN - _INT32_HALF
-
-
-def next_version(version: int) -> int:
-    """Compute the next version. It skips -1, which means "any version" in a request."""
-    following = version + 1
-    if following == _INT32_HALF:
-        return -_INT32_HALF
-    return 0 if following == -1 else following
 
 
 class Znode:

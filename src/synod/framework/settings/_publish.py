@@ -191,12 +191,12 @@ class Editor:
             return 0
         return max((int(name) for name in names if name.isdecimal()), default=0)
 
-    async def _read(self, lost: Version | None = None) -> tuple[Version, int]:
-        """Return the present version, and that of its znode; -1 without one. If the znode was overwritten, return `lost`."""
+    async def _read(self, lost: Version | None = None) -> tuple[Version, int | None]:
+        """Return the present version, and that of its znode if it exists. If the znode was overwritten, return `lost`."""
         try:
             data, stat = await self._cell.get(self._path)
         except NoNode:
-            return Version(), -1
+            return Version(), None
         if not data:
             # New, or emptied by another program: then the versions count on, and nothing that was set is lost.
             return next(iter(await self.history()), Version()), stat.version
@@ -231,9 +231,9 @@ class Editor:
                 return after
         raise SettingsChanged(f"{self._path} kept changing during every attempt. Nothing was published. Try again.")
 
-    async def _write(self, after: Version, stored: int) -> None:
+    async def _write(self, after: Version, stored: int | None) -> None:
         cell, history = self._cell, f"{self._path}/history"
-        if stored < 0:
+        if stored is None:
             await cell.ensure_path(self._path)
             stored = (await cell.get(self._path))[1].version
         if after.version == 1:

@@ -63,11 +63,12 @@ async def plan_for_ever(
 async def _plan(cell: Cell, path: str, settings: Settings, members: Cache, watching: Prober, gather_s: float) -> None:
     """Write a new table whenever the instances call for one."""
     loop = asyncio.get_running_loop()
+    version: int | None
     try:
         value, stat = await cell.get(f"{path}/table")
         table, version = Table.decode(value), stat.version
     except NoNode:
-        table, version = Table.empty(settings.shards), -1
+        table, version = Table.empty(settings.shards), None
     planner = Planner(table, gather_s=gather_s)
     known_lost: frozenset[str] = frozenset()
     broken: frozenset[str] = frozenset()
@@ -86,7 +87,7 @@ async def _plan(cell: Cell, path: str, settings: Settings, members: Cache, watch
         planner.heard(weights | dict.fromkeys(lost & weights.keys(), 0.0), loop.time())
         due = planner.next(loop.time())
         if due is not None:
-            if version < 0:
+            if version is None:
                 await cell.create(f"{path}/table", due.encode())
                 version = 0
             else:

@@ -6,6 +6,7 @@ from collections import Counter
 
 import pytest
 
+from _old_znodes import HIGHEST, LAST, seeds_of
 from framework.keys.state.simulated_hot_key import FAULTS, run_hot_key
 
 WANTED = {
@@ -31,6 +32,13 @@ def test_a_hot_key_is_linearizable_while_groups_fail():
     seen = sum(map(checked, range(8)), Counter())
     assert seen["shared groups"]
     assert seen["failed groups"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("wrap", [HIGHEST, LAST], ids=["to-negative", "to-zero"])
+def test_a_hot_key_is_linearizable_where_versions_wrap(wrap):
+    for seed in seeds_of(wrap, 4):
+        checked(seed)
 
 
 @pytest.mark.slow

@@ -51,6 +51,7 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from synod.base import BadVersion, NoNode, NotApplied, SynodError, UserError
+from synod.base._internal import next_version
 from synod.client import Unavailable, directories
 from synod.formats.state import StateValue
 from synod.framework.state.cell import CellStore
@@ -238,7 +239,7 @@ class DirectCommits:
         if self._store.ttl_ms is not None and known.digest == hash(value.state):
             return None  # only a change may extend the key's life
         changes = [*proof, known.bucket, SetData(value.path, self._encoded(value), expected)]
-        return Plan(value, changes, known.version + 1, known.bucket)
+        return Plan(value, changes, next_version(known.version), known.bucket)
 
     def _encoded(self, value: Value) -> bytes:
         return StateValue(self._write_id, self._store.ttl_ms, value.state).encoded()
@@ -259,11 +260,11 @@ class DirectCommits:
     async def commit(self, flight: Sequence[Sequence[Plan]]) -> AsyncIterator[Outcome]:
         """Send each group of plans as one transaction, and yield each outcome as soon as it is known."""
         (path, version), self._receipt = self._receipt, ("", 0)
-        stamp = SetData(path, self._write_id, version)
+        stamp, stamped = SetData(path, self._write_id, version), next_version(version)
         places = self._places.take() if len(flight) > 1 else []
         replies = []
         for number, plans in enumerate(flight):
-            guards: list[Change] = [Check(path, version + 1), advanced(places[number - 1])] if number else [stamp]
+            guards: list[Change] = [Check(path, stamped), advanced(places[number - 1])] if number else [stamp]
             if places:
                 guards.append(SetData(places[number].path, b"", places[number].version))
             replies.append((len(guards), self._submit(guards, plans)))
@@ -286,7 +287,7 @@ class DirectCommits:
                     self._remember(plans)
                     yield result
         if applied and not resolved:
-            self._receipt = (path, version + 1)
+            self._receipt = (path, stamped)
         if places and are_places_valid and not resolved:
             self._places.give_back(places, applied)
 
@@ -311,7 +312,7 @@ class DirectCommits:
         now = self._clock()
         for value, _, version, bucket in plans:
             # Version 0 would also match a key that somebody else has deleted and created again.
-            if bucket and version > 0:
+            if bucket and version != 0:
                 self._written.put(value.lock_path, _Known(version, hash(value.state), bucket), now)
             else:
                 self.forget(value.lock_path)
@@ -343,7 +344,7 @@ class DirectCommits:
 
     async def _void_all(self, stamp: SetData, places: list[Check]) -> list[Outcome]:
         """Use up both versions of the receipt that a flight expects, unless the receipt is gone, and read the places."""
-        for version in (stamp.version, stamp.version + 1):
+        for version in (stamp.version, next_version(stamp.version)):
             with contextlib.suppress(BadVersion, NoNode):
                 await self._cell.set(stamp.path, b"", version=version, timeout=_REQUEST_S)
         found = await self._read([place.path for place in places])

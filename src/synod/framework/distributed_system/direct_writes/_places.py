@@ -15,6 +15,7 @@ import logging
 from typing import Final
 
 from synod.base import NoAuth, QuotaExceeded, Unimplemented
+from synod.base._internal import next_version
 from synod.framework.state.cell import CellStore
 from synod.wire import CREATE_TTL, Check, Create
 
@@ -63,4 +64,4 @@ class Places:
 
 def advanced(place: Check) -> Check:
     """Return a place as its transaction leaves it."""
-    return Check(place.path, place.version + 1)
+    return Check(place.path, next_version(place.version))

@@ -198,7 +198,7 @@ class CellGuards:
             return Advance(tables)
         if unmoved := [*tables - alike.moved]:  # if every process advanced them, each would void all proofs once more
             for guard, value in (await self._read_guards(unmoved, is_current=False))[1].items():
-                if value is not None and value[1] > 0 and value[4] > alike.clients.pzxid:
+                if value is not None and value[1] != 0 and value[4] > alike.clients.pzxid:
                     alike.moved.add(guard)
         return Advance(narrow | (tables - alike.moved), (self.clients_path, alike.clients.version))
 
