@@ -80,6 +80,18 @@ def test_a_replica_starts_without_space_for_a_copy_and_shrinks_its_segments_late
     assert open_store(fs).log_bytes == 2 * 2 * BLOCK
 
 
+def test_small_copies_free_the_space_for_a_larger_one() -> None:
+    """An earlier release has filled the disk, and its first run has written the most."""
+    fs = memory()
+    store = open_store(fs, segment_bytes=SEGMENT_BYTES)
+    for _ in range(20):
+        Group(Ballot(1, 1), 0, (entry(1, 1),), b"peers").append_to(store)
+    write_and_stop(store, 1)
+    run_without_shrinking(fs, 2)
+    fs.bytes_max = fs.used_bytes() + 3 * BLOCK
+    assert open_store(fs).log_bytes == (22 + 2 + 2) * BLOCK
+
+
 def test_a_corrupted_value_is_still_reported_after_its_segment_has_shrunk() -> None:
     """A copy without the value would claim that this replica has never voted in that slot."""
     fs = memory()

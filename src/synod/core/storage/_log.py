@@ -618,12 +618,13 @@ class Log:
         """Drop the unused end of each segment that is at most half full. Call it before the first write.
 
         Trimming needs snapshots, and therefore a majority and time. A replica in a restart loop may have neither.
-        On a full disk, the remaining segments keep their size until the next start.
+        The smallest copies come first, because on a nearly full disk they free the space for the larger ones. Segments whose
+        copy does not fit keep their size until the next start.
         """
         assert self._active is None
         assert self._prepared is None
         try:
-            for segment in self._segments:
+            for segment in sorted(self._segments, key=lambda segment: segment.at):
                 if 2 * segment.at <= segment.size:  # so that the copy is never larger than the space that it frees
                     self._replace_by_used_part(segment)
         except NoSpace:
