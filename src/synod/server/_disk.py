@@ -125,6 +125,8 @@ class Disk:
         self._worker = threading.Thread(target=self._run, name="synod-disk", daemon=True)
         self._stopping = False
         self._stop_by_s = 0.0  # on the monotonic clock, once it is stopping
+        self._is_closing_store = False
+        self._first_to_leave = threading.Lock()  # of the thread and `close_store`; the other one closes the store
         self._full = False
         self._reclaimed = False  # since there was no disk space for the next segment
         self._runner = JobRunner(store, events, self._snapshot_dropped, call)
@@ -170,6 +172,23 @@ class Disk:
         if self._worker.is_alive():
             self._worker.join(timeout=max(0.0, self._stop_by_s - time.monotonic()))
         return self._in_flight is None and not self._worker.is_alive()
+
+    def close_store(self) -> None:
+        """Close the store after `stop`. If the thread still hangs, it closes the store when it ends.
+
+        The directory must stay locked until then. The thread could otherwise rename or delete the files of the next run.
+        """
+        if self._is_closing_store:
+            return
+        self._is_closing_store = True
+        if self._worker.is_alive():
+            self._leave_store()
+        else:
+            self._store.close()
+
+    def _leave_store(self) -> None:
+        if not self._first_to_leave.acquire(blocking=False):
+            self._store.close()
 
     # -- on the event loop -----------------------------------------------------------------------------------
 
@@ -304,6 +323,8 @@ class Disk:
         except BaseException as failure:  # a replica must not continue without its disk thread
             self._call(self._events.failed, f"the disk thread died: {failure!r}")
             raise
+        finally:
+            self._leave_store()
 
     def _serve(self) -> None:
         self._prepare()

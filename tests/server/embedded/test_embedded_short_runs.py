@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import signal
 import subprocess
 import sys
 import threading
@@ -11,8 +13,8 @@ import time
 import pytest
 
 import synod
-from _waiting import PATIENCE_S, wait_until
-from synod.base import NoSpace
+from _waiting import PATIENCE_S, wait_for, wait_until
+from synod.base import DataDirError, NoSpace
 from synod.core.storage._files import RealFile
 from synod.server import Host
 
@@ -136,6 +138,62 @@ def test_a_hanging_disk_ends_the_wait_for_a_snapshot_and_the_close(overdue, faul
     synod.local(overdue).close()
     assert "a snapshot has made no progress" in caplog.text
     assert "the disk has not finished its writes" in caplog.text
+
+
+@pytest.mark.requires("pure")
+@pytest.mark.usefixtures("short_stop")
+def test_a_directory_stays_locked_until_its_hanging_disk_responds(overdue, faults):
+    """The thread of the earlier run would otherwise wake up, and rename the files of the next run over each other."""
+
+    def opens():
+        with contextlib.suppress(DataDirError), synod.local(overdue) as cell:
+            return cell.get("/key")[0] == b"kept"
+        return False
+
+    faults.hangs = "snapshot"
+    synod.local(overdue).close()
+    faults.hangs = None
+    assert not opens()
+    faults.released.set()
+    wait_for(opens, "the end of the earlier run")
+
+
+HANGS_AT_THE_START = """
+import signal, sys, threading
+import synod
+from synod.core.storage._files import RealFile
+from synod.server.embedded import _ending
+
+def hang(file):
+    print("hangs", flush=True)
+    threading.Event().wait()
+
+with {0}:
+    pass
+signal.signal(signal.SIGINT, signal.default_int_handler)
+RealFile.sync, _ending.END_S = hang, 0.5
+with {0}:
+    pass
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "opening",
+    ["synod.local(sys.argv[1])", "synod.DistributedSystem(['a'], data_dir=sys.argv[1], join=False)"],
+    ids=["local", "nodes"],
+)
+def test_ctrl_c_ends_a_program_whose_disk_hangs_at_the_start(tmp_path, opening):
+    command = [sys.executable, "-c", HANGS_AT_THE_START.format(opening), tmp_path]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as program:
+        try:
+            assert program.stdout.readline() == "hangs\n"
+            program.send_signal(signal.SIGINT)
+            _, errors = program.communicate(timeout=PATIENCE_S)
+        finally:
+            program.kill()
+    assert "KeyboardInterrupt" in errors
+    assert "Check the disk" in errors
 
 
 @pytest.mark.requires("pure")

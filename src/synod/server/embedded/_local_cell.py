@@ -27,6 +27,7 @@ from synod.core.storage import (
 from synod.server import Address, Config, Limits, Server, event_loop, free_ports
 
 from ._connection_filter import ConnectionFilter
+from ._ending import Ending
 
 MEMORY_SEGMENT_BYTES: Final = 256 * 1024
 
@@ -112,12 +113,12 @@ class LocalCell:
         )
         self._failure: Exception | None = None  # why the server did not stop as it should
         self._runner = threads.LoopThread("synod-local", event_loop())
-        starting = threads.Call(self._start_server(), None)
+        self._ending = Ending(self._runner, self._end)
+        self._starting = threads.Call(self._start_server(), None)
         try:
-            self._runner.call(starting.run)
+            self._runner.call(self._starting.run)
         except BaseException:
-            self._runner.call(starting.undo)  # it continues if this thread was interrupted
-            self._stop()
+            self._ending.join()
             raise
         if directory is None:
             hosted_here.add(self.hosts)
@@ -126,14 +127,10 @@ class LocalCell:
         await self._server.start()
         await self._server.host.finish_overdue_snapshot()
 
-    def _stop(self) -> None:
-        """Stop the server and its thread. If this is interrupted, the shutdown continues, and another call waits for it."""
-        self._runner.end(self._end)
-        self._runner.wait_ended(None)
-
     async def _end(self) -> None:
         hosted_here.discard(self.hosts)
         try:
+            await self._starting.undo()  # the start continues if its caller was interrupted
             await self._server.stop()
         except Exception as failure:  # noqa: BLE001 -- `close` raises it in the thread that has called it
             self._failure = failure
@@ -284,7 +281,7 @@ class LocalCell:
             return
         for client in self._blocking.values():
             client.close()
-        self._stop()
+        self._ending.join()
         failure, self._failure = self._failure, None
         if failure is not None:
             raise failure
