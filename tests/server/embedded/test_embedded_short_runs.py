@@ -10,6 +10,7 @@ import sys
 import threading
 import time
 
+import psutil
 import pytest
 
 import synod
@@ -74,6 +75,34 @@ def test_a_daily_script_that_never_closes_trims_its_log(tmp_path, script):
 
     assert has_secret_after(0)
     assert not all(has_secret_after(day) for day in range(1, 5))
+
+
+CLOSES_IN_A_FINALIZER = """
+import sys, synod
+class App:
+    def __init__(self):
+        self.cell = synod.local(sys.argv[1])
+    def __del__(self):
+        self.cell.close()
+app = App()
+"""
+
+
+def test_a_close_while_the_interpreter_exits_does_not_wait_for_a_stopped_thread(tmp_path):
+    command = [sys.executable, "-c", CLOSES_IN_A_FINALIZER, tmp_path]
+    done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=PATIENCE_S)
+    assert "have not stopped" not in done.stderr
+
+
+@pytest.mark.slow
+def test_many_starts_keep_few_files_open(tmp_path):
+    """Each start adds a segment. Five nodes must fit into macOS's limit of 256 descriptors."""
+    for _ in range(40):
+        with synod.local(tmp_path) as cell:
+            cell.exists("/")
+            is_open = [file for file in psutil.Process().open_files() if str(tmp_path.resolve()) in file.path]
+    assert len(list(tmp_path.glob("*.seg"))) > 30
+    assert len(is_open) <= 25
 
 
 class Faults:

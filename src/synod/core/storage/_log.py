@@ -63,9 +63,9 @@ MiB; to pages that a virtual machine has never touched, or has returned to its h
 READ_AHEAD_BYTES: Final = 64 << 10
 """Minimum number of bytes that are read beyond the second value of a group; each further read doubles them."""
 
-OPEN_SEGMENTS_MAX: Final = 64
+OPEN_SEGMENTS_MAX: Final = 16
 """Maximum number of segments whose files stay open, with up to two descriptors each; older ones are opened for each read.
-A log that is kept for a peer can have thousands of segments, and the server reserves at most 1,024 descriptors."""
+A log can have thousands of segments, and five nodes inside a program must fit into the 256 descriptors that macOS allows."""
 
 
 class _Segment:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 import time
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
@@ -50,6 +51,8 @@ class Ending:
 
     def join(self) -> None:
         """Wait for the thread. If this is interrupted, the shutdown continues, and another call waits for it."""
+        if sys.is_finalizing():  # a `__del__` calls this, and daemon threads no longer run
+            return
         self._runner.wait_ended(self._begin())
         if not self._runner.is_over:
             _log.error(
