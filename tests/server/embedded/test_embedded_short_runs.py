@@ -165,7 +165,7 @@ def test_a_full_disk_ends_the_wait_for_a_snapshot(overdue, faults, caplog):
 def test_a_hanging_disk_ends_the_wait_for_a_snapshot_and_the_close(overdue, faults, caplog):
     faults.hangs = "snapshot"
     synod.local(overdue).close()
-    assert "a snapshot has made no progress" in caplog.text
+    assert caplog.text.count("a snapshot has made no progress") == 1
     assert "the disk has not finished its writes" in caplog.text
 
 

@@ -14,12 +14,11 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
 from synod.client import threads
-from synod.server._disk import STOP_S
 
 _log = logging.getLogger("synod.server")
 
-END_S: Final = 2 * STOP_S
-"""Longest wait for the thread. A running replica gives up on its disk in half of this time."""
+END_S: Final = 20.0
+"""Longest wait for the thread. A running replica gives up on its disk in half of this time, `STOP_S`."""
 
 _POLL_S: Final = 0.005
 
