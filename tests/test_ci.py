@@ -72,6 +72,12 @@ def test_each_longer_run_includes_the_one_before(clone):
     assert clone.targets() | thorough <= defined
 
 
+def test_a_release_and_each_night_run_the_soak_test(clone):
+    assert "soak" in clone.targets("--release") - clone.targets("--full")
+    jobs = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())["jobs"]
+    assert {"run": "make soak MINUTES=60"} in jobs["soak"]["steps"]
+
+
 def test_an_unknown_option_runs_nothing(clone):
     assert (clone.run("--relaese").returncode, clone.calls) == (2, [])
 

@@ -29,3 +29,17 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v2 # for `make windows`
       - run: bash .ci/run --${{ matrix.run }}
+
+  soak:
+    # An hour finds slower leaks than the short run in `.ci/run --thorough`.
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: debian:bookworm
+      options: --init
+    steps:
+      - run: apt-get update && apt-get install --yes ca-certificates git haproxy make python3 python3-venv
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: make soak MINUTES=60

@@ -1,0 +1,35 @@
+"""Decides whether a figure of the soak test keeps growing.
+
+The first two fifths of the rounds warm up, and each of the other fifths has a floor: the figure's lowest value. A figure grows if
+its floor rises by more than its allowance twice. A peak or a single step, such as a table that has doubled, is no growth.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+# Each allowance is about twice the largest repeated rise in the run of docs/internals/evidence.md, or in any beginning of that run.
+ALLOWANCES = {"memory KiB": 256, "descriptors": 2, "threads": 0, "znodes": 1, "disk KiB": 4096}
+
+MEMORY_KIB_ALLOWANCES = {"replica": 1024, "instance": 1024, "worker": 640}
+"""The heaps of these processes settle late. The other processes have the allowance above."""
+
+
+def floors(values: Sequence[int]) -> tuple[int, int, int]:
+    """Return the lowest value in each of the last three fifths of the rounds."""
+    fifth = len(values) // 5
+    judged = values[-3 * fifth :]
+    return min(judged[:fifth]), min(judged[fifth : 2 * fifth]), min(judged[2 * fifth :])
+
+
+def allowance(figure: str, *, process: str) -> int:
+    """Return by how much the floor of a figure may rise twice. Numbered processes share one allowance."""
+    if figure == "memory KiB":
+        return MEMORY_KIB_ALLOWANCES.get(process.rstrip("0123456789"), ALLOWANCES[figure])
+    return ALLOWANCES[figure]
+
+
+def grows(values: Sequence[int], figure: str, *, process: str) -> bool:
+    """Whether the values of a figure, one for each round, keep growing."""
+    first, middle, last = floors(values)
+    return min(middle - first, last - middle) > allowance(figure, process=process)
