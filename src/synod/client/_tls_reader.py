@@ -25,13 +25,14 @@ class TlsReader(asyncio.BufferedProtocol):
         return memoryview(self._buffer)
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Pass on the text. An idle connection keeps no buffer."""
+        """Pass on the text, and drop the buffer."""
         data = bytes(memoryview(self._buffer)[:nbytes])
         self._buffer = bytearray()
         self._protocol.data_received(data)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Pass on that the connection has closed."""
+        """Pass on that the connection has closed. A read that found no text has left its buffer here."""
+        self._buffer = bytearray()
         self._protocol.connection_lost(exc)
 
     def pause_writing(self) -> None:
