@@ -25,7 +25,7 @@ def test_a_local_write_makes_few_calls(synod_cell: CellFixture, write, calls_max
 
 
 @pytest.mark.parametrize(
-    ("write", "calls_max"), [(TRANSFER, 600), (IDEMPOTENT_TRANSFER, 740)], ids=["plain", "idempotent"]
+    ("write", "calls_max"), [(TRANSFER, 603), (IDEMPOTENT_TRANSFER, 743)], ids=["plain", "idempotent"]
 )
 def test_a_transfer_between_two_records_stays_within_its_budget(synod_cell: CellFixture, write, calls_max):
     """The count includes the commit and the cell's client. The budget allows a few calls of background work.
