@@ -721,3 +721,14 @@ def test_a_snapshot_is_checked_while_peers_read_it(at: int | None) -> None:
             part = store.snapshot_read(7, start, size)
             assert at is not None or part == (file[start : start + size], len(file))
     assert (store.snapshot_read(7, 0, 1) == (b"", 0)) == (at is not None)
+
+
+def test_a_start_notes_a_log_whose_writer_was_killed_before_its_first_sync() -> None:
+    """The replica acts on what it has recovered, so it must notice if that log is deleted before its next write."""
+    fs = memory()
+    store = open_store(fs)
+    store.append(promised=Ballot(1, 1), chosen_mark=0, entries=())
+    store.close()
+    assert not load_identity(fs, DIRECTORY).has_log
+    open_store(fs).close()
+    assert load_identity(fs, DIRECTORY).has_log

@@ -122,6 +122,8 @@ class Store:
             self._determine_floor()
             self._recover()
             self._upgrade_if_blank()
+            if self._log.peers or self.recovered.promised > BALLOT_ZERO:
+                self._note_log()  # the previous process may have ended between its first write and that note
             self._log.shrink()  # last, so that a directory that is refused keeps its segments as they are
         except BaseException:
             self._lock.close()
