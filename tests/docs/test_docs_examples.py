@@ -66,6 +66,13 @@ def test_examples_print_what_they_say(
             assert capsys.readouterr().out.splitlines() == printed(code), code
 
 
+def test_the_example_in_the_reference_of_the_simulator_prints_what_it_says(capsys: pytest.CaptureFixture[str]) -> None:
+    """The page's other blocks are signatures."""
+    code = unmarked(DOCS / "reference" / "api" / "simulation.md")[0]
+    paste(code, "unused")
+    assert capsys.readouterr().out.splitlines() == printed(code) != []
+
+
 @in_one_test("page", PAGES)
 def test_every_block_is_valid_python(page: Path) -> None:
     """This includes the fragments, which no test runs."""
