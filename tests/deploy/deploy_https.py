@@ -114,7 +114,7 @@ def follow_the_recipe(stack: contextlib.ExitStack, directory: Path) -> None:
     wait_for(lambda: not refuses(80) and visitor().get("http://shop.example").is_success)
     shell(obtain)
     assert (can_read_key("shop-proxy"), can_read_key("nobody")) == (True, False)
-    shell(serve)
+    shell(serve.replace(" --cert ", " --http2 --cert "))  # the renewal must spare HTTP/2 callers, with any HAProxy
     wait_for(lambda: not refuses(80))
     response = visitor(follow_redirects=True).post("http://shop.example/cart?item=7")
     assert (response.url, response.text) == ("https://shop.example/cart?item=7", machine.address)
@@ -125,6 +125,7 @@ def follow_the_recipe(stack: contextlib.ExitStack, directory: Path) -> None:
         wait_for(lambda: serial_number() != first and "reloaded the" in Path("/var/proxy.log").read_text())
 
     streams = [stack.enter_context(visitor(http2=h2).stream("GET", "/stream", headers=STREAM)) for h2 in (False, True)]
+    assert [stream.http_version for stream in streams] == ["HTTP/1.1", "HTTP/2"]
     writers = [visitor(), visitor(http2=True), visitor(headers={"Connection": "close"})]
     renewing = stack.enter_context(ThreadPoolExecutor()).submit(renewal)
     while not renewing.done():

@@ -29,7 +29,7 @@ def test_ten_tabs_get_live_bids_through_a_renewal_and_a_kill(tmp_path, machines,
     for number in range(3):
         machines.says(number, "Ctrl-C")
     login = {"SYNOD_CELL": machines.list(), "SYNOD_SECRET": machines.secret.reveal()}
-    with Proxy(tmp_path, "--cert", replica_files(tmp_path).cert, service="auction", **login) as proxy:
+    with Proxy(tmp_path, "--cert", replica_files(tmp_path).cert, "--http2", service="auction", **login) as proxy:
         window = browser.chromium.new_context(base_url=f"https://127.0.0.1:{proxy.port}", ignore_https_errors=True)
         window.set_default_timeout(1000 * PATIENCE_S)
         cards = []

@@ -335,6 +335,8 @@ def test_a_mistake_gets_one_sentence_with_the_cure(site, tmp_path):
             (("shop", "--cert", files.cert, "--key", files.key, "--print-config"), "link"),
             (("shop", "--key", files.key), "--cert"),
             (("shop", "--redirect-port", 80), "--cert"),
+            (("shop", "--http2"), "--cert"),
+            (("shop", "--cert", files.cert, "--http2", "--no-http2"), "only one"),
             (("shop", "--acme-port", 8080), "must differ"),
             (("shop", "--trust", "cdn.example"), "IP address"),
             (("shop", "--print-config"), "synod services"),
