@@ -31,6 +31,14 @@ def test_a_small_difference_and_a_slow_or_old_response_prove_nothing(caplog, ahe
     assert caplog.text.count("timedatectl") == bool(clock.error_ms()) == bool(expected_min)
 
 
+@pytest.mark.parametrize(("ahead_s", "words"), [(600, "600 s behind"), (-600, "600 s ahead of")])
+def test_the_warning_says_that_either_side_may_be_wrong(caplog, ahead_s, words):
+    """A majority of wrong replicas looks the same as one wrong machine."""
+    tell(AgreedTime(), ahead_s)
+    assert f"this machine's clock is {words} the cell's, so timers and jobs use the cell's time" in caplog.text
+    assert "Either this clock or the replicas' clocks are wrong" in caplog.text
+
+
 @pytest.mark.parametrize(
     "travel",
     [
