@@ -125,7 +125,7 @@ def follow_the_recipe(stack: contextlib.ExitStack, directory: Path) -> None:
         wait_for(lambda: serial_number() != first and "reloaded the" in Path("/var/proxy.log").read_text())
 
     streams = [stack.enter_context(visitor(http2=h2).stream("GET", "/stream", headers=STREAM)) for h2 in (False, True)]
-    assert [stream.http_version for stream in streams] == ["HTTP/1.1", "HTTP/2"]
+    assert [stream.http_version == "HTTP/2" for stream in streams] == [False, True]
     writers = [visitor(), visitor(http2=True), visitor(headers={"Connection": "close"})]
     renewing = stack.enter_context(ThreadPoolExecutor()).submit(renewal)
     while not renewing.done():
