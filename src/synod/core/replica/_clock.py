@@ -7,7 +7,8 @@ changes.
 
 Apart from clock drift, cell time never runs ahead of real time. It stops while no client could have been heard: while
 the leader is paused, and during a long time without a leader. Such silence is not the clients' fault. A restored cell skips
-the time since its backup, before any session has a deadline (`Leadership.open`).
+the time since its backup, and a program's private cell the time since its previous run, before any session has a deadline
+(`Leadership.open`).
 
 The log of an idle cell does not grow, so the next leader cannot tell idle time from an outage, and treats both as an
 outage. That does not prolong a dead client's locks. No session was marked silent while the cell was idle, so every
