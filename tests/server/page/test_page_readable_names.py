@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from urllib.parse import urlencode
 
 import pytest
 from page_world import replica
@@ -96,3 +97,14 @@ def test_the_dashboard_shows_the_same_names_as_the_commands(browser, tmp_path):
         page.locator("b", has_text="system:商店").wait_for()
         assert "%E5" not in page.locator("main").inner_text()
         page.close()
+
+
+async def test_a_lock_is_found_by_its_key(tmp_path):
+    """Also if the displayed name keeps some escapes, or has only the beginning of the key."""
+    keys = ["hosts/Example.com:80", "night shift", "100%", ".env", "茶" * 30, "a/" + "库" * 40, "pages/" + "x-1" * 99]
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        for key in keys:
+            await hold(cell, lock_path(key))
+        for key in keys:
+            found = await running.page("locks?" + urlencode({"find": key}))
+            assert [lock["path"] for lock in found["locks"]] == [lock_path(key)]
