@@ -6,6 +6,7 @@ import asyncio
 import json
 import shlex
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from urllib.parse import urlencode
@@ -68,6 +69,22 @@ async def test_a_key_is_looked_up_as_text(tmp_path):
             assert (found["value"], found["bytes"]) == (state, len(state))
         for path, key in (("/prod/state/shop", "/items/6"), ("/state/shop", "/items/5"), ("", "/items/5")):
             assert (await running.page(lookup(path, key)))["found"] is None
+
+
+@pytest.mark.requires("pure")
+async def test_a_key_shows_its_expiry_which_an_outage_postpones(tmp_path, monkeypatch):
+    """A wall clock that jumps ahead of cell time looks like an outage."""
+    hour_ms, real_ns = 3_600_000, time.time_ns
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        await stored(cell, "shop", {"held": '{"a":1}'}, ttl_ms=hour_ms)
+        await stored(cell, "shop", {"sold": '{"a":1}'})
+        page = await running.page(lookup("/state/shop", "held") + "&prefix=")
+        end_ms = page["found"]["changed_ms"] + hour_ms
+        assert page["found"]["expires_ms"] == end_ms
+        assert {row["key"]: row["expires_ms"] for row in page["page"]["keys"]} == {"held": end_ms, "sold": None}
+        monkeypatch.setattr("synod.server._host.time_ns", lambda: real_ns() + 5 * hour_ms * 10**6)
+        found = (await running.page(lookup("/state/shop", "held")))["found"]
+        assert round((found["expires_ms"] - end_ms) / hour_ms) == 5
 
 
 async def listed(running, path: str, prefix: str = "") -> list[list[str]]:
@@ -181,8 +198,11 @@ def test_a_warning_leads_to_the_state_and_a_key_is_shown_as_text(tmp_path, brows
     async def fill(hosts: str) -> None:
         async with synod.connect(hosts) as cell:
             await stored(cell, "carts", {})
-            shop = await stored(cell, "shop", {f"/items/{n}": json.dumps({markup: 2**70}) for n in range(9)})
+            shop = await stored(cell, "shop", {f"/items/{n}": json.dumps({markup: 2**70}) for n in range(8)})
+            await stored(cell, "shop", {"/items/held": '{"a":1}'}, ttl_ms=60 * 3_600_000)
             await shop.quotas.change(shop.layout.keys, entries_max=10, size_max=1 << 20)
+            await cell.create("/state/moved/location", b'{"store":"postgresql"}', makepath=True)
+            await cell.set("/state/moved", b"3600 s")
 
     with (
         RealCell(tmp_path, settings=STEADY) as cell,
@@ -199,6 +219,14 @@ def test_a_warning_leads_to_the_state_and_a_key_is_shown_as_text(tmp_path, brows
         assert page.locator("pre").inner_text() == f'{{\n  "{markup}": {2**70}\n}}'
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), "nothing is wider than the screen"
         assert page.locator("nav").evaluate("nav => nav.scrollWidth <= nav.clientWidth"), "all tabs are visible"
+        page.get_by_text("A record outside tables expires 1 h after its last change.").wait_for()
+        assert page.get_by_text("expires in").count() == 0
+        page.get_by_role("searchbox").fill("/items/held")
+        page.get_by_text("This record expires in 2 d, at").wait_for()
+        page.locator("tr.key").get_by_text("expires in 2 d").wait_for()
         page.get_by_role("button", name="English / 中文").click()
         page.get_by_text("9 / 10").wait_for()
+        page.get_by_role("combobox").select_option("/state/shop")
+        page.get_by_role("searchbox").fill("/items/held")
+        page.get_by_text("这条记录将在 2 天后过期").wait_for()
         page.close()

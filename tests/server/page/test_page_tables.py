@@ -19,6 +19,7 @@ from pydantic import BaseModel, Field
 import synod
 from _cells import STEADY, RealCell
 from _waiting import PATIENCE_S
+from framework.state.state_databases import server, url  # noqa: F401 -- fixtures
 from server.page.page_states import stored
 from synod.client import ACL, PERM_ALL
 from synod.formats.state import Layout, Location, StateValue
@@ -137,6 +138,21 @@ async def test_an_old_search_tells_its_age_and_shows_current_values(tmp_path, mo
         await running.until(query, lambda found: found["page"]["found_ms"] and '{"n":2}' in str(found["page"]["keys"]))
 
 
+@pytest.mark.slow
+@pytest.mark.requires("postgres")
+async def test_state_in_postgresql_shows_its_lifetimes(tmp_path, url):  # noqa: F811 -- an imported fixture
+    class Hold(BaseModel):
+        id: int
+
+    async with replica(tmp_path) as running:
+        app = synod.Service("shop", FastAPI(), cell=running.hosts, key="/carts/{id}", state=url, state_ttl_s=90)
+        app.table("/holds/{id}", Hold, ttl_s=3600)
+        app.table("/sales/{id}", Hold)
+        async with app:
+            [found] = await running.until("state", lambda page: page["databases"])
+    assert found["lifetimes"] == [{"table": "/holds/{id}", "ttl_s": 3600}, {"table": None, "ttl_s": 90}]
+
+
 async def test_state_in_postgresql_is_named_apart(tmp_path):
     async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
         location = Location("postgresql", "db1:5432/shop", "id").encode()
@@ -146,7 +162,7 @@ async def test_state_in_postgresql_is_named_apart(tmp_path):
         found = await running.page("state")
         assert (found["state"], found["databases"]) == (
             [],
-            [{"name": "shop", "chroot": "", "database": "db1:5432/shop"}],
+            [{"name": "shop", "chroot": "", "database": "db1:5432/shop", "lifetimes": []}],
         )
 
 

@@ -19,7 +19,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from synod.base import STATE_BUCKETS, STATE_PATH, UserError, state_znode_name
-from synod.core.tree import is_overdue
+from synod.core.tree import TtlZnode, is_overdue, ttl_of
 from synod.formats.state import CELL, POSTGRESQL, Location, ModelSchema, Schemas, StateValue, Usage, digest_of
 
 from ._authorized_view import AuthorizedView, Document, text
@@ -30,7 +30,11 @@ STATE: Final = STATE_PATH.encode()
 _SHOWN_BYTES_MAX: Final = 256 << 10
 """The largest record is shown whole."""
 
+_CELL_TIME_LAG_MS: Final = 10_000
+"""The logged cell time is up to 5 s old, so only a larger difference from the wall clock proves an outage."""
+
 _KEYS: Final = re.compile(rb"(.*%s/[^/]+)/keys" % STATE, re.DOTALL)
+_STATE_TTL: Final = re.compile(rb"([0-9]{1,9}(?:\.[0-9]+)?) s")
 _BUCKETS: Final = tuple(f"/{bucket}".encode() for bucket in STATE_BUCKETS)
 
 
@@ -67,14 +71,33 @@ async def state_usage(view: AuthorizedView, time_slice: TimeSlice) -> list[Docum
 
 
 async def databases(view: AuthorizedView, chroots: Iterable[bytes], time_slice: TimeSlice) -> list[Document]:
-    """Return each service whose state is in PostgreSQL, with the host and name of its database."""
+    """Return each service whose state is in PostgreSQL, with the host and name of its database, and its lifetimes."""
     found = []
     for root in await state_roots(view, time_slice, chroots):
         if view.may_find(root) and (location := location_of(view, root)).store == POSTGRESQL:
             parent, _, name = root.rpartition(b"/")
             found.append(
-                {"name": text(name), "chroot": text(parent.removesuffix(STATE)), "database": location.database}
+                {
+                    "name": text(name),
+                    "chroot": text(parent.removesuffix(STATE)),
+                    "database": location.database,
+                    "lifetimes": _lifetimes(view, root),
+                }
             )
+    return found
+
+
+def _lifetimes(view: AuthorizedView, root: bytes) -> list[Document]:
+    """Return the `ttl_s` of each table that has one, and then the `state_ttl_s`, whose `table` is None.
+
+    A replica cannot read PostgreSQL, so this is all that it knows about the expiry of a record there.
+    """
+    models = (view.record(root + b"/schemas", Schemas.decode) or Schemas()).models
+    found: list[Document] = [
+        {"table": one.template, "ttl_s": one.ttl_s} for one in models if one.is_table and one.ttl_s
+    ]
+    if recorded := _STATE_TTL.fullmatch(view.value(root) or b""):
+        found.append({"table": None, "ttl_s": float(recorded[1])})
     return found
 
 
@@ -134,9 +157,20 @@ def state_of(view: AuthorizedView, root: str, key: str) -> Document | None:
                 "value": shown,
                 "bytes": len(state),
                 "changed_ms": view.tree.nodes[path].mtime,
+                "expires_ms": expiry_ms(view, path),
                 "digest": digest_of(state) if shown.encode() == state else None,
             }
     return None
+
+
+def expiry_ms(view: AuthorizedView, path: bytes) -> int | None:
+    """Return the wall time at which a key's znode expires, which an outage postpones; None if it has no lifetime."""
+    node = view.tree.nodes[path]
+    if not isinstance(node, TtlZnode):
+        return None
+    by_wall_clock = node.mtime + ttl_of(node.owner)  # preferred, because it is the same in each response
+    by_cell_time = view.wall_ms + node.due_ms - view.tree.cell_time_ms
+    return by_cell_time if abs(by_cell_time - by_wall_clock) > _CELL_TIME_LAG_MS else by_wall_clock
 
 
 def state_at(view: AuthorizedView, path: bytes) -> bytes | None:

@@ -16,7 +16,7 @@ from synod.formats.state import Layout, ModelSchema, pattern_of
 
 from ._authorized_view import AuthorizedView, Document, text
 from ._records import Columns, passes
-from ._state import state_at
+from ._state import expiry_ms, state_at
 from ._time_slice import TimeSlice
 
 KEYS_MAX: Final = 20
@@ -125,7 +125,8 @@ async def page_of(view: AuthorizedView, found: FoundKeys, model: ModelSchema | N
                 (shown[:CELL_CHARS_MAX] + "…" * (len(shown) > CELL_CHARS_MAX), kind)
                 for shown, kind in columns.cells(_key_at(path), text(state)).values()
             ]
-            rows.append({"key": _key_at(path), "changed_ms": view.tree.nodes[path].mtime, "cells": cells})
+            times = {"changed_ms": view.tree.nodes[path].mtime, "expires_ms": expiry_ms(view, path)}
+            rows.append({"key": _key_at(path), **times, "cells": cells})
     return {"columns": columns.described(), "keys": rows, "next": found.next, "searched": found.searched}
 
 

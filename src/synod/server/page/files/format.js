@@ -24,9 +24,12 @@ export const moment = (at) => new Date(at - ahead).toLocaleString(lang === "zh" 
 export const since = (at, rough) =>
   h("time", { "data-at": at, "data-rough": rough, title: moment(at) }, span(now() - at, rough));
 
+export const until = (at, rough) =>
+  h("time", { "data-at": at, "data-rough": rough, "data-until": true, title: moment(at) }, span(at - now(), rough));
+
 export const tick = () =>
   document.querySelectorAll("time[data-at]").forEach((e) => {
-    const s = span(now() - e.dataset.at, "rough" in e.dataset);
+    const s = span("until" in e.dataset ? e.dataset.at - now() : now() - e.dataset.at, "rough" in e.dataset);
     if (e.textContent !== s) e.textContent = s;
   });
 

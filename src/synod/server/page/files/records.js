@@ -1,6 +1,6 @@
 /* The State tab's list of keys: a table's or view's records in columns, with filters and pages, and the chosen record. */
 import { code, h, keep, quoted } from "./dom.js";
-import { counted, since } from "./format.js";
+import { counted, moment, since, until } from "./format.js";
 import { t } from "./language.js";
 import { button, nameWithChroot, options, stateCommand } from "./parts.js";
 import { editRecord, isEditable, textOf } from "./record-editor.js";
@@ -61,13 +61,13 @@ const headRow = ([, , columns]) =>
     h("th", { scope: "col" }, t("changed")),
   );
 
-const keyRow = ({ key, cells = [], changed_ms, isChosen }) =>
+const keyRow = ({ key, cells = [], changed_ms, expires_ms, isChosen }) =>
   h(
     "tr.key",
     { "aria-current": isChosen && "true" },
     h("td", {}, h("button.link", { type: "button", title: key, "data-key": "key", onclick: () => choose(key) }, code(key || '""'))),
     cells.map(([text, kind]) => h("td." + kind, { title: text }, kind === "missing" ? "–" : text)),
-    h("td.quiet", {}, t("{0} ago", since(changed_ms, true))),
+    h("td.quiet", {}, t("{0} ago", since(changed_ms, true)), expires_ms && [" · ", t("expires in {0}", until(expires_ms, true))]),
   );
 
 const pager = ([pages, next, searched, found_ms]) => {
@@ -87,8 +87,9 @@ const pager = ([pages, next, searched, found_ms]) => {
 /** The parts of the chosen record's sheet: the data on which each depends, and the function that builds it. */
 const details = (record, service, done) => {
   if (!record) return [[[], () => h("p.none", {}, t("This record does not exist, or you do not have permission to read it."))]];
-  const { key, znode, bytes, changed_ms, value } = record;
+  const { key, znode, bytes, changed_ms, expires_ms, value } = record;
   const about = () => t("{0} bytes, changed {1} ago, stored in {2}", counted(bytes), since(changed_ms), code(znode));
+  const expiry = () => expires_ms && h("p", {}, t("This record expires in {0}, at {1}.", until(expires_ms), moment(expires_ms)));
   const edit = (isDeletion) => () => editRecord(service.path, record, isDeletion, done);
   const actions = () =>
     isEditable(record)
@@ -96,7 +97,7 @@ const details = (record, service, done) => {
       : h("p.small.quiet", {}, t("This record cannot be edited in a browser. Run {0}", stateCommand(service, quoted(key) + " --edit")));
   const close = () => key === chosen && h("button", { type: "button", "data-key": "close", onclick: () => choose(null) }, t("Close"));
   return [
-    [[znode, bytes, changed_ms], () => h("p.pad.small.quiet", {}, about())],
+    [[znode, bytes, changed_ms, expires_ms], () => h(".pad.small.quiet", {}, h("p", {}, about()), expiry())],
     [[value], () => h("pre", { tabindex: "0" }, textOf(record))],
     [[znode, value, chosen], () => h(".pad.doing", {}, actions(), close())],
   ];

@@ -1,6 +1,6 @@
 /* The Records tab: how full each service's state is, and where it is. records.js shows the data. */
 import { code, h, keep } from "./dom.js";
-import { counted, sized } from "./format.js";
+import { counted, sized, span } from "./format.js";
 import { t } from "./language.js";
 import { readableStateName } from "./names.js";
 import { chrootLabel, columns, heading, nothing, stateCommand } from "./parts.js";
@@ -34,6 +34,11 @@ const usageRow = (s) =>
     gauge(t("size of the responses"), s.responses.bytes, s.responses.bytes_max, sized),
   );
 
+const lifetime = ({ table, ttl_s }) =>
+  table === null
+    ? t("A record outside tables expires {0} after its last change.", span(ttl_s * 1000))
+    : t("A record of {0} expires {1} after its last change.", code(table), span(ttl_s * 1000));
+
 const databaseRow = (s) =>
   h(
     ".row.database",
@@ -43,7 +48,8 @@ const databaseRow = (s) =>
       "div.small",
       {},
       h("p", {}, t("The data is in PostgreSQL at {0}, which replicas cannot read.", code(s.database))),
-      h("p.quiet", {}, t("To see a record, run {0}", stateCommand(s, "KEY --database URL"))),
+      (s.lifetimes ?? []).map((one) => h("p", {}, lifetime(one))),
+      h("p.quiet", {}, t("To see a record and when it expires, run {0}", stateCommand(s, "KEY --database URL"))),
       h("p.quiet", {}, t("To edit it, run {0}", stateCommand(s, "KEY --edit --database URL"))),
     ),
   );
