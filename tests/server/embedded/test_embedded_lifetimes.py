@@ -10,6 +10,7 @@ import pytest
 
 import synod
 from _waiting import PATIENCE_S, wait_for
+from synod.client import ACL, PERM_CREATE, PERM_READ
 from synod.server.embedded import LocalReplicas
 
 pytestmark = pytest.mark.requires("pure")
@@ -148,6 +149,14 @@ def test_a_start_deletes_more_keys_than_a_cell_does_in_a_second(run):
             system.update([f"{part}/{number}" for number in range(100)], lambda *_: (1,) * 100, ttl_s=HOUR_S)
     with run(DAY_S) as system:
         assert system.keys() == []
+
+
+def test_an_expired_znode_that_an_acl_protects_does_not_fail_the_start(run):
+    with run(0) as system:
+        system.cell.create("/audit", acl=[ACL(PERM_READ | PERM_CREATE, "world", "anyone")])
+        system.cell.run(system.cell.cell.create("/audit/entry", ttl_ms=HOUR_S * 1_000))
+    with run(DAY_S) as system:
+        wait_for(lambda: system.cell.exists("/audit/entry") is None, "the expiry by cell time")
 
 
 KILLED = """

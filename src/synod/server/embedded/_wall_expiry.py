@@ -12,7 +12,7 @@ import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from synod.base import STATE_PATH, BadVersion, NoNode, NotEmpty
+from synod.base import STATE_PATH, BadVersion, NoAuth, NoNode, NotEmpty
 from synod.client import Cell
 from synod.core.tree import Tree, TtlZnode, ttl_of
 
@@ -46,10 +46,10 @@ def has_own_lifetime(tree: Tree, znode: Expired) -> bool:
 
 
 async def delete_znodes(client: Cell, znodes: Sequence[Expired]) -> None:
-    """Delete the znodes that have not changed since they were found."""
+    """Delete the znodes that have not changed since they were found. Those that an ACL protects are left to cell time."""
 
     async def delete(znode: Expired) -> None:
-        with contextlib.suppress(NoNode, BadVersion, NotEmpty):
+        with contextlib.suppress(NoNode, BadVersion, NotEmpty, NoAuth):
             await client.delete(znode.path.decode(), version=znode.version)
 
     for start in range(0, len(znodes), _DELETIONS_AT_ONCE):
