@@ -170,6 +170,22 @@ def test_a_limit_does_not_expire_before_it_is_full(server):
     with_workers(2, story)
 
 
+def test_a_lost_znode_allows_one_extra_burst():
+    """Apache ZooKeeper can delete an expired limit after it has been used again."""
+
+    async def story(one, other):
+        assert await one.limit("/limits/lost", **HOURLY).take(5, timeout=0)
+        await one.delete("/limits/lost")
+        taken = 0
+        for _ in range(10):
+            for cell in (other, one):
+                taken += await cell.limit("/limits/lost", **HOURLY).take(timeout=0)
+            await asyncio.sleep(3)
+        assert taken == 5
+
+    with_workers(2, story)
+
+
 def test_a_new_znode_is_not_mistaken_for_the_old_one():
     """Its versions and the numbers of its pauses start over."""
 

@@ -17,6 +17,11 @@ became a limit.
 
 A znode can expire and be created again between a process's read and its write. That process detects this and empties
 the limit. Until it has done so, other processes can take one extra burst.
+
+Apache ZooKeeper lists its expired znodes, and later deletes them by their paths. So it can delete a limit that was used
+again in between, or the child that extends its life. The next process then creates a full limit without a pause, which
+allows one extra burst. Shares of the lost limit are used on top of that until their processes read the znode again, for at
+most `LEASE_S`. Unlike keys, limits keep their true time to live there: no process that runs for long may exist to delete them.
 """
 
 from __future__ import annotations

@@ -7,14 +7,16 @@ from types import SimpleNamespace
 import pytest
 
 import synod
+from _cells import Replica
 from _peers import JVM, ZooKeeper
 from client.client_systems import PATIENCE_S, wait_until
 from framework.keys.transactions.transactions_world import bump, running
 from framework.state.state_world import problem, serving, shop, shop_api
+from releases.processes import NEW, SYNOD, Site
 from synod.core.tree import _reaper
 from synod.formats.state import Layout
 from synod.framework.state.admin import StateAdmin
-from synod.framework.state.bulk import KEYS
+from synod.framework.state.bulk import KEYS, Row
 from synod.framework.state.cell import _cell_expiry
 from synod.framework.state.changes import _watchers
 
@@ -106,3 +108,37 @@ async def test_a_transaction_starts_again_if_a_key_expires_and_then_finds_it_emp
         await world.first.add(b, 5)
         assert (await world.post(a, outlast)).json() == 1
         assert seen == [6, 1]
+
+
+@pytest.mark.parametrize("source", ["ttl_s", "state_ttl_s", "import", "restore"])
+async def test_a_system_lists_no_key_whose_lifetime_came_from_elsewhere(source, backlog, tmp_path):
+    def system(hosts=backlog.hosts, **options):
+        return synod.AsyncDistributedSystem(["a"], cell=hosts, **options)
+
+    async def command(*words):
+        await asyncio.to_thread(Site(tmp_path).run, NEW, *SYNOD, *words)
+
+    if source == "restore":
+        with Replica(tmp_path) as other:
+            async with system(other.hosts) as writer:
+                await writer.write("brief", 1, ttl_s=8)
+            await command("backup", "other.synod", "--cell", other.hosts)
+        await command("restore", "other.synod", "--below", "/state", "--cell", backlog.hosts)
+    else:
+        async with system(state_ttl_s=1 if source == "state_ttl_s" else None) as writer:
+            if source != "import":
+                await writer.write("brief", 1, ttl_s=1 if source == "ttl_s" else None)
+    if source == "import":
+        async with synod.connect(backlog.hosts) as cell:
+            admin = StateAdmin(cell, "system:default")
+            async with admin.locator.exclusive():
+                await admin.in_cell.put(KEYS, [Row("brief", b'{"value":1}', time.time() + 1)])
+    async with system() as reader:
+        await reader.write("kept", 1)
+
+        async def has_expired():
+            return await reader.read("brief") is None
+
+        await wait_until(has_expired, "the expiry")
+        assert await reader.cell.exists(Layout("system:default").key_path("brief"))
+        assert await reader.keys() == ["kept"]

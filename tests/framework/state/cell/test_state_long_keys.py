@@ -1,0 +1,28 @@
+"""A huge key or prefix is the caller's mistake: it neither looks like an outage nor blocks the event loop."""
+
+import pytest
+
+import synod
+from synod.base import state_znode_name
+from synod.framework.state.cell import _cell_store, _key_listing
+
+
+@pytest.mark.slow
+async def test_a_key_that_exceeds_a_request_gets_a_short_user_error(synod_cell):
+    huge = "k" * 2_000_000
+    async with synod.AsyncDistributedSystem(["a"], cell=synod_cell.hosts) as system:
+        for call in (system.read, system.delete):
+            with pytest.raises(synod.UserError, match="a key is too long") as raised:
+                await call(huge)
+            assert len(str(raised.value)) < 500
+
+
+async def test_a_long_prefix_is_encoded_once_and_becomes_no_pattern(synod_cell, monkeypatch):
+    prefix, encoded = "库存" * 1000, []
+    async with synod.AsyncDistributedSystem(["a"], cell=synod_cell.hosts) as system:
+        for key in (f"{prefix}/1", prefix[:-1]):
+            await system.write(key, 1)
+        monkeypatch.setattr(_cell_store, "state_znode_name", lambda key: encoded.append(key) or state_znode_name(key))
+        monkeypatch.setattr(_key_listing, "re", None)
+        assert await system.keys(prefix) == [f"{prefix}/1"]
+    assert encoded == [prefix]
