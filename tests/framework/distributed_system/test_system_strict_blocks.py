@@ -12,6 +12,7 @@ import synod
 from _waiting import wait_until
 from framework.distributed_system.system_clients import client, simulated
 from framework.distributed_system.system_twins import NODES, opened
+from synod.framework.distributed_system.locks import _fences
 
 ITEMS = ["item/1", "item/2", "item/3", "item/4"]
 RESULTS = [f"result/{item}" for item in ITEMS]
@@ -285,3 +286,23 @@ def test_the_jobs_of_a_pool_are_fenced_in_copies_of_the_context(local_hosts, uni
             errors = {type(job.exception()) for job in jobs}
         pool.submit(system.write, "other", 1).result()
         assert (errors, system.keys()) == ({synod.LockLost}, ["other"])
+
+
+def test_a_strict_block_that_a_generator_carries_into_another_context_is_reported(local_hosts, unique, caplog):
+    """Web frameworks run each step of a sync generator in a new copy of the request's context."""
+
+    def stream(**options):
+        with system.lock("job", **options):
+            yield
+
+    def run_in_copies(steps):
+        for _ in range(2):
+            contextvars.copy_context().run(next, steps, None)
+
+    _fences._warn_of_another_context.cache_clear()
+    with synod.DistributedSystem(NODES, local_hosts, namespace=unique) as system:
+        run_in_copies(stream())
+        list(stream(strict=True))
+        assert "another context" not in caplog.text
+        run_in_copies(stream(strict=True))
+    assert "another context" in caplog.text
