@@ -45,6 +45,24 @@ def test_a_busy_instance_keeps_its_last_lines(tmp_path):
     assert re.findall(rb"last words \d", (tmp_path / "log").read_bytes()) == LAST_WORDS
 
 
+def test_a_burst_of_lines_blocks_one_step_of_an_event_loop_only_for_its_first_lines(tmp_path):
+    """Waiting for each line of the burst would take minutes. The next step waits again."""
+    burst = """
+import asyncio
+async def main():
+    for n in range(2_000):
+        logging.getLogger("shop").error("burst %d", n)
+    await asyncio.sleep(0)
+    logging.getLogger("shop").error("last words")
+    os._exit(7)
+asyncio.run(main())
+"""
+    with (tmp_path / "log").open("ab") as log:
+        crash("writer.BUSY_S = 60; writer.TURNS = 10**9\n" + INSTANCE + BUSY + burst, log)
+    lines = (tmp_path / "log").read_text().splitlines()
+    assert [line.partition(": ")[2] for line in lines] == [*(f"burst {n}" for n in range(2_000)), "last words"]
+
+
 @pytest.mark.skipif(not hasattr(os, "RWF_NOWAIT"), reason="needs Linux")
 def test_a_line_for_the_journal_does_not_depend_on_the_thread():
     reader, log = socket.socketpair()
