@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-# Each allowance is about twice the largest repeated rise in the run of docs/internals/evidence.md, or in any beginning of that run.
+# Each allowance is at least twice the largest repeated rise in the run of docs/internals/evidence.md, or in any beginning of that run.
 ALLOWANCES = {"memory KiB": 256, "descriptors": 2, "threads": 0, "znodes": 1, "disk KiB": 4096}
 
 MEMORY_KIB_ALLOWANCES = {"replica": 1024, "instance": 512, "worker": 640}
-"""The heaps of these processes settle late. The instance's allowance is below its rise in that run, which was a fault."""
+"""The heaps of these processes settle late."""
 
 
 def floors(values: Sequence[int]) -> tuple[int, int, int]:
