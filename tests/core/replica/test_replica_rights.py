@@ -10,21 +10,17 @@ from dataclasses import replace
 import pytest
 from replica_driven import Driven
 
-from core.replica.replica_logins import APP, Cell, auth
+from core.replica.replica_logins import APP, auth
 from core.replica.replica_requests import answers
+from core.replica.replica_users import INSIDE, OPERATOR, OUTSIDE, RIGHTS, Users, login, record, sent
 from releases import unpacked
 from synod.base import SECOND
 from synod.core.replica import (
-    BACKUP,
-    METRICS,
     READ,
     USERS,
-    WRITE,
     ReplicaOptions,
     Rights,
     digest_identity,
-    token_hash,
-    user_record,
 )
 from synod.core.tree import Scanner
 from synod.wire import (
@@ -41,7 +37,6 @@ from synod.wire import (
     REQUESTS,
     WRITE_OPS,
     XID_AUTH,
-    XID_NOTIFICATION,
     AddWatch,
     Bare,
     Check,
@@ -64,35 +59,10 @@ from synod.wire import (
     SetData,
     SetWatches,
     Sync,
-    decode_connect_response,
     encode_connect_request,
-    encode_request,
     frame,
     framed,
 )
-
-RIGHTS = {
-    "shop": Rights(WRITE, ("/apps/shop", "/locks")),
-    "viewer": Rights(READ, ("/apps/shop",)),
-    "reader": Rights(READ),
-    "backups": Rights(BACKUP),
-    "metrics": Rights(METRICS),
-    "free": None,
-}
-INSIDE, OUTSIDE = "/apps/shop/a", "/apps/shopping"
-OPERATOR = 1
-
-
-def record(name: str, rights: Rights | None) -> bytes:
-    return user_record(digest_identity(f"{name}:token".encode()) or b"", [token_hash(b"token")], rights)
-
-
-def login(name: str) -> bytes:
-    return auth(f"{name}:token".encode())
-
-
-def sent(*requests: Request) -> bytes:
-    return b"".join(encode_request(xid, request) for xid, request in enumerate(requests, 1))
 
 
 def reads(path: str) -> list[Request]:
@@ -127,36 +97,6 @@ def writes(path: str) -> list[Request]:
         Multi((SetData(INSIDE, b"new"), Check(path))),
         Multi((Create(f"{path}/5"), Delete(f"{path}/5"))),
     ]
-
-
-class Users(Cell):
-    """A cell with the users of `RIGHTS`, whose token is `token`. Every ACL is open."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.comes(OPERATOR, operator=True)
-        paths = ("/apps", "/apps/shop", INSIDE, OUTSIDE, USERS.decode())
-        users = (Create(f"{USERS.decode()}/{name}", record(name, rights)) for name, rights in RIGHTS.items())
-        assert set(self.errors(OPERATOR, *map(Create, paths), *users)) == {0}
-
-    def errors(self, conn: int, *requests: Request) -> list[int]:
-        """Send requests in one packet, and return their error codes. The replies must be in order."""
-        said = [one for one in self.told(conn, sent(*requests)) if one[0] != XID_NOTIFICATION]
-        assert [xid for xid, _ in said] == [*range(1, len(requests) + 1)]
-        return [err for _, err in said]
-
-    def connects(self, conn: int, request: ConnectRequest) -> ConnectRequest:
-        """Connect a client, and return the request with which another connection can attach to its session."""
-        self.replica.client_opened(conn, self.now, "10.0.0.9")
-        self.say(conn, framed(encode_connect_request(request)))
-        response = decode_connect_response(self.output.pop(conn)[4:])
-        assert response.timeout_ms
-        return request._replace(session_id=response.session_id, password=response.password)
-
-    def logs_in(self, conn: int, name: str, *, read_only: int = 0) -> ConnectRequest:
-        again = self.connects(conn, ConnectRequest(0, 40_000, 0, bytes(16), read_only))
-        assert self.told(conn, login(name)) == [(XID_AUTH, 0)]
-        return again
 
 
 @pytest.fixture
@@ -294,11 +234,12 @@ def test_another_login_on_the_connection_never_widens_its_rights(cell: Users, na
 
 
 def test_the_session_of_another_user_does_not_bring_its_rights(cell: Users) -> None:
+    """The ephemeral znode is a report, because any other would bar the session."""
     again = cell.logs_in(2, "free")
-    assert cell.errors(2, Create(f"{OUTSIDE}/held", flags=1)) == [0]
+    assert cell.errors(2, Create("/refusals"), Create("/refusals/held", flags=1)) == [0, 0]
     cell.connects(3, again)
     assert cell.told(3, login("shop")) == [(XID_AUTH, 0)]
-    assert cell.errors(3, GetData(OUTSIDE), Delete(f"{OUTSIDE}/held"), GetEphemerals()) == [ERR_NO_AUTH] * 3
+    assert cell.errors(3, GetData(OUTSIDE), Delete("/refusals/held"), GetEphemerals()) == [ERR_NO_AUTH] * 3
 
 
 def test_new_rights_reach_open_connections(cell: Users) -> None:

@@ -91,13 +91,21 @@ class Proof:
         user: the user's name if the credentials are a login, and otherwise empty.
         rights: the limits of that user; None if there are none.
         subject: for ACLs of the scheme `x509`; empty unless a user has logged in with that scheme.
+        token_hash: of the token with which that user has logged in.
     """
 
-    __slots__ = ("identity", "rights", "subject", "user")
+    __slots__ = ("identity", "rights", "subject", "token_hash", "user")
 
     def __init__(
-        self, identity: bytes | None, user: bytes = b"", rights: Rights | None = None, subject: bytes = b""
+        self,
+        identity: bytes | None,
+        user: bytes = b"",
+        rights: Rights | None = None,
+        *,
+        subject: bytes = b"",
+        token_hash: bytes = b"",
     ) -> None:
+        self.token_hash = token_hash
         self.subject = subject
         self.identity = identity
         self.user = user
@@ -108,7 +116,11 @@ def proved(tree: Tree, scheme: str, credentials: bytes) -> Proof:
     """Check credentials against the users of a tree."""
     if scheme == "x509" and tree.feature_level >= X509_LEVEL:
         login = proved(tree, "digest", credentials)
-        return Proof(login.identity, login.user, login.rights, b"user=" + login.user) if login.user else Proof(None)
+        if not login.user:
+            return Proof(None)
+        return Proof(
+            login.identity, login.user, login.rights, subject=b"user=" + login.user, token_hash=login.token_hash
+        )
     if scheme != "digest":
         return Proof(None)
     name, _, token = credentials.partition(b":")
@@ -122,9 +134,21 @@ def proved(tree: Tree, scheme: str, credentials: bytes) -> Proof:
     if not any(hmac.compare_digest(shown, known) for known in hashes):
         return Proof(None)
     try:
-        return Proof(identity_in(head), name, rights_in(head))
+        return Proof(identity_in(head), name, rights_in(head), token_hash=shown)
     except ValueError:
         return Proof(None)
+
+
+def is_revoked(tree: Tree, user: bytes, accepted_hash: bytes) -> bool:
+    """Whether a token that was accepted is no longer one of the user's."""
+    node = tree.nodes.get(USERS + b"/" + user)
+    return node is None or accepted_hash not in (node.data or b"").split(b"\n")
+
+
+def is_user(tree: Tree, identity: bytes) -> bool:
+    """Whether a `digest` identity is that of a user, which only one of its tokens proves."""
+    node = tree.nodes.get(USERS + b"/" + identity.partition(b":")[0])
+    return node is not None and identity_in(node.data or b"") == identity
 
 
 def rights_line(tree: Tree, user: bytes) -> bytes:

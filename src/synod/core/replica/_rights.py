@@ -154,6 +154,10 @@ class Rights:
         """Whether the user may read this znode and everything below it, as far as ACLs permit."""
         return self.reads_everywhere or self._is_inside(path)
 
+    def may_write(self, path: bytes) -> bool:
+        """Whether the user may change and delete this znode, as far as ACLs permit."""
+        return self.kind == WRITE and self._is_inside(path)
+
     def is_above(self, path: bytes) -> bool:
         """Whether this znode is on the way from the root to one of the user's paths."""
         directory = path if path == b"/" else path + b"/"
