@@ -157,7 +157,8 @@ laptop$ synod user add app && synod user renew app --out app.toml && scp app.tom
 app1$ SYNOD_CONFIG=$PWD/app.toml synod lock /locks/nightly -- sh -c 'echo "token $SYNOD_FENCING_TOKEN"'
 token 228410851174411
 laptop$ synod user remove app
-app can no longer log in; open connections of app stay until they are closed
+app can no longer log in
+...
 """
 
 

@@ -1442,6 +1442,7 @@ def test_a_removed_replica_leaves_the_directory_of_its_cell(
         code, _, err = run("member", "remove", id_, *named)
         assert (code, f"127.0.0.{id_}.tar; new client config files" in err) == (0, True)
         assert not (made / f"127.0.0.{id_}.tar").exists()
+        assert ("can still log in and write" in err, "`synod certs new-ca`" in err) == (True, True)
     assert left() == [1, 4, 5]
     monkeypatch.chdir("/")
     assert run("member", "remove", 4)[0] == 0
