@@ -10,6 +10,7 @@
 - `background` logs the failures of tasks that nobody awaits.
 - `listeners` lets a port close without losing a connection that it has just accepted.
 - `own_address` decides which addresses belong to this machine.
+- `socket_owners` asks Linux which account is at the other end of a loopback connection.
 - `dates` converts timestamps of any year.
 - `version` is the installed version of synod.
 

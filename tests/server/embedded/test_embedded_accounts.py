@@ -1,0 +1,186 @@
+"""Nodes inside a program admit only its account and root, and keep working wherever the program runs."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import socket
+import subprocess
+import sys
+import textwrap
+
+import psutil
+import pytest
+
+import synod
+from _cells import clean_environment
+from _waiting import PATIENCE_S
+from synod.server.embedded import _account_filter
+from synod.system import platform
+from synod.system.socket_owners import SocketOwners
+
+pytestmark = pytest.mark.skipif(not platform.HAS_SOCKET_OWNERS, reason="only Linux tells who has connected")
+
+OTHER = 54_321
+NAMES = ["a", "b", "c"]
+
+
+def socket_of(uid: int, family: int = socket.AF_INET) -> socket.socket:
+    """Return a socket as a process of that account creates it. Only root can do that."""
+    line = socket.socket(family)
+    os.fchown(line.fileno(), uid, -1)
+    line.settimeout(PATIENCE_S)
+    return line
+
+
+def is_served(port: int, line: socket.socket) -> bool:
+    with line, contextlib.suppress(ConnectionError):
+        line.connect(("127.0.0.1" if line.family == socket.AF_INET else "::ffff:127.0.0.1", port))
+        line.sendall(b"ruok")
+        return line.recv(4) == b"imok"
+    return False
+
+
+def listening_ports() -> set[int]:
+    return {one.laddr.port for one in psutil.Process().net_connections("tcp") if one.status == "LISTEN"}
+
+
+def run(program: str, *prefix: str) -> str:
+    """Run a program that must succeed, and return its log."""
+    command = [*prefix, sys.executable, "-c", textwrap.dedent(program)]
+    done = subprocess.run(command, env=clean_environment(), capture_output=True, text=True, timeout=PATIENCE_S)
+    assert done.returncode == 0, done.stderr
+    return done.stderr
+
+
+@pytest.mark.requires("root")
+def test_every_port_rejects_another_account_through_changes_and_a_restart(tmp_path, caplog):
+    before = listening_ports()
+
+    def check(count: int) -> None:
+        ports = listening_ports() - before
+        assert len(ports) == count
+        for port in ports:
+            assert is_served(port, socket_of(0))
+            assert not is_served(port, socket_of(OTHER))
+
+    with synod.DistributedSystem(NAMES, data_dir=str(tmp_path), join=False) as system:
+        check(3)
+        system.stop_node("a")
+        system.start_node("a")
+        system.add_node("d")
+        check(4)
+    with synod.DistributedSystem([*NAMES, "d"], data_dir=str(tmp_path), join=False):
+        check(4)
+    assert f"rejected a connection from uid {OTHER}" in caplog.text
+
+
+@pytest.mark.requires("root")
+def test_rejections_are_logged_at_a_limited_rate(caplog, monkeypatch):
+    monkeypatch.setattr("synod.server._host.WARNING_INTERVAL_S", 3_600.0)
+    before = listening_ports()
+    with synod.DistributedSystem(["a"], join=False):
+        (port,) = listening_ports() - before
+        assert not any(is_served(port, socket_of(OTHER)) for _ in range(20))
+    assert caplog.text.count(f"uid {OTHER}") == 1
+
+
+@pytest.mark.requires("root")
+def test_a_local_cell_admits_every_account():
+    with synod.local() as cell:
+        assert is_served(int(cell.hosts.split(":")[1]), socket_of(OTHER))
+
+
+@pytest.mark.requires("root")
+def test_a_shortage_of_descriptors_does_not_switch_the_filter_off(monkeypatch, caplog):
+    def no_descriptor(*_, **__):
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    before = listening_ports()
+    with synod.DistributedSystem(["a"], join=False) as system:
+        (port,) = listening_ports() - before
+        with monkeypatch.context() as patch:
+            patch.setattr(SocketOwners, "uid_of", no_descriptor)
+            assert not is_served(port, socket_of(OTHER))
+        assert "Too many open files" in caplog.text
+        assert not is_served(port, socket_of(OTHER))
+        system.write("key", 1)
+
+
+@pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])
+def test_only_an_open_socket_has_an_owner(family):
+    """The kernel reports uid 0 for a closed socket, and a listener instead of a connection that does not exist."""
+    with socket.create_server(("127.0.0.1", 0)) as listener, contextlib.closing(SocketOwners()) as owners:
+        ours = listener.getsockname()
+        try:
+            client = socket.socket(family)
+        except OSError:
+            pytest.skip("this machine has no IPv6")
+        with client:
+            client.connect(ours if family == socket.AF_INET else ("::ffff:127.0.0.1", ours[1]))
+            accepted, theirs = listener.accept()
+            client.shutdown(socket.SHUT_WR)
+            assert owners.uid_of(local=theirs, remote=ours) == os.geteuid()
+        with accepted:
+            assert owners.uid_of(local=theirs, remote=ours) is None
+        assert owners.uid_of(local=ours, remote=("127.0.0.1", 1)) is None
+
+
+@pytest.mark.parametrize("lack", ["netlink", "tcp_diag"])
+def test_without_sock_diag_the_nodes_work_and_warn_once(lack, monkeypatch, caplog):
+    def unsupported(_):
+        raise OSError(errno.EPROTONOSUPPORT, "Protocol not supported")
+
+    monkeypatch.setattr(_account_filter, "_has_warned", False)
+    if lack == "netlink":
+        monkeypatch.setattr(platform, "netlink_socket", unsupported)
+    else:
+        monkeypatch.setattr(SocketOwners, "uid_of", lambda *_, **__: None)
+    for _ in range(2):
+        with synod.DistributedSystem(NAMES, join=False) as system:
+            system.write("key", 1)
+    assert caplog.text.count("other accounts on this machine can read and write") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.requires("root")
+@pytest.mark.parametrize("call", ["setuid", "seteuid"])
+@pytest.mark.parametrize("moment", ["before", "after"])
+def test_a_program_that_drops_its_privileges_keeps_working(call, moment):
+    program = f"""
+        import os, synod
+
+        def use(system):
+            for name in "abc":
+                system.stop_node(name)
+                system.start_node(name)
+                system.write("key", name)
+                assert system.read("key") == name
+
+        with synod.DistributedSystem(list("abc"), join=False) as system:
+            use(system)  # which also imports what the other account may be unable to read
+            if {moment == "after"}:
+                os.{call}({OTHER})
+                use(system)
+        os.{call}({OTHER})
+        with synod.DistributedSystem(list("abc"), join=False) as system:
+            use(system)
+            if {call == "seteuid"}:
+                os.seteuid(0)
+                use(system)
+    """
+    assert not run(program)
+
+
+@pytest.mark.slow
+@pytest.mark.requires("namespaces")
+@pytest.mark.parametrize(("options", "warnings"), [(["--map-root-user"], 0), (["--map-user=1000"], 0), ([], 1)])
+def test_a_program_in_a_user_namespace_works_and_warns_only_if_it_is_unmapped(options, warnings):
+    program = """
+        import synod
+        with synod.DistributedSystem(list("abc"), join=False) as system:
+            system.write("key", 1)
+    """
+    log = run(program, "unshare", "--user", *options)
+    assert len(log.splitlines()) == log.count("all unmapped accounts") == warnings
