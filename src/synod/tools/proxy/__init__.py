@@ -2,6 +2,7 @@
 
 _options     the arguments, and their checks
 _certificate reads the certificate chain and its key
+_expiry      warns about the chain's dates
 _machines    turns the entries of instances into validated addresses and weights
 _discovery   keeps the last usable list, and logs each change
 _config      writes HAProxy's configuration, with the rules for retries and timeouts

@@ -7,16 +7,22 @@ from __future__ import annotations
 
 import os
 import re
+import stat
 from pathlib import Path
 from typing import Final
 
 from synod.base import UserError
+from synod.system.files import read_file
 
-_KEY: Final = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.*?-----END \1-----", re.DOTALL)
+_KEY: Final = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----(?:(?!-----).)*?-----END \1-----", re.DOTALL)
+"""An attempt ends at the next marker. Otherwise, a file with many beginnings would take quadratic time."""
+
+_NOT_TEXT: Final = bytes([0, *range(128, 256)])
+"""Only comments and byte order marks have these bytes. HAProxy's runtime API would stop reading at a null byte."""
 
 
 def read_certificate(chain_file: Path, key_file: Path | None) -> bytes:
-    """Return the chain and its key. Without `key_file`, the key is in the chain's file or beside it.
+    """Return the chain and its key, as ASCII without blank lines. By default, the key is in the chain's file or beside it.
 
     Raises:
         UserError: a file is unusable, or the key belongs to another certificate.
@@ -37,7 +43,9 @@ def read_certificate(chain_file: Path, key_file: Path | None) -> bytes:
             f"the private key in {key_file} does not match the first certificate in {chain_file}: pass that "
             "certificate's key as --key, and check that the chain begins with the site's own certificate."
         )
-    return b"\n".join([_KEY.sub(b"", chain), key[0], b""])
+    # A blank line would end a command of HAProxy's runtime API, and OpenSSL refuses one within a certificate.
+    lines = [*_KEY.sub(b"", chain).splitlines(), *key[0].splitlines()]
+    return b"".join(line.rstrip() + b"\n" for line in lines if line.strip())
 
 
 def find_key(chain_file: Path) -> Path:
@@ -55,7 +63,9 @@ def find_key(chain_file: Path) -> Path:
 
 def _read_pem(path: Path, option: str) -> bytes:
     try:
-        pem = path.read_bytes()
+        if not stat.S_ISREG(path.stat().st_mode):  # a pipe or a device may block, and cannot be read again
+            raise UserError(f"cannot read {path}: it is not a regular file. Check {option}.")
+        pem = read_file(path).translate(None, _NOT_TEXT)
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror}. Check {option}.") from error
     if pem.count(b"-----BEGIN ") > pem.count(b"-----END "):
@@ -70,6 +80,8 @@ def _is_other_key(*, chain: bytes, key: bytes) -> bool:
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
     try:
-        return x509.load_pem_x509_certificate(chain).public_key() != load_pem_private_key(key, None).public_key()
+        # Only the public half is used. Validating a long RSA key can take minutes.
+        public_key = load_pem_private_key(key, None, unsafe_skip_rsa_key_validation=True).public_key()
+        return x509.load_pem_x509_certificate(chain).public_key() != public_key
     except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
         return False  # OpenSSL reads some files that this library refuses

@@ -15,6 +15,7 @@ import socket
 import time
 from collections.abc import Callable
 from dataclasses import replace
+from datetime import UTC, datetime
 from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 from typing import Final
@@ -25,13 +26,15 @@ from synod.client.recipes import Cache
 from synod.system.background import reported
 from synod.system.own_address import addresses_of
 from synod.system.platform import add_signal_handler
+from synod.system.resolver import in_thread
 from synod.tools.common import not_ignored
 
 from ._backend import ServerStatus
 from ._certificate import find_key, read_certificate
 from ._config import POLICIES, Listeners, standalone_config
 from ._discovery import Discovery
-from ._haproxy import HAProxyFailed
+from ._expiry import ExpiryWatch
+from ._haproxy import RELOAD_BYTES_MAX, HAProxyFailed
 from ._machines import Address, machines_of
 from ._options import ProxyOptions
 from ._processes import Processes
@@ -46,6 +49,9 @@ STALE_S: Final = 2.0
 
 DRAIN_S: Final = 30.0
 """Longest wait for the requests in flight at a stop, as in `synod run`."""
+
+READ_S: Final = 5.0
+"""Longest wait for the files of the certificate, which may be on a network file system that hangs."""
 
 IDLE_S: Final = 2.0
 """Wait at a stop for connections without a request: the end of a response may still be in HAProxy's buffer."""
@@ -118,6 +124,7 @@ class _Proxy:
         self._discovery = Discovery(options.service, is_weighted=POLICIES[options.policy].is_weighted)
         self._certificate: bytes | None = None
         """The last one that HAProxy has accepted. A restart must not depend on what is in the file by then."""
+        self._expiry: ExpiryWatch | None = None
         self._must_reload = False
         self._stop_signals = 0
         self._fresh_at_s: float | None = time.monotonic()
@@ -130,7 +137,19 @@ class _Proxy:
         for number in not_ignored(signal.SIGTERM, signal.SIGINT):
             add_signal_handler(loop, number, self._request_stop)
         self._discovery.update(self._instances.view)
-        await self._start_haproxy(self._read_certificate())
+        path = self._options.certificate
+        if path is None:
+            await self._start_haproxy(None)
+            return
+        certificate = await self._read_certificate(path)
+        await self._start_haproxy(certificate)
+        self._expiry = ExpiryWatch(certificate, path)
+        if len(certificate) > RELOAD_BYTES_MAX:
+            _log.warning(
+                "%s is too large for SIGHUP, and clients may refuse so long a chain. Keep only the site's certificate, its "
+                "intermediates and its key.",
+                path,
+            )
 
     async def serve(self) -> None:
         watch_end = reported("the proxy's watch on the cell", asyncio.create_task(_end_of(self._instances)))
@@ -156,6 +175,8 @@ class _Proxy:
         if self._must_reload:
             self._must_reload = False
             await self._reload_certificate()
+        if self._expiry is not None:
+            self._expiry.check(datetime.now(UTC))
 
     async def drain(self) -> None:
         """Wait for the requests in flight. A second signal ends the wait."""
@@ -177,9 +198,12 @@ class _Proxy:
     def _request_stop(self) -> None:
         self._stop_signals += 1
 
-    def _read_certificate(self) -> bytes | None:
-        path = self._options.certificate
-        return None if path is None else read_certificate(path, self._options.key)
+    async def _read_certificate(self, path: Path) -> bytes:
+        try:
+            async with asyncio.timeout(READ_S):
+                return await in_thread(lambda: read_certificate(path, self._options.key))
+        except TimeoutError:
+            raise UserError(f"cannot read {path} and its key within {READ_S:g} s. Check their file system.") from None
 
     async def _start_haproxy(self, certificate: bytes | None) -> None:
         try:
@@ -196,7 +220,7 @@ class _Proxy:
             _log.info("ignoring SIGHUP, because there is no --cert to read again")
             return
         try:
-            certificate = read_certificate(self._options.certificate, self._options.key)
+            certificate = await self._read_certificate(self._options.certificate)
             await self._processes.set_certificate(certificate)
         except UserError as error:
             _log.error("%s The previous certificate stays in use.", error)
@@ -209,6 +233,7 @@ class _Proxy:
         else:
             self._certificate = certificate
             _log.info("reloaded the certificate %s", self._options.certificate)
+            self._expiry = ExpiryWatch(certificate, self._options.certificate)
 
     def _log_freshness(self) -> None:
         if self._instances.is_fresh:

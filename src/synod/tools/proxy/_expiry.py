@@ -1,0 +1,83 @@
+"""Warns about the dates of the certificates in use. They never stop the proxy, because certbot renews through it."""
+
+from __future__ import annotations
+
+import logging
+import re
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import Final, NamedTuple
+
+_log: Final = logging.getLogger("synod.proxy")
+
+NOTICE: Final = timedelta(days=14)
+"""How early an expiry is announced, but at most a fifth of the lifetime. By then, an automatic renewal is overdue."""
+
+REPEAT: Final = timedelta(hours=1)
+"""Time after which an unchanged warning is logged again."""
+
+_WARNINGS_MAX: Final = 3
+"""For one chain, which may be a bundle of many certificates by mistake."""
+
+_CERTIFICATE: Final = re.compile(rb"-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE)-----[^-]*-----END \1-----")
+
+
+class _Validity(NamedTuple):
+    position: int
+    """In the chain. The site's own certificate is 1."""
+    begins: datetime
+    ends: datetime
+
+
+class ExpiryWatch:
+    """Logs a problem with the dates of one chain as soon as it arises, and then every hour."""
+
+    def __init__(self, chain: bytes, path: Path) -> None:
+        self._path = path
+        self._validities = _validities(chain)
+        self._logged: list[str] = []
+        self._logged_at: datetime | None = None
+        if not any(validity.position == 1 for validity in self._validities):
+            _log.warning("cannot read the dates of the certificate in %s. Watch its end date in another way.", path)
+
+    def check(self, now: datetime) -> None:
+        """Log the warnings that are due. This is cheap enough for every step of the proxy."""
+        warnings = [text for validity in self._validities if (text := self._warning(validity, now))][:_WARNINGS_MAX]
+        if warnings == self._logged and self._logged_at is not None and abs(now - self._logged_at) < REPEAT:
+            return
+        self._logged, self._logged_at = warnings, now
+        for warning in warnings:
+            _log.warning("%s", warning)
+
+    def _warning(self, validity: _Validity, now: datetime) -> str | None:
+        if validity.position == 1:
+            subject, cure = "the certificate in use", f"Renew {self._path}"
+        else:
+            subject, cure = f"certificate {validity.position} of the chain in use", f"Update the chain in {self._path}"
+        if now > validity.ends:
+            return f"{subject} expired on {_text_of(validity.ends)}. {cure}, and send SIGHUP."
+        if now < validity.begins:
+            return (
+                f"{subject} is not valid before {_text_of(validity.begins)}. Check this machine's clock, or put a valid "
+                f"certificate in {self._path} and send SIGHUP."
+            )
+        if validity.ends - now <= min(NOTICE, (validity.ends - validity.begins) / 5):
+            return f"{subject} expires on {_text_of(validity.ends)}. {cure}, and send SIGHUP."
+        return None
+
+
+def _validities(chain: bytes) -> list[_Validity]:
+    from cryptography import x509
+
+    found = []
+    for position, block in enumerate(_CERTIFICATE.finditer(chain), 1):
+        try:
+            certificate = x509.load_pem_x509_certificate(block[0])
+            found.append(_Validity(position, certificate.not_valid_before_utc, certificate.not_valid_after_utc))
+        except (ValueError, x509.InvalidVersion):
+            continue  # OpenSSL reads some certificates that this library refuses
+    return found
+
+
+def _text_of(time: datetime) -> str:
+    return f"{time:%Y-%m-%d at %H:%M} UTC"
