@@ -186,7 +186,7 @@ async def test_a_reload_survives_a_hanging_file_system_and_small_socket_buffers(
 def test_the_search_for_a_key_takes_linear_time(tmp_path):
     """A quadratic search takes minutes for this file. It holds the interpreter's lock, so it runs in another process."""
     pem = tmp_path / "site.pem"
-    pem.write_bytes(b"-----BEGIN PRIVATE KEY-----" * 28_000 + b"-----END " * 28_001 + certificate() + KEY_PEM)
+    pem.write_bytes(certificate() + KEY_PEM + b"-----BEGIN PRIVATE KEY-----" * 28_000 + b"-----END " * 28_000)
     program = "import pathlib, sys, synod.tools.proxy as proxy; proxy.read_certificate(pathlib.Path(sys.argv[1]), None)"
     subprocess.run([sys.executable, "-c", program, pem], check=True, timeout=PATIENCE_S)
     assert read_certificate(pem, None).endswith(KEY_PEM)
