@@ -32,7 +32,19 @@ from ._calls import Calls
 from ._service_keys import KEYLESS_WRITE, ServiceKeys
 from .adapters import APP_IN_SCOPE, adapt
 from .admission import STEP_TIMER_IN_SCOPE, Admission, ThreadPools
-from .asgi import App, Effects, Problem, Receive, Scope, Send, Upload, without_applied_header, writes_by_method
+from .asgi import (
+    SERVES_WSGI,
+    App,
+    Effects,
+    Problem,
+    Receive,
+    Scope,
+    Send,
+    Upload,
+    with_disk_check,
+    without_applied_header,
+    writes_by_method,
+)
 from .hosting import (
     DEADLINE_IN_SCOPE,
     READY_PATH,
@@ -43,7 +55,7 @@ from .hosting import (
     supervisor,
 )
 from .instance import InstanceLifecycle, LocalInstance, Meter, Traffic, respond_to_health_check
-from .kinds import Handler, Write, is_request, received
+from .kinds import Write, is_request, received
 from .peers import FUNCTIONS_PREFIX, ORIGINAL_PATH
 from .retries import UNKEYED_CHANGES
 from .routes import ADMISSION_IN_SCOPE, Concurrency, Creates, Keyed, KeyTable, Mark, RouteNames, RouteRule, ViewGuard
@@ -87,6 +99,7 @@ class Dispatcher:
         self.outer_app: App | None = None
         """The application that wraps or mounts the service, if there is one."""
         self._app = app
+        self._is_wsgi = hasattr(app, SERVES_WSGI)
         self._keys = keys
         self._table: KeyTable | None = None  # of the guard
         self._guard: ViewGuard
@@ -201,18 +214,23 @@ class Dispatcher:
                 if not ticket.is_running:
                     assert admission is not None
                     receive = await admission.wait(ticket, receive)
+            app = scope[APP_IN_SCOPE] if APP_IN_SCOPE in scope else self._app  # noqa: SIM401 -- it saves a call
+            for name, value in scope["headers"]:  # without a call: a length of 7 digits or more, or an unknown length
+                if ((name == b"content-length" and value[6:]) or name == b"transfer-encoding") and not self._is_wsgi:
+                    app = with_disk_check(app, scope)  # the WSGI adapter does this itself, behind its buffer
+                    break
             if isinstance(mark, (Keyed, Creates)) or self._is_keyless_transaction(scope, is_declared=mark is not None):
                 instance, loop = self._lifecycle.instance, get_running_loop()
                 if instance is None or ((instance.loop is not loop or instance.is_discarded) and instance.is_stranded):
                     instance = await self._lifecycle.joined()
-                write, handler = self._make_write(
+                write = self._make_write(
                     scope, receive, instance, key, mark, is_published=is_published, is_internal=is_internal
                 )
                 write.route_counts = meter.counts
                 meter.is_open |= write.may_forward  # only an edge site lets its writes be forwarded again
-                work = keyed_write(instance, loop, write, handler, send)
+                work = keyed_write(instance, loop, write, partial(app, scope, write.upload.receive), send)
             else:
-                work = self._serve_without_key(scope, receive, send, rule)
+                work = self._serve_without_key(app, scope, receive, send, rule)
             await (scope[STEP_TIMER_IN_SCOPE].measured(work) if STEP_TIMER_IN_SCOPE in scope else work)
         except FAILURES as error:
             if not await respond_to_failure(error, scope, send):
@@ -236,8 +254,8 @@ class Dispatcher:
         *,
         is_published: bool,
         is_internal: bool,
-    ) -> tuple[Write, Handler]:
-        """Return a write with its key and its limits, and its handler."""
+    ) -> Write:
+        """Return a write with its key and its limits."""
         keys, path = self._keys, scope["path"]
         if is_internal:
             write = received(scope, receive)
@@ -251,8 +269,7 @@ class Dispatcher:
         write.key, write.keyed, write.app, write.max_body_bytes = key, mark, self._app, self._max_body_bytes
         if not is_published:
             keys.adapt_unpublished(write, path, instance)
-        app = scope[APP_IN_SCOPE] if APP_IN_SCOPE in scope else self._app  # noqa: SIM401 -- it saves a call
-        return write, partial(app, scope, write.upload.receive)
+        return write
 
     async def _guard_views(self) -> None:
         """Prepare for the first request, or for the first one with other keys."""
@@ -271,9 +288,12 @@ class Dispatcher:
         is_allowed = is_declared or self._has_tables or not self._unprotected.is_strict
         return self._is_atomic and is_allowed and writes_by_method(scope)
 
-    async def _serve_without_key(self, scope: Scope, receive: Receive, send: Send, rule: RouteRule | None) -> None:
+    async def _serve_without_key(
+        self, app: App, scope: Scope, receive: Receive, send: Send, rule: RouteRule | None
+    ) -> None:
         respond = without_applied_header(send)
-        app: App = self._read_with_state if self._has_state else self._app
+        if self._has_state:
+            app = partial(self._read_with_state, app)
         if (instance := self._lifecycle.instance) is not None and instance.edge is not None:
             app, respond = partial(SiteCalls().serve, app), instance.edge.with_age(respond)
             if not writes_by_method(scope):
@@ -292,9 +312,9 @@ class Dispatcher:
             if changes and (instance := self._lifecycle.instance) and instance.storage:
                 instance.keys.saver.check_separate_commits(scope["method"], scope["path"], changes)
 
-    async def _read_with_state(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _read_with_state(self, app: App, scope: Scope, receive: Receive, send: Send) -> None:
         """Run a request that holds no key. A read of a resource gets the state of the resource's key."""
-        key, app, instance = None, scope.get(APP_IN_SCOPE, self._app), self._lifecycle.instance
+        key, instance = None, self._lifecycle.instance
         if scope["method"] in ("GET", "HEAD") and self._keys.has_own_keys:
             key = self._keys.reads.of_request(scope["path"], scope.get("root_path", ""))
         if (key is not None or self._has_tables) and (instance is None or instance.is_stranded):

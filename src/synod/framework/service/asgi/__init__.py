@@ -3,6 +3,8 @@
 `_types`, `_layers`        type aliases, and the inspection of an application behind its middleware
 `_bypasses`                finds code around a service that may handle writes itself
 `_upload`, `_body_limit`   buffers a request's body before its key is acquired
+`_disk_space`              refuses a body before uploads fill the disk
+`_body_copies`             does the same for the copy that a web framework stores
 `_fencing_token`           calls an application with a fencing token
 `_problems`                the error responses of `synod.Service`
 `_causes`                  the type of the exception that a request has failed with
@@ -12,6 +14,7 @@
 
 from __future__ import annotations
 
+from ._body_copies import with_disk_check
 from ._body_limit import checked_limit
 from ._bypasses import bypasses_of
 from ._causes import CAUSE_IN_SCOPE, name_of_cause, note_cause
@@ -88,6 +91,7 @@ __all__ = [
     "root_of",
     "run_with_token",
     "separate_commit",
+    "with_disk_check",
     "without_applied_header",
     "writes_by_method",
 ]

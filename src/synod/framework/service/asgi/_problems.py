@@ -19,6 +19,8 @@ response has the header `synod-applied: no`, and `Transport` may retry the reque
     500     no        no template covers the path of a write, and the service is strict
     503     no        no instance owned the key in time; or, with `fenced=True`, the database rejected the token; or
                       middleware around the service did not let the request through
+    503     no        buffering the request's body would fill the disk
+    503     perhaps   the application's own copy of the body would fill the disk
     500     no        the state is too large or is not JSON, or a read changed it
     503     no        the state could not be read or saved
     507     no        the state is full

@@ -19,8 +19,9 @@ import io
 import logging
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Awaitable, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from typing import Any, Final, cast
 from wsgiref.types import WSGIApplication, WSGIEnvironment
 
@@ -41,6 +42,7 @@ from synod.framework.service.asgi import (
     deferring_django,
     is_wsgi,
     layer_with,
+    with_disk_check,
 )
 from synod.framework.service.transactions import Restart
 from synod.system.libraries import unsupported
@@ -121,16 +123,22 @@ class WsgiAdapter:
         if scope["type"] != "http":
             await self._middleware(scope, receive, send)
         elif isinstance(buffered := getattr(receive, "__self__", None), Upload):  # a keyed write
-            await self._serve(scope, buffered, send)
+            await self._serve_buffered(scope, buffered, send)
         else:
             upload = Upload(receive)
             try:
                 await upload.read(UPLOAD_S, self, scope, self._max_body_bytes)
-                await self._serve(scope, upload, send)
+                await self._serve_buffered(scope, upload, send)
             finally:
                 upload.close()
 
-    async def _serve(self, scope: Scope, upload: Upload, send: Send) -> None:
+    def _serve_buffered(self, scope: Scope, upload: Upload, send: Send) -> Awaitable[None]:
+        app: App = partial(self._serve, upload)
+        if upload.whole is None:
+            app = with_disk_check(app, scope)
+        return app(scope, upload.receive, send)
+
+    async def _serve(self, upload: Upload, scope: Scope, receive: Receive, send: Send) -> None:
         """Run a2wsgi in a task of its own, which neither a failed `send` nor a cancellation can interrupt."""
         channel = Channel()
         started = Future[None]()  # canceling it before a thread has the request keeps the application from being called
@@ -144,7 +152,7 @@ class WsgiAdapter:
         inner = {**scope, "headers": _headers_of(scope, upload.left), "query_string": b"", _CALL: call}
         if (root := self.script_name) and f"{scope['path']}/".startswith(f"{root}/"):
             inner["root_path"] = root
-        task = asyncio.create_task(self._middleware(inner, upload.receive, _discard))
+        task = asyncio.create_task(self._middleware(inner, receive, _discard))
         outcome = asyncio.gather(task, return_exceptions=True)
         outcome.add_done_callback(lambda _: channel.finish())
         timer = task.get_loop().call_later(THREAD_WAIT_S, lambda: started.cancel() and task.cancel())
