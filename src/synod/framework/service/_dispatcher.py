@@ -55,7 +55,7 @@ from .hosting import (
     supervisor,
 )
 from .instance import InstanceLifecycle, LocalInstance, Meter, Traffic, respond_to_health_check
-from .kinds import Write, is_request, received
+from .kinds import Handler, Write, is_request, received
 from .peers import FUNCTIONS_PREFIX, ORIGINAL_PATH
 from .retries import UNKEYED_CHANGES
 from .routes import ADMISSION_IN_SCOPE, Concurrency, Creates, Keyed, KeyTable, Mark, RouteNames, RouteRule, ViewGuard
@@ -99,7 +99,7 @@ class Dispatcher:
         self.outer_app: App | None = None
         """The application that wraps or mounts the service, if there is one."""
         self._app = app
-        self._is_wsgi = hasattr(app, SERVES_WSGI)
+        self._checks_disk = not hasattr(app, SERVES_WSGI)  # the WSGI adapter does that itself, behind its buffer
         self._keys = keys
         self._table: KeyTable | None = None  # of the guard
         self._guard: ViewGuard
@@ -214,23 +214,18 @@ class Dispatcher:
                 if not ticket.is_running:
                     assert admission is not None
                     receive = await admission.wait(ticket, receive)
-            app = scope[APP_IN_SCOPE] if APP_IN_SCOPE in scope else self._app  # noqa: SIM401 -- it saves a call
-            for name, value in scope["headers"]:  # without a call: a length of 7 digits or more, or an unknown length
-                if ((name == b"content-length" and value[6:]) or name == b"transfer-encoding") and not self._is_wsgi:
-                    app = with_disk_check(app, scope)  # the WSGI adapter does this itself, behind its buffer
-                    break
             if isinstance(mark, (Keyed, Creates)) or self._is_keyless_transaction(scope, is_declared=mark is not None):
                 instance, loop = self._lifecycle.instance, get_running_loop()
                 if instance is None or ((instance.loop is not loop or instance.is_discarded) and instance.is_stranded):
                     instance = await self._lifecycle.joined()
-                write = self._make_write(
+                write, handler = self._make_write(
                     scope, receive, instance, key, mark, is_published=is_published, is_internal=is_internal
                 )
                 write.route_counts = meter.counts
                 meter.is_open |= write.may_forward  # only an edge site lets its writes be forwarded again
-                work = keyed_write(instance, loop, write, partial(app, scope, write.upload.receive), send)
+                work = keyed_write(instance, loop, write, handler, send)
             else:
-                work = self._serve_without_key(app, scope, receive, send, rule)
+                work = self._serve_without_key(scope, receive, send, rule)
             await (scope[STEP_TIMER_IN_SCOPE].measured(work) if STEP_TIMER_IN_SCOPE in scope else work)
         except FAILURES as error:
             if not await respond_to_failure(error, scope, send):
@@ -254,8 +249,8 @@ class Dispatcher:
         *,
         is_published: bool,
         is_internal: bool,
-    ) -> Write:
-        """Return a write with its key and its limits."""
+    ) -> tuple[Write, Handler]:
+        """Return a write with its key and its limits, and its handler."""
         keys, path = self._keys, scope["path"]
         if is_internal:
             write = received(scope, receive)
@@ -269,7 +264,14 @@ class Dispatcher:
         write.key, write.keyed, write.app, write.max_body_bytes = key, mark, self._app, self._max_body_bytes
         if not is_published:
             keys.adapt_unpublished(write, path, instance)
-        return write
+        app = scope[APP_IN_SCOPE] if APP_IN_SCOPE in scope else self._app  # noqa: SIM401 -- it saves a call
+        for name, value in scope[
+            "headers"
+        ]:  # a length of 7 digits or more, or an unknown one; a helper would cost a call
+            if ((name == b"content-length" and value[6:]) or name == b"transfer-encoding") and self._checks_disk:
+                app = with_disk_check(app, scope)
+                break
+        return write, partial(app, scope, write.upload.receive)
 
     async def _guard_views(self) -> None:
         """Prepare for the first request, or for the first one with other keys."""
@@ -288,12 +290,13 @@ class Dispatcher:
         is_allowed = is_declared or self._has_tables or not self._unprotected.is_strict
         return self._is_atomic and is_allowed and writes_by_method(scope)
 
-    async def _serve_without_key(
-        self, app: App, scope: Scope, receive: Receive, send: Send, rule: RouteRule | None
-    ) -> None:
+    async def _serve_without_key(self, scope: Scope, receive: Receive, send: Send, rule: RouteRule | None) -> None:
         respond = without_applied_header(send)
-        if self._has_state:
-            app = partial(self._read_with_state, app)
+        app: App = self._read_with_state if self._has_state else self._app
+        for name, value in scope["headers"]:  # as in `_make_write`
+            if ((name == b"content-length" and value[6:]) or name == b"transfer-encoding") and self._checks_disk:
+                app = with_disk_check(app, scope, inner=self._app)
+                break
         if (instance := self._lifecycle.instance) is not None and instance.edge is not None:
             app, respond = partial(SiteCalls().serve, app), instance.edge.with_age(respond)
             if not writes_by_method(scope):
@@ -312,9 +315,9 @@ class Dispatcher:
             if changes and (instance := self._lifecycle.instance) and instance.storage:
                 instance.keys.saver.check_separate_commits(scope["method"], scope["path"], changes)
 
-    async def _read_with_state(self, app: App, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _read_with_state(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Run a request that holds no key. A read of a resource gets the state of the resource's key."""
-        key, instance = None, self._lifecycle.instance
+        key, app, instance = None, scope.get(APP_IN_SCOPE, self._app), self._lifecycle.instance
         if scope["method"] in ("GET", "HEAD") and self._keys.has_own_keys:
             key = self._keys.reads.of_request(scope["path"], scope.get("root_path", ""))
         if (key is not None or self._has_tables) and (instance is None or instance.is_stranded):

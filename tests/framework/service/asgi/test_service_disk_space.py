@@ -205,7 +205,7 @@ async def test_the_copy_of_a_form_is_refused_and_deleted(disk, serve, framework,
 async def test_django_stores_any_body_and_a_form_twice(disk, serve):
     with urlconf(ALLOWED_HOSTS=["*"]) as urls:
         urls.urlpatterns = [path("<folder>/<name>", lambda _request, **_: HttpResponse(0))]
-        service = await serve(ASGIHandler())
+        service = await serve(ASGIHandler(), state=True)
         assert (await Visitor(service, UNKEYED, 60).finish())[0] == 503
         assert (await Visitor(service, UNKEYED, 30).finish())[0] == 200
         assert (await Visitor(service, UNKEYED, 30, FORM).finish())[0] == 503

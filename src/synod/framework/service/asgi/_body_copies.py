@@ -22,10 +22,13 @@ from ._types import App, Message, Receive, Scope, Send
 _COLLECT_AFTER_S: Final = 1.0
 
 
-def with_disk_check(app: App, scope: Scope) -> App:
-    """Return the application for one request, which raises `Problem` before its copy of the body fills the disk."""
+def with_disk_check(app: App, scope: Scope, *, inner: App | None = None) -> App:
+    """Return the application for one request, which raises `Problem` before its copy of the body fills the disk.
+
+    `inner` is the framework's application, if `app` is a function that calls it.
+    """
     is_form = any(name == b"content-type" and b"multipart/" in value.lower() for name, value in scope["headers"])
-    stores_any_body = any(is_django(layer) for layer in layers(app))
+    stores_any_body = any(is_django(layer) for layer in layers(app if inner is None else inner))
     if not is_form and not stores_any_body:
         return app
     # Django parses a form from its stored body into further files, without calling `receive`.
