@@ -12,6 +12,7 @@ from decimal import Decimal
 from pathlib import Path
 from uuid import UUID
 
+import httpx2
 import pytest
 
 from _waiting import wait_for
@@ -20,6 +21,7 @@ from framework.state.state_databases import server, sql, url
 from releases.fleet import Fleet, under_load
 from releases.processes import LATEST, NEW, PATIENCE_S, state_command, thorough
 from releases.stores import CELL_FIRST, POSTGRES, STORES, site, view_objects
+from synod.formats.services import Instance
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(600)]
 
@@ -196,6 +198,15 @@ def stored_responses(site, synod_cell):
     return b"".join(cell.get(f"{bucket}/{name}")[0] for bucket in buckets for name in cell.children(bucket))
 
 
+def internal_client(cell, *known):
+    """Return a client for the internal port of the instance that is not known yet. Only that port accepts generated keys."""
+    root = "/shards/bank/instances"
+    entries = [Instance.decode(name, cell.get(f"{root}/{name}")[0]) for name in cell.children(root)]
+    [entry] = [one for one in entries if f"http://{one.address}" not in [http.base_url for http in known]]
+    headers = {"Connection": "close", "Synod-Secret": entry.secret, "Synod-Forward": "yes"}
+    return httpx2.Client(base_url=f"http://{entry.address}", headers=headers, trust_env=False, timeout=PATIENCE_S)
+
+
 def check_retries(one, other, key):
     """The other version repeats a response and a rejection, and changes nothing."""
 
@@ -225,14 +236,16 @@ def test_both_versions_see_each_others_conflicts_responses_and_turns(site, synod
 
     cell = synod_cell.connect_blocking()
     with Fleet(site, SERVICE) as fleet:
-        old, new = fleet.start(release), fleet.start(NEW)
+        old, old_internal = fleet.start(release), internal_client(cell)
+        new, new_internal = fleet.start(NEW), internal_client(cell, old_internal)
         check_conflicts(old, new, "x")
         check_conflicts(new, old, "y")
 
-        for one, other in [(old, new), (new, old)]:
-            check_retries(one, other, f"synod-retry-{fleet.versions[one]}")
-            stored = stored_responses(site, synod_cell)
-            assert (b'["sealed",' in stored, b"secret-of" in stored) == (True, False)
+        with old_internal, new_internal:
+            for one, other in [(old_internal, new_internal), (new_internal, old_internal)]:
+                check_retries(one, other, f"synod-retry-{one.base_url.port}")
+                stored = stored_responses(site, synod_cell)
+                assert (b'["sealed",' in stored, b"secret-of" in stored) == (True, False)
         for one, other in [(old, new), (new, old)]:
             check_retries(one, other, f"client-{fleet.versions[one]}")
 

@@ -64,6 +64,11 @@ def intercept_next_commit(cell, send):
     cell.submit = intercepted
 
 
+def accept_generated_keys(monkeypatch):
+    """Let a test stand in for synod's own client at the public port."""
+    monkeypatch.setattr("synod.framework.service._dispatcher.rename_reserved_keys", list)
+
+
 def once(key="one"):
     return {"Idempotency-Key": key}
 

@@ -15,7 +15,7 @@ from flask import Flask
 import synod
 from _cells import clean_environment
 from framework.state.state_databases import server, url
-from framework.state.state_world import once, serving
+from framework.state.state_world import accept_generated_keys, once, serving
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("synod_cell")]
 
@@ -28,7 +28,8 @@ class Wallet:
 @pytest.mark.requires("postgres")
 @pytest.mark.parametrize("key", ["one", "synod-retry-1"])
 @pytest.mark.parametrize("refunds", [False, True])
-async def test_a_retry_with_models_in_postgresql(url, key, refunds):
+async def test_a_retry_with_models_in_postgresql(url, key, refunds, monkeypatch):
+    accept_generated_keys(monkeypatch)
     api, failures = FastAPI(), [ValueError()]
     app = synod.Service("shop", api, key="/orders/{order}", state=url)
 

@@ -57,7 +57,7 @@ from .hosting import (
 from .instance import InstanceLifecycle, LocalInstance, Meter, Traffic, respond_to_health_check
 from .kinds import Handler, Write, is_request, received
 from .peers import FUNCTIONS_PREFIX, ORIGINAL_PATH
-from .retries import UNKEYED_CHANGES
+from .retries import RESERVED_PREFIX, UNKEYED_CHANGES, rename_reserved_keys
 from .routes import ADMISSION_IN_SCOPE, Concurrency, Creates, Keyed, KeyTable, Mark, RouteNames, RouteRule, ViewGuard
 from .saving import read_tables
 from .steps import FAILURES, UnprotectedWrites, keyed_write, respond_to_failure, run_without_key, with_connection_close
@@ -148,6 +148,11 @@ class Dispatcher:
         if DEADLINE_IN_SCOPE in scope:
             return self._arrive(scope, receive, send)
         self._traffic.server = scope.get("server")
+        scope["headers"] = [*scope["headers"]]  # uvicorn adds trailers to its own list, after the checks below
+        for name, value in scope["headers"]:
+            if name == b"idempotency-key" and RESERVED_PREFIX in value:
+                scope["headers"] = rename_reserved_keys(scope["headers"])
+                break
         if b"synod-" in b"".join(dict(scope["headers"])):  # only the internal port may trust such headers
             scope["headers"] = [pair for pair in scope["headers"] if not pair[0].startswith(b"synod-")]
         if self.outer_app is not None and (path := ResponseFinalizer.of(scope).path):  # no path: sent in-process

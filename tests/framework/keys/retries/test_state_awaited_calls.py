@@ -19,7 +19,7 @@ from starlette.routing import Route
 import synod
 from framework.django_urls import urls
 from framework.state.state_databases import server, url
-from framework.state.state_world import once, problem, serving, shop
+from framework.state.state_world import accept_generated_keys, once, problem, serving, shop
 from synod.formats.state import BACKOFF_S_MAX, Layout
 from synod.framework.service.peers import BODY_BYTES_MAX
 from synod.framework.state.cell import Quotas, _reaper
@@ -290,7 +290,8 @@ def records(monkeypatch):
 
 
 @pytest.mark.parametrize("key", ["one", "synod-retry-1"])
-async def test_results_outlast_all_attempts_of_a_slow_caller(key, records):
+async def test_results_outlast_all_attempts_of_a_slow_caller(key, records, monkeypatch):
+    accept_generated_keys(monkeypatch)
     async with open_bank() as bank:
         bank.work, bank.inner = lambda: bank.indirect("b"), bank.pay
         await bank.add("w", 100)

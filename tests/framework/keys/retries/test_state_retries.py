@@ -12,7 +12,7 @@ from fastapi.responses import StreamingResponse
 
 import synod
 from framework.service_kinds import WithKeys, both_kinds
-from framework.state.state_world import once, problem, serving
+from framework.state.state_world import accept_generated_keys, once, problem, serving
 from releases import unpacked
 from synod.framework.service.asgi import Problem
 from synod.framework.service.retries import _stored_response as stored
@@ -77,8 +77,9 @@ async def open_till(kind=WithKeys, name="shop"):
 
 
 @both_kinds
-async def test_a_retry_repeats_no_call_and_a_new_request_does(kind, caplog):
+async def test_a_retry_repeats_no_call_and_a_new_request_does(kind, caplog, monkeypatch):
     """Equal calls of one request are separate calls, also from a thread, a function, and to another service."""
+    accept_generated_keys(monkeypatch)
     async with open_till(kind) as till, open_till(name="other") as other:
 
         async def work():

@@ -16,6 +16,7 @@ import synod
 from framework.keys.saving.simulated_world import CALM_CELL, SESSION_MS, _use_one_bucket
 from framework.service import shop_world
 from framework.state.simulated_service import Instances, repeatable_writes
+from framework.state.state_world import accept_generated_keys
 from synod.framework.keys.transactions import _attempt as _transaction
 from synod.framework.service.peers import BODY_BYTES_MAX, PeerClient
 from synod.framework.service.retries import StoredResponse
@@ -111,6 +112,7 @@ def paid_after(sender: str, late_s: float) -> tuple[set[int], int]:
         mock.patch.object(StoredResponse, "replay", autospec=True, side_effect=StoredResponse.replay) as replay,
     ):
         _use_one_bucket(patch)
+        accept_generated_keys(patch)
         outcome = run(
             lambda world: shops.append(LateShop(world, sender, late_s)),
             seed=0,

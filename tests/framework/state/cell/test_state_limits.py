@@ -9,7 +9,15 @@ from fastapi import FastAPI, HTTPException
 import synod
 from client.client_systems import wait_until
 from framework.service_kinds import both_kinds
-from framework.state.state_world import intercept_next_commit, once, problem, serving, shop, shop_api
+from framework.state.state_world import (
+    accept_generated_keys,
+    intercept_next_commit,
+    once,
+    problem,
+    serving,
+    shop,
+    shop_api,
+)
 from synod.formats.state import Layout
 from synod.framework.service.retries import _lifetime
 from synod.framework.shards._shard import Shard
@@ -251,6 +259,7 @@ async def test_an_instance_deletes_the_responses_that_it_stored(kind, monkeypatc
     monkeypatch.setattr(_store, "RESPONSE_KEPT_S", 0.0)
     monkeypatch.setattr(_cell_commits, "GRACE_S", 600.0)  # so that the cell does not do it
     monkeypatch.setattr(_lifetime, "RETRY_S", -139.99)
+    accept_generated_keys(monkeypatch)
     async with serving(service := counting_shop(kind).service) as client:
         for key in ("one", _lifetime.GENERATED_KEY_PREFIX + "two"):
             await client.post("/items/a", headers=once(key))

@@ -9,8 +9,8 @@ interrupted. A retry that does not get its key has `"perhaps"` if the owner find
 attempt is still in progress (409 and 423). `"no"` speaks only for the current attempt if the owner or the store is
 unreachable, or if the earlier attempt changed only other keys or a database.
 
-The records for keys that synod generates are encrypted (`_sealing`), and kept only while synod can retry (`_lifetime`). So other
-clients must not use their prefix, `synod-retry-`.
+The records for keys that synod generates are encrypted (`_sealing`), and kept only while synod can retry (`_lifetime`). Another
+client's key with their prefix, `synod-retry-`, is renamed (`_idempotency`).
 """
 
 from __future__ import annotations
