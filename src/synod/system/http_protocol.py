@@ -2,12 +2,13 @@
 
 uvicorn's fast parser collects a header of any length, and copies it again for each part that arrives. A header of some
 megabytes thus blocks the event loop for seconds, which costs a replica its leadership and an instance its locks. uvicorn also
-queues any number of pipelined requests.
+queues any number of pipelined requests, and waits for the end of the headers forever.
 """
 
 from __future__ import annotations
 
 import asyncio
+import enum
 from typing import Any, ClassVar, Final
 
 from .callers import CALLER_IN_SCOPE, Caller
@@ -15,6 +16,12 @@ from .uvicorn_internals import HttpToolsProtocol
 
 HEAD_BYTES_MAX: Final = 128 << 10
 """Maximum size of a request's URL and headers together. nginx accepts 32 KiB, and a Kerberos ticket can take 64 KiB."""
+
+HEAD_TIMEOUT_S: Final = 60.0
+"""Maximum time from a request's first byte to the end of its headers, and for a new connection's first byte. As in `synod proxy`."""
+
+LAST_READ_S: Final = 0.1
+"""Follows that time. After a stall, uvloop can run its timers before it reads what has arrived meanwhile."""
 
 PIPELINED_MAX: Final = 1024
 """Maximum number of requests that wait on one connection. Load generators pipeline up to a few hundred."""
@@ -30,8 +37,17 @@ class StopParsing(Exception):
     """Raised in a callback of the parser after `is_deaf` was set, to skip the rest of the received data."""
 
 
+class _Phase(enum.Enum):
+    """What a connection's parser is waiting for."""
+
+    FIRST_BYTE = enum.auto()
+    NEXT_REQUEST = enum.auto()
+    REST_OF_HEAD = enum.auto()
+    REST_OF_BODY = enum.auto()
+
+
 class LimitedProtocol(HttpToolsProtocol):
-    """Responds with 431 to oversized headers, and closes a connection that pipelines too many requests.
+    """Responds with 431 to oversized headers and with 408 to slow ones. Closes a connection that pipelines too many requests.
 
     Attributes:
         is_deaf: whether all data that still arrives is discarded.
@@ -47,30 +63,53 @@ class LimitedProtocol(HttpToolsProtocol):
         self._read_bytes = 0  # of the latest read
         self._head_bytes_bound = 0  # received since the read in which the previous headers ended
         self._linger: asyncio.TimerHandle | None = None
+        self._phase = _Phase.FIRST_BYTE
+        self._head_timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn has it
-        """Follow the caller as well."""
+        """Follow the caller as well, and limit the wait for its first byte."""
         self._caller = Caller(transport, lambda: self.cycle.more_body)
         super().connection_made(transport)
+        self._start_head_timer()
 
     @property
     def is_busy(self) -> bool:
         """Whether a request is in flight."""
         return self.cycle is not None and not self.cycle.response_complete
 
+    @property
+    def awaits_head(self) -> bool:
+        """Whether the caller has yet to send its first request, or the rest of a request's headers."""
+        return self._phase in (_Phase.FIRST_BYTE, _Phase.REST_OF_HEAD)
+
     def data_received(self, data: bytes) -> None:
-        """Parse the data, and refuse headers that have outgrown the limit without ending."""
+        """Parse the data, and limit the size and the time of headers that have not ended."""
         if self.is_deaf:
             return
+        if self._phase is _Phase.FIRST_BYTE:
+            self._phase = _Phase.NEXT_REQUEST
+            self.stop_head_timer()
+        was_between_requests = self._phase is _Phase.NEXT_REQUEST
         size = self._read_bytes = len(data)
         self._held_bytes += size
         self._head_bytes_bound += size
         super().data_received(data)
         if self._held_bytes > self.head_bytes_max:
             self._refuse_head()
+        # The parser skips empty lines in front of a request without a callback, but they stop uvicorn's idle timer.
+        if self._phase is _Phase.REST_OF_HEAD or (was_between_requests and self._held_bytes):
+            self._start_head_timer()
+
+    def on_message_begin(self) -> None:
+        """Note that a request is arriving."""
+        self._phase = _Phase.REST_OF_HEAD
+        super().on_message_begin()
 
     def on_headers_complete(self) -> None:
         """Start the request, unless it exceeds a limit."""
+        self._phase = _Phase.REST_OF_BODY
+        if self._head_timer is not None:
+            self.stop_head_timer()
         self._held_bytes = 0
         bound, self._head_bytes_bound = self._head_bytes_bound, self._read_bytes
         if bound > self.head_bytes_max and self._head_bytes() > self.head_bytes_max:
@@ -92,6 +131,11 @@ class LimitedProtocol(HttpToolsProtocol):
         """Pass on a part of the body."""
         self._held_bytes = 0
         super().on_body(body)
+
+    def on_message_complete(self) -> None:
+        """Note that the whole request has arrived."""
+        self._phase = _Phase.NEXT_REQUEST
+        super().on_message_complete()
 
     def send_400_response(self, msg: str) -> None:
         """Report a malformed request. uvicorn also calls this after `StopParsing`."""
@@ -123,7 +167,7 @@ class LimitedProtocol(HttpToolsProtocol):
             self.loop.call_later(LINGER_S, self._close_unless_waiting, LINGER_S)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Stop the timer as well, and tell the request."""
+        """Stop the timers as well, and tell the request."""
         if exc is not None and self.is_busy and self.scheme == "http":  # TLS has already given up its socket
             self._caller.ask_kernel()
         self._caller.note_left()
@@ -131,6 +175,7 @@ class LimitedProtocol(HttpToolsProtocol):
         self._caller.is_uploading = lambda: was_uploading  # break the reference cycle; admission may still ask
         if self._linger is not None:
             self._linger.cancel()
+        self.stop_head_timer()
         super().connection_lost(exc)
 
     def discard_and_close(self) -> None:
@@ -139,13 +184,49 @@ class LimitedProtocol(HttpToolsProtocol):
         self.flow.resume_reading()
         self._linger = self.loop.call_later(LINGER_S, self.transport.abort)
 
+    def _start_head_timer(self) -> None:
+        """A pipelined request has no timer while an earlier one runs. Then uvicorn's idle timer runs until its next byte."""
+        if self._head_timer is None and not self.is_busy:
+            self._head_timer = self.loop.call_later(HEAD_TIMEOUT_S, self._allow_last_read)
+
+    def stop_head_timer(self) -> None:
+        """Stop waiting for headers. Call this before another protocol takes the connection over."""
+        if self._head_timer is not None:
+            self._head_timer.cancel()
+            self._head_timer = None
+
+    def _allow_last_read(self) -> None:
+        self._head_timer = self.loop.call_later(LAST_READ_S, self._head_timed_out)
+
+    def _head_timed_out(self) -> None:
+        self._head_timer = None
+        if self.is_deaf or self.transport.is_closing():
+            return
+        if self.transport.get_write_buffer_size():  # the caller is still downloading the previous response
+            self._start_head_timer()
+        else:
+            self.close_for_late_head()
+
+    def close_for_late_head(self) -> None:
+        """End a connection whose headers have not arrived in time."""
+        if self._phase is _Phase.REST_OF_HEAD:
+            why = f"The request's headers did not arrive within {HEAD_TIMEOUT_S:g} s."
+            self._write_refusal("408 Request Timeout", why)
+            self.discard_and_close()
+        else:  # the client would take a 408 for the response to a request that it sends now
+            self.transport.close()
+
     def _refuse_head(self) -> None:
         if self.is_deaf or self.transport.is_closing():
             return
         if not self.is_busy:  # otherwise the client would take this for the response to an earlier request
-            why = f"The request's URL and headers exceed {self.head_bytes_max:,} bytes. It was not processed.\n"
-            self.transport.write(
-                "HTTP/1.1 431 Request Header Fields Too Large\r\ncontent-type: text/plain; charset=utf-8\r\n"
-                f"content-length: {len(why)}\r\nconnection: close\r\n\r\n{why}".encode()
-            )
+            why = f"The request's URL and headers exceed {self.head_bytes_max:,} bytes."
+            self._write_refusal("431 Request Header Fields Too Large", why)
         self.discard_and_close()
+
+    def _write_refusal(self, status: str, why: str) -> None:
+        body = f"{why} It was not processed.\n"
+        self.transport.write(
+            f"HTTP/1.1 {status}\r\ncontent-type: text/plain; charset=utf-8\r\n"
+            f"content-length: {len(body)}\r\nconnection: close\r\n\r\n{body}".encode()
+        )

@@ -53,6 +53,11 @@ async def response_with(text: bytes, port: Port, request: bytes) -> bytes:
         writer.transport.abort()
 
 
+async def test_slow_headers_are_refused(port: Port, monkeypatch) -> None:
+    monkeypatch.setattr("synod.system.http_protocol.HEAD_TIMEOUT_S", 0.5)
+    assert await response_with(b"408", port, GET) == b"HTTP/1.1 408"
+
+
 async def test_oversized_headers_are_refused(port: Port) -> None:
     """The replica does not wait for their end: collecting them would block its event loop and cost it the leadership."""
     for request in (

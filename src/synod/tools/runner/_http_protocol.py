@@ -22,18 +22,10 @@ class PublicProtocol(LimitedProtocol):
         self.access_log = False  # the application is wrapped in synod's access log
         self.head_without_offer: bytes | None = None
         """The request line and headers that must be parsed again."""
-        self.awaits_head = True
-        """Whether the caller has yet to send its first request, or the rest of a request's headers."""
         self.parser = _Parser(self)  # type: ignore[assignment]
-
-    def on_message_begin(self) -> None:
-        """Note that a request is arriving."""
-        self.awaits_head = True
-        super().on_message_begin()
 
     def on_headers_complete(self) -> None:
         """Start the request, unless it offers an upgrade that is declined."""
-        self.awaits_head = False
         if self.parser.should_upgrade() and any(
             name == b"upgrade" and value.strip().lower() != b"websocket" for name, value in self.headers
         ):

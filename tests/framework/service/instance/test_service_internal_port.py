@@ -187,6 +187,17 @@ async def test_a_connection_without_a_request_is_closed(sent, monkeypatch):
         writer.close()
 
 
+async def test_headers_that_trickle_get_the_farewell(monkeypatch):
+    """Each part renews the wait for the next one, but not the limit for all of them."""
+    monkeypatch.setattr(_internal_port, "REQUEST_S", 600)
+    monkeypatch.setattr("synod.system.http_protocol.HEAD_TIMEOUT_S", 0.05)
+    async with port_of(echo) as port, asyncio.timeout(20):
+        reader, writer = await connected(port)
+        with contextlib.closing(writer):
+            writer.write(b"GET / HT")
+            assert await reader.readuntil(b"\r\n\r\n") == FAREWELL
+
+
 def test_callers_give_up_unused_connections_first():
     """The port would otherwise end them when a request may be on its way."""
     port = InternalPort(echo)

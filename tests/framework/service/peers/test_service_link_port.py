@@ -158,6 +158,20 @@ async def test_a_port_that_cannot_wait_cancels_them():
         assert (await forwarding, port._serving.tasks) == ("perhaps", set())
 
 
+async def test_a_link_outlasts_the_time_limit_for_headers(monkeypatch):
+    monkeypatch.setattr("synod.system.http_protocol.HEAD_TIMEOUT_S", 0.5)
+
+    async def app(_scope, _receive, send):
+        host, _, number = port.peer.address.rpartition(":")
+        reader, writer = await asyncio.open_connection(host, int(number))
+        with contextlib.closing(writer):
+            await reader.readline()  # a later connection has run out of time
+        await respond(send)
+
+    async with linked(app) as (sender, port, owner):
+        assert await sender.forward(Caller(), owner) == "over"
+
+
 @pytest.mark.parametrize(("headers", "status", "attempts"), [({}, 502, 1), ({"idempotency-key": "1"}, 200, 2)])
 async def test_a_service_repeats_a_write_on_a_broken_link_only_with_its_key(
     local_hosts, unique, headers, status, attempts

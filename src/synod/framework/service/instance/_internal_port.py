@@ -317,7 +317,6 @@ class _ServerConnection(LimitedProtocol):
         self._serving = serving
         self._is_last = False
         """Whether no request may follow the present one."""
-        self._is_in_head = False
         self._is_call = False
         """Whether the latest request is a call or a loan. The sender of any other request may pause its download."""
 
@@ -339,7 +338,7 @@ class _ServerConnection(LimitedProtocol):
             self._become_link(new_link, data)
             return
         super().data_received(data)
-        if self._is_in_head and not self.is_deaf and not self.transport.is_closing():
+        if self.awaits_head and not self.is_deaf and not self.transport.is_closing():
             self._wait(REQUEST_S)
 
     def _become_link(self, new_link: Callable[[], LinkServer], data: bytes) -> None:
@@ -347,6 +346,7 @@ class _ServerConnection(LimitedProtocol):
             self.transport.abort()
             return
         self._unset_keepalive_if_required()
+        self.stop_head_timer()
         self.connections.discard(self)
         keep_alive(self.transport, reads_promptly=True)
         link = new_link()
@@ -354,12 +354,7 @@ class _ServerConnection(LimitedProtocol):
         link.connection_made(self.transport)
         link.data_received(data)
 
-    def on_message_begin(self) -> None:
-        super().on_message_begin()
-        self._is_in_head = True
-
     def on_headers_complete(self) -> None:
-        self._is_in_head = False
         super().on_headers_complete()
         if self.url.startswith(FUNCTIONS_PREFIX.encode()) != self._is_call:
             self._is_call = not self._is_call
@@ -371,6 +366,9 @@ class _ServerConnection(LimitedProtocol):
             self._say_farewell()
 
     def timeout_keep_alive_handler(self) -> None:
+        self._say_farewell()
+
+    def close_for_late_head(self) -> None:
         self._say_farewell()
 
     def shutdown(self) -> None:
