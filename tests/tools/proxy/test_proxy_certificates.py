@@ -100,7 +100,7 @@ def test_no_file_freezes_a_reload(site, tmp_path):
             (certificate() + many_keys, "has no private key"),
             (b"", "has no certificate"),
             (random.Random(1).randbytes(100_000), "has no certificate"),
-            (None, "not a regular file"),
+            (None, "within 5 s"),
         ),
         1,
     ):
@@ -171,7 +171,7 @@ async def test_a_reload_survives_a_hanging_file_system_and_small_socket_buffers(
                 patch.setattr(_proxy, "READ_S", 0.1)
                 patch.setattr(_proxy, "read_certificate", lambda *_: responds.wait())
                 handlers[signal.SIGHUP]()
-                await wait_until(lambda: "Check their file system. The previous certificate" in caplog.text)
+                await wait_until(lambda: "file system responds. The previous certificate" in caplog.text)
             monkeypatch.setattr(socket, "socketpair", small_pair)
             handlers[signal.SIGHUP]()
             await wait_until(lambda: "reloaded" in caplog.text or "did not accept" in caplog.text)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import re
-import stat
 from pathlib import Path
 from typing import Final
 
@@ -63,8 +62,6 @@ def find_key(chain_file: Path) -> Path:
 
 def _read_pem(path: Path, option: str) -> bytes:
     try:
-        if not stat.S_ISREG(path.stat().st_mode):  # a pipe or a device may block, and cannot be read again
-            raise UserError(f"cannot read {path}: it is not a regular file. Check {option}.")
         pem = read_file(path).translate(None, _NOT_TEXT)
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror}. Check {option}.") from error

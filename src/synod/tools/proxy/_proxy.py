@@ -51,7 +51,7 @@ DRAIN_S: Final = 30.0
 """Longest wait for the requests in flight at a stop, as in `synod run`."""
 
 READ_S: Final = 5.0
-"""Longest wait for the files of the certificate, which may be on a network file system that hangs."""
+"""Longest wait for the files of the certificate, which may be pipes, or on a network file system that hangs."""
 
 IDLE_S: Final = 2.0
 """Wait at a stop for connections without a request: the end of a response may still be in HAProxy's buffer."""
@@ -203,7 +203,9 @@ class _Proxy:
             async with asyncio.timeout(READ_S):
                 return await in_thread(lambda: read_certificate(path, self._options.key))
         except TimeoutError:
-            raise UserError(f"cannot read {path} and its key within {READ_S:g} s. Check their file system.") from None
+            raise UserError(
+                f"cannot read {path} and its key within {READ_S:g} s. Check that both are regular files, and that their file system responds."
+            ) from None
 
     async def _start_haproxy(self, certificate: bytes | None) -> None:
         try:
