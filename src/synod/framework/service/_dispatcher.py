@@ -270,9 +270,8 @@ class Dispatcher:
         if not is_published:
             keys.adapt_unpublished(write, path, instance)
         app = scope[APP_IN_SCOPE] if APP_IN_SCOPE in scope else self._app  # noqa: SIM401 -- it saves a call
-        for name, value in scope[
-            "headers"
-        ]:  # a length of 7 digits or more, or an unknown one; a helper would cost a call
+        # A large body has a length of 7 digits or more, or an unknown one. A helper would cost each request a call.
+        for name, value in scope["headers"]:
             if ((name == b"content-length" and value[6:]) or name == b"transfer-encoding") and self._checks_disk:
                 app = with_disk_check(app, scope)
                 break

@@ -169,6 +169,13 @@ async def test_simultaneous_uploads_leave_half_of_the_disk(disk, serve, caplog, 
     assert caplog.text.count("set TMPDIR to a directory on a larger disk") == 1
 
 
+async def test_no_upload_is_refused_while_the_largest_reserve_is_free(disk, serve, monkeypatch):
+    monkeypatch.setattr(_disk_space, "_RESERVE_BYTES_MAX", 12 * MIB)
+    service = await serve(fastapi_app())
+    visitors = [await Visitor(service, KEYED, 8).paused() for _ in range(8)]
+    assert [(await visitor.finish())[0] for visitor in visitors] == [200] * 6 + [503] * 2
+
+
 async def test_instances_that_share_no_count_leave_space(disk, serve):
     """To an instance, the uploads of the previous instances are other files."""
     service = await serve(fastapi_app())

@@ -3,7 +3,8 @@
 After each MiB of a body, the disk must have this much space free, or the request is refused:
 
     for the other requests of this process   twice what they take
-    for this request                         twice what it takes, but at most an eighth of the disk, or 1 GiB
+    for this request                         twice what it takes, but at most an eighth of the disk
+    for all of them together                 at most 1 GiB
 
 So simultaneous uploads take about a third of the free space. The next instance takes a third of what is left, which is
 why instances need no common count. A single upload may take most of an empty disk, and a small upload still fits on a
@@ -30,7 +31,7 @@ CHECK_BYTES: Final = 1 << 20
 
 _FREE_PER_BYTE: Final = 2
 _SINGLE_RESERVE_SHARE: Final = 1 / 8
-_SINGLE_RESERVE_BYTES_MAX: Final = 1 << 30
+_RESERVE_BYTES_MAX: Final = 1 << 30
 _QUIET_S: Final = 60.0
 _IN_SCOPE: Final = "synod.disk_claim"
 
@@ -65,8 +66,11 @@ class _TemporaryDisk:
             # An application may pass a form on without storing it, so count no more than the disk has lost.
             taken = min(self._claimed_bytes, self._free_bytes_peak - free)
         own = min(own_bytes, taken)
-        own_reserve = min(_FREE_PER_BYTE * own, total * _SINGLE_RESERVE_SHARE, _SINGLE_RESERVE_BYTES_MAX)
-        if free - unwritten_bytes < _FREE_PER_BYTE * (taken - own) + own_reserve:
+        own_reserve = min(_FREE_PER_BYTE * own, total * _SINGLE_RESERVE_SHARE)
+        reserve_max = _RESERVE_BYTES_MAX
+        if unwritten_bytes:  # the other requests may then make such a copy too
+            reserve_max += taken - own
+        if free - unwritten_bytes < min(_FREE_PER_BYTE * (taken - own) + own_reserve, reserve_max):
             self._warn(directory, free_bytes=free, taken_bytes=taken)
             raise OSError(errno.ENOSPC, "the disk for temporary files has too little free space")
 
