@@ -191,7 +191,8 @@ class Instance(uvicorn.Server):
         if self._has_admission:
             pools = ThreadPools()
             for service in services:
-                use_admission(service, pools, lambda: self.servers)
+                # uvicorn sets `servers` only after the lifespan, during which other instances can already send requests.
+                use_admission(service, pools, lambda: getattr(self, "servers", []))
         await super().startup(self._sockets)
         enable_loggers_again()
         drain_s = max(service.drain_s for service in services)  # only now: the lifespan may have added routes
