@@ -62,7 +62,7 @@ def test_a_connected_learner_asks_for_its_promotion() -> None:
 def test_an_emptied_machine_replaces_its_own_seat_immediately() -> None:
     """No timer protects the seat at its own address."""
     chosen = step(members=members(c=AWAY))
-    assert (chosen.action, chosen.id) == ("replace", 3)
+    assert (chosen.action, chosen.id, chosen.advice) == ("replace", 3, "")
 
 
 def test_a_connected_member_is_not_replaced() -> None:
@@ -85,6 +85,7 @@ def test_an_unlisted_member_loses_its_seat_only_after_a_long_absence() -> None:
     assert waits(step("a,b,f", F, members=members(c={"away_s": AWAY_S - 1})), "seat of c")
     chosen = step("a,b,f", F, members=members(c={"away_s": AWAY_S}))
     assert (chosen.action, chosen.id) == ("replace", 3)
+    assert "the replaced machine c can still log in" in chosen.advice
 
 
 def test_a_replaced_machine_does_not_take_its_seat_back() -> None:

@@ -59,6 +59,15 @@ class OutageLog:
             if outage.is_logged and not was_over:  # a warning too, so that it appears wherever the loss did
                 _log.warning("reconnected to the cell %s after %d s", outage.hosts, (now - self._since) // SECOND)
 
+    def refused(self, hosts: Sequence[Address]) -> None:
+        """Note that the cell has rejected credentials that it had accepted, which closes the client."""
+        if not self.is_muted:
+            _log.error(
+                "the cell %s no longer accepts this client's credentials, because its token was revoked or its user was "
+                "removed. The client is closed. Give the program a valid file from `synod user`, and restart it.",
+                ",".join(map(str, hosts)),
+            )
+
     def retrying(self, hosts: Sequence[Address], failure: str, now: Micros, *, can_fail_over: bool) -> None:
         """Note another attempt to connect, and why the last one failed."""
         outage = self._outage

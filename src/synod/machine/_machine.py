@@ -438,6 +438,8 @@ class Machine:
             return Step("wait", step.text if step.action == "promote" else f"{step.text}: {answer}")
         if step.action != "promote":
             logger.info("%s", step.text)
+            if step.advice:
+                logger.warning("%s", step.advice)
             config = parse_toml(answer["config"])
             self._format(config, generation=answer["generation"], origin=view.members.cell.origin, backup=None)
         return step

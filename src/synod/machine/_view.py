@@ -192,6 +192,7 @@ class Step(NamedTuple):
         id: the seat that the action is about.
         is_ready: whether instances may start.
         is_final: whether there is nothing more to do until the replica exits, or a rival appears.
+        advice: what the operator must do once the action has succeeded.
     """
 
     action: Literal["serve", "promote", "replace", "add", "format", "wait", "halt"]
@@ -199,6 +200,7 @@ class Step(NamedTuple):
     id: int = 0
     is_ready: bool = False
     is_final: bool = False
+    advice: str = ""
 
     @property
     def is_mismatch(self) -> bool:

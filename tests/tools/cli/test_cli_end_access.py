@@ -59,13 +59,15 @@ async def test_a_removed_user_loses_its_lock_and_its_calls(cell: Headquarters) -
             await web.get("http://shop/process")
 
 
-async def test_only_the_second_renewal_ends_a_token(cell: Headquarters) -> None:
+async def test_only_the_second_renewal_ends_a_token(cell: Headquarters, caplog) -> None:
     await advice(cell, "user add billing")
     async with client(cell, "billing", session_timeout_ms=40_000) as billing:
         assert "If it has leaked" in await advice(cell, "user renew billing --out billing.toml")
         await billing.create("/renewed")
         assert "restart your services' instances" in await advice(cell, "user renew billing --out billing.toml")
-        await wait_until(lambda: billing.refusal)
+        await wait_until(lambda: "no longer accepts this client's credentials" in caplog.text)
+        with pytest.raises(synod.Unavailable, match="because the cell no longer accepts its credentials"):
+            await billing.wait_connected()
 
 
 async def test_a_user_that_becomes_read_only_loses_its_lock_and_keeps_reading(cell: Headquarters) -> None:
@@ -73,7 +75,7 @@ async def test_a_user_that_becomes_read_only_loses_its_lock_and_keeps_reading(ce
     async with client(cell, "other", session_timeout_ms=40_000) as other, client(cell, "reports") as reports:
         lock = reports.lock("/locks/narrowed")
         await lock.acquire()
-        assert "a session of reports expires" in await advice(cell, "user set reports --read-only")
+        assert "end each session of reports" in await advice(cell, "user set reports --read-only")
         assert await other.lock("/locks/narrowed").acquire(timeout=PATIENCE_S)
         assert not lock.is_valid
         assert await reports.exists("/locks")

@@ -3,39 +3,49 @@
 from __future__ import annotations
 
 import sys
+from typing import Final
 
 from synod.client import find_credentials
+
+_OLD_REPLICAS: Final = "A replica or edge site of 0.9.0 or older does not do that, so upgrade it."
 
 
 def say_after_revocation(name: str) -> None:
     """Say what a removed user, or the holder of a revoked token, can still do."""
     sys.stderr.write(
-        "the replicas now close the connections that used a revoked token. A replica or edge site of 0.9.0 or older "
-        f"keeps them until you restart it. If {name} could read /shards and you do not trust whoever had its token, "
-        "restart your services' instances too, because they accept its calls until then.\n"
+        f"the replicas now close the connections that used a revoked token. {_OLD_REPLICAS} If {name} could read "
+        "/shards and you do not trust whoever had its token, restart your services' instances too, because they accept "
+        "its calls until then.\n"
     )
 
 
 def say_after_narrowing(name: str) -> None:
     """Say what a user can still do with what it has read under its former rights."""
     sys.stderr.write(
-        f"a session of {name} expires if it has a lock that these rights do not permit. If {name} may no longer read "
-        "a service's znodes, restart that service's instances, because they accept its calls until then.\n"
+        f"the replicas now end each session of {name} that has a lock, or has called a keyed function, that these rights "
+        f"do not permit. {_OLD_REPLICAS} If {name} has lost the right to read a service's znodes, restart that service's "
+        "instances, because they accept its calls until then. Restart any ZooKeeper client that was watching a lost path.\n"
     )
 
 
-def say_after_machine_left(hosts: str, id_: int) -> None:
-    """Say that the files of a replica's former machine are still a login, unless the cell has no certificates."""
+def say_after_machine_left(hosts: str, id_: int, *, has_own_ca: bool) -> None:
+    """Say that the files of a replica's former machine are still a login, unless the cell has no certificates.
+
+    Args:
+        hosts: of the cell.
+        id_: of the replica.
+        has_own_ca: whether that is known. An operator's certificate works in both kinds of cells.
+    """
     credentials = find_credentials(hosts)
     if not credentials.has_tls:
         return
     rotation = 'rotate the secret (see "End access" in the manual\'s security page)'
+    files, cure = "the certificate and the data directory", "replace the CA with `synod certs new-ca`"
     if credentials.is_from_secret:
         files, cure = "the secret and the data directory", rotation
-    else:
-        files = "the certificate and the data directory"
-        cure = f"replace the CA with `synod certs new-ca`, or in a cell that uses --join, {rotation}"
+    elif not has_own_ca:
+        cure += f", or in a cell that uses --join, {rotation}"
     sys.stderr.write(
-        f"a machine that replica {id_} has left can still log in and write. Delete {files} there, and all copies. "
-        f"If you cannot, or do not trust that machine, {cure}.\n"
+        f"the former machine of replica {id_} can still log in and write. If it is no longer a replica, delete {files} "
+        f"there, and all copies. If you cannot, or do not trust that machine, {cure}.\n"
     )

@@ -11,6 +11,7 @@ import asyncio
 import ssl
 from typing import Final
 
+from synod.client import Cell
 from synod.framework.service.peers import LOCAL_RESOURCE_ERRORS, Broken, NotSent, PeerClient, peer_of
 from synod.framework.shards import SILENT_S, Instance, ProbeResult
 
@@ -18,9 +19,11 @@ READY_PATH: Final = "/.synod/ready"
 """Responds with 200 while this instance has its keys, else 503: for a load balancer's or Kubernetes' check."""
 
 
-def unreachable(owner: Instance, failure: Exception | None, *, is_cell_connected: bool) -> str:
+def unreachable(owner: Instance, failure: Exception | None, cell: Cell) -> str:
     """Return which instance a write could not be forwarded to, and what to check, for the detail of a 503 response."""
-    if not is_cell_connected:
+    if cell.refusal:
+        return f"this process's client was closed, because {cell.refusal}; restart it with valid credentials"
+    if cell.state != "connected":
         return (
             f"the cell is not responding, so this instance cannot take over from {owner.address or owner.name}; "
             "check with `synod status` that a majority of the replicas is running and reachable"

@@ -328,7 +328,7 @@ class Forwarder:
                 self._write.unreachable_owner = owner.name
             if (edge := self._instance.edge) is not None and isinstance(failure.__cause__, OSError):
                 edge.warn_of_closed_port(owner.address, failure.__cause__)
-            why = unreachable(owner, failure, is_cell_connected=self._instance.cell.state == "connected")
+            why = unreachable(owner, failure, self._instance.cell)
             what = f"the owner of {self.shown_key} could not be reached in time: {why}. The request was not applied."
             raise Problem(503, what, retry_after_s=1) from None
 
