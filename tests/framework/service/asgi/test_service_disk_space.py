@@ -209,10 +209,15 @@ async def test_the_copy_of_a_form_is_refused_and_deleted(disk, serve, framework,
     assert await Visitor(service, url, 12, FORM, key).finish() == (200, 12)
 
 
-async def test_django_stores_any_body_and_a_form_twice(disk, serve):
+@pytest.mark.parametrize("mount", [None, "/"])
+async def test_django_stores_any_body_and_a_form_twice(disk, serve, mount):
     with urlconf(ALLOWED_HOSTS=["*"]) as urls:
         urls.urlpatterns = [path("<folder>/<name>", lambda _request, **_: HttpResponse(0))]
-        service = await serve(ASGIHandler(), state=True)
+        app = ASGIHandler()
+        if mount is not None:
+            app, django_app = FastAPI(), app
+            app.mount(mount, django_app)
+        service = await serve(app, state=True)
         assert (await Visitor(service, UNKEYED, 60).finish())[0] == 503
         assert (await Visitor(service, UNKEYED, 30).finish())[0] == 200
         assert (await Visitor(service, UNKEYED, 30, FORM).finish())[0] == 503

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final
 
 from ._disk_space import DiskClaim
-from ._layers import is_django, layers
+from ._layers import is_django, mounted_layers
 from ._problems import Problem
 from ._types import App, Message, Receive, Scope, Send
 
@@ -28,7 +28,10 @@ def with_disk_check(app: App, scope: Scope, *, inner: App | None = None) -> App:
     `inner` is the framework's application, if `app` is a function that calls it.
     """
     is_form = any(name == b"content-type" and b"multipart/" in value.lower() for name, value in scope["headers"])
-    stores_any_body = any(is_django(layer) for layer in layers(app if inner is None else inner))
+    stores_any_body = any(
+        is_django(layer) and f"{path}/" in scope["path"]  # a prefix may precede the path of a mount
+        for path, layer in mounted_layers(app if inner is None else inner)
+    )
     if not is_form and not stores_any_body:
         return app
     # Django parses a form from its stored body into further files, without calling `receive`.
