@@ -22,7 +22,8 @@ _SOCK_DIAG_BY_FAMILY: Final = 20
 _NLM_F_REQUEST: Final = 1
 _NLMSG_ERROR: Final = 2
 _ALL_STATES: Final = 0xFFFF_FFFF
-_ANY_INTERFACE: Final = 0
+_LOOPBACK: Final = struct.pack("=I", 1)
+"""The index of that interface, in the host's byte order. With 0, the kernel would not find a socket that is bound to the device."""
 _NO_COOKIE: Final = b"\xff" * 8
 _RESPONSE_BYTES_MAX: Final = 8192
 _UIDS: Final = 0xFFFF_FFFF
@@ -30,7 +31,7 @@ _UIDS: Final = 0xFFFF_FFFF
 
 _HEADER: Final = struct.Struct("=IHH8x")  # nlmsghdr: length, type, flags
 _QUERY: Final = struct.Struct("=BB2xI")  # inet_diag_req_v2: family, protocol, states; a socket's id follows
-_SOCKET_ID: Final = struct.Struct("!HH16s16sI8s")  # inet_diag_sockid: two ports, two addresses, interface, cookie
+_SOCKET_ID: Final = struct.Struct("!HH16s16s4s8s")  # inet_diag_sockid: two ports, two addresses, interface, cookie
 _ERROR: Final = struct.Struct("=i")  # nlmsgerr: the negative errno
 _DESCRIPTION: Final = struct.Struct("=BBBB48sIIIII")  # inet_diag_msg
 
@@ -94,7 +95,7 @@ def unmapped_uid() -> int | None:
 def _request(*, local: Endpoint, remote: Endpoint) -> bytes:
     (local_host, local_port), (remote_host, remote_port) = local, remote
     body = _QUERY.pack(socket.AF_INET, socket.IPPROTO_TCP, _ALL_STATES) + _SOCKET_ID.pack(
-        local_port, remote_port, socket.inet_aton(local_host), socket.inet_aton(remote_host), _ANY_INTERFACE, _NO_COOKIE
+        local_port, remote_port, socket.inet_aton(local_host), socket.inet_aton(remote_host), _LOOPBACK, _NO_COOKIE
     )
     return _HEADER.pack(_HEADER.size + len(body), _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST) + body
 

@@ -87,6 +87,14 @@ def test_rejections_are_logged_at_a_limited_rate(caplog, monkeypatch):
 
 
 @pytest.mark.requires("root")
+def test_a_socket_that_is_bound_to_the_loopback_device_has_its_owner():
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as line:
+        line.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
+        line.connect(listener.getsockname())
+        with contextlib.closing(SocketOwners()) as owners:
+            assert owners.uid_of(local=line.getsockname(), remote=listener.getsockname()) == os.geteuid()
+
+
 def test_a_local_cell_admits_every_account():
     with synod.local() as cell:
         assert is_served(int(cell.hosts.split(":")[1]), socket_of(OTHER))
