@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
+import warnings
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -42,12 +43,12 @@ class ExpiryWatch:
 
     def check(self, now: datetime) -> None:
         """Log the warnings that are due. This is cheap enough for every step of the proxy."""
-        warnings = [text for validity in self._validities if (text := self._warning(validity, now))][:_WARNINGS_MAX]
-        if warnings == self._logged and self._logged_at is not None and abs(now - self._logged_at) < REPEAT:
+        texts = [text for validity in self._validities if (text := self._warning(validity, now))][:_WARNINGS_MAX]
+        if texts == self._logged and self._logged_at is not None and abs(now - self._logged_at) < REPEAT:
             return
-        self._logged, self._logged_at = warnings, now
-        for warning in warnings:
-            _log.warning("%s", warning)
+        self._logged, self._logged_at = texts, now
+        for text in texts:
+            _log.warning("%s", text)
 
     def _warning(self, validity: _Validity, now: datetime) -> str | None:
         if validity.position == 1:
@@ -72,7 +73,8 @@ def _validities(chain: bytes) -> list[_Validity]:
     found = []
     for position, block in enumerate(_CERTIFICATE.finditer(chain), 1):
         try:
-            certificate = x509.load_pem_x509_certificate(block[0])
+            with warnings.catch_warnings(action="ignore"):  # about the oddities of old root certificates
+                certificate = x509.load_pem_x509_certificate(block[0])
             found.append(_Validity(position, certificate.not_valid_before_utc, certificate.not_valid_after_utc))
         except (ValueError, x509.InvalidVersion):
             continue  # OpenSSL reads some certificates that this library refuses
