@@ -9,6 +9,7 @@ import os
 import re
 import runpy
 import time
+from types import SimpleNamespace
 
 import pytest
 
@@ -19,7 +20,7 @@ from synod import DistributedSystem, Request
 from synod.base import UserError
 from synod.certs import Secret
 from synod.server import free_ports
-from synod.server.embedded._paxos_trace import Tap
+from synod.server.embedded._paxos_trace import PaxosTrace, Tap
 from synod.service import AsyncDistributedSystem
 
 NAMES = ["node1", "node2", "node3"]
@@ -62,7 +63,7 @@ async def test_the_trace_omits_reads_and_leaves_nothing_behind_when_off(capsys, 
         system.trace = True
         await system.process_request(Request("write", "库存", b"x"))
         await system.process_request(Request("read", "库存"))
-        assert re.sub(r"slots? \d+( to \d+)?", "slot N", capsys.readouterr().out).splitlines() == [
+        assert re.sub(r"slot \d+", "slot N", capsys.readouterr().out).splitlines() == [
             "1  proposes slot N: write '库存' = b'x'",
             "1  votes for slot N",
             "1  commits slot N with 1 of 1 votes",
@@ -75,6 +76,21 @@ async def test_the_trace_omits_reads_and_leaves_nothing_behind_when_off(capsys, 
         monkeypatch.setattr(Tap, "ready", None)
         assert await system.process_request(Request("write", "k", 1))
         assert capsys.readouterr().out == ""
+
+
+def test_a_follower_that_lags_when_the_trace_begins_shows_only_the_traced_slot():
+    follower = SimpleNamespace(
+        id=3,
+        tree=SimpleNamespace(slot=39),
+        paxos=SimpleNamespace(role="follower", chosen_mark=39),
+        persisted=lambda *_: None,
+    )
+    trace = PaxosTrace({"node3": 3}, lambda _: [])
+    tap = Tap(follower, trace)
+    trace.proposals[41] = object()
+    follower.tree.slot = 42
+    tap.persisted(1, 0)
+    assert list(trace.lines) == ["node3  applies slot 41"]
 
 
 @pytest.mark.parametrize("kind", [DistributedSystem, AsyncDistributedSystem])

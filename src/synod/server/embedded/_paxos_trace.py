@@ -175,8 +175,10 @@ class Tap:
                 reason = ": a majority is enough, so it waits for no more" if votes < voters else ""
                 self._add(f"commits slot {slot} with {votes} of {voters} votes{reason}")
         self._chosen = paxos.chosen_mark
-        if any(slot in trace.proposals or slot == self._fetched for slot in range(self.applied + 1, applied + 1)):
-            self._add(f"applies {_slots(self.applied + 1, applied)}")
+        slots = range(self.applied + 1, applied + 1)
+        shown = slots if self._fetched in slots else [slot for slot in slots if slot in trace.proposals]
+        if shown:
+            self._add(f"applies {_slots(shown[0], shown[-1])}")
         self.applied = applied
 
     def _add(self, text: str) -> None:
