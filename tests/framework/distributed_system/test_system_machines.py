@@ -117,10 +117,12 @@ async def test_three_machines_share_values_and_locks_and_one_may_be_down(tmp_pat
                 with pytest.raises(UserError, match="Add, repair or replace machines"):
                     await change(names[2])
 
+            assert await a.read("stock", max_age=600, timeout=PATIENCE_S) == 5
             await c.close()
             await until(lambda: [node.state for node in a.nodes] == ["up", "up", "stopped"])
             await served(b, Request("write", "stock", 4))
             assert await copies("stock", 2) == dict.fromkeys(names[:2], 4)
+            assert await a.read("stock", max_age=1e-6, timeout=PATIENCE_S) == 4
 
             await (await begin(2))
             assert await copies("stock", 3) == dict.fromkeys(names, 4)

@@ -365,13 +365,17 @@ def test_named_nodes_read_at_a_site(monkeypatch):
 
             assert [await read(), await read(timeout=5)] == [1, 1]
             assert system.age > 6
+            assert [await system.read("tea", max_age=600), await system.read(["tea"], max_age=600)] == [1, [1]]
+            for key in ("tea", ["tea"]):
+                with pytest.raises(synod.TooOld):
+                    await system.read(key, max_age=5)
             for attempt in (lambda: system.process_request(Request("write", "tea", 3)), lambda: system.get_lock("a")):
                 with pytest.raises(synod.Unavailable, match="can only read"):
                     await attempt()
             mend(here.world)
             await until(lambda: system._connection.backend.store is not None and system.age < 3)
             assert await system.process_request(Request("write", "tea", 4))
-            assert await read() == 4
+            assert [await read(), await system.read("tea", max_age=600), await system.read("tea", max_age=0)] == [4] * 3
             cut(here.world, told=True)
             await until(lambda: system.age > 6)
             with pytest.raises(synod.Unavailable, match="can only read"):

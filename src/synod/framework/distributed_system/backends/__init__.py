@@ -7,7 +7,8 @@
     `_configured`    an existing cell, or Apache ZooKeeper
     `_edge`          an existing cell, of which this edge site has a copy for reads
 
-`_backend` has what they share. The rest of the package asks a `Backend`, and never which kind it is.
+`_backend` has what they share, and `_value_cache` serves their reads with `max_age`. The rest of the package asks a `Backend`,
+and never which kind it is.
 """
 
 from __future__ import annotations
@@ -16,5 +17,14 @@ from ._backend import NOT_STARTED
 from ._choice import choose_backend
 from ._in_process import InProcessBackend
 from ._options import LOCK_TIMEOUT_S, REQUEST_TIMEOUT_S, SystemOptions
+from ._value_cache import NOT_CACHED
 
-__all__ = ["LOCK_TIMEOUT_S", "NOT_STARTED", "REQUEST_TIMEOUT_S", "InProcessBackend", "SystemOptions", "choose_backend"]
+__all__ = [
+    "LOCK_TIMEOUT_S",
+    "NOT_CACHED",
+    "NOT_STARTED",
+    "REQUEST_TIMEOUT_S",
+    "InProcessBackend",
+    "SystemOptions",
+    "choose_backend",
+]

@@ -15,6 +15,8 @@ from ._dispatch import (
     Terms,
     as_request,
     is_checked,
+    max_age_of,
+    read_request,
     terms_of,
 )
 from ._lifetimes import Lifetimes
@@ -47,8 +49,10 @@ __all__ = [
     "loaded",
     "lost_before",
     "lost_unsaved",
+    "max_age_of",
     "not_changed",
     "not_locked",
+    "read_request",
     "send_checked",
     "terms_of",
     "value_of",

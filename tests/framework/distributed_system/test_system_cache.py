@@ -1,0 +1,400 @@
+"""A read with `max_age` needs no request, and keeps its promises through faults. `test_system_histories` adds random ones."""
+
+import asyncio
+import contextlib
+import gc
+import math
+import multiprocessing
+import sys
+import tracemalloc
+from datetime import timedelta
+from uuid import UUID
+
+import pytest
+
+import synod
+from _waiting import PATIENCE_S, wait_until
+from client.client_systems import Relay
+from framework.distributed_system.system_clients import client, simulated
+from framework.distributed_system.system_twins import NODES, opened
+from synod.base import BadArguments, QuotaExceeded
+from synod.framework.distributed_system.backends import _value_cache
+from synod.wire import GetData, Sync
+
+LONG = 600
+
+
+def watches_of(cell):
+    return sum("/keys/" in path for table in cell._session.watches._tables for path in table)
+
+
+@contextlib.asynccontextmanager
+async def behind_a_relay(hosts, namespace):
+    """Yield a relay, a system behind it that has cached "old" for the key "mode", and another system."""
+    async with (
+        Relay(hosts) as relay,
+        client(relay.hosts, namespace=namespace) as ours,
+        client(hosts, namespace=namespace) as theirs,
+    ):
+        await theirs.system.write("mode", "old")
+        assert await ours.system.read("mode", max_age=LONG) == "old"
+        yield relay, ours, theirs
+        relay.let_answers_go()
+        relay.mend()
+
+
+def delay_responses(cell, kind):
+    """Let the cell serve requests of a kind, and hold their responses until the returned event is set."""
+    served, may_respond, submit = asyncio.Event(), asyncio.Event(), cell.submit
+
+    async def delayed(response):
+        result = await response
+        served.set()
+        await may_respond.wait()
+        return result
+
+    def delaying(request, *args, **options):
+        response = submit(request, *args, **options)
+        return asyncio.ensure_future(delayed(response)) if isinstance(request, kind) else response
+
+    cell.submit = delaying
+    return served, may_respond
+
+
+# -- what a read returns ------------------------------------------------------------------------------
+
+
+@simulated
+async def test_repeated_reads_cost_one_request_for_each_age(hosts):
+    async with client(hosts) as ours:
+        await ours.system.write("present", 0)
+
+        async def read_both():
+            return [await ours.system.read(key, "unset", max_age=1) for key in ("present", "absent")]
+
+        await read_both()
+        ours.sent.clear()
+        for _ in range(3):
+            await asyncio.sleep(1.1)
+            for _ in range(10):
+                assert await asyncio.gather(read_both(), read_both()) == [[0, "unset"]] * 2
+        assert ours.sent == ["Sync"] * 3
+
+
+@pytest.mark.parametrize("key", [b"\x80", "ключ/1", UUID(int=1)], ids=["bytes", "text", "UUID"])
+async def test_values_come_back_as_from_a_plain_read(key, twin, local_hosts, unique):
+    async with opened(twin, local_hosts, namespace=unique) as system:
+        for value in (False, 0.1, 10**40, "é", b"\x00\xff", (1, [None]), {"bytes": "AA=="}, None):
+            await system.write(key, value)
+            wanted = repr(await system.read(key, "unset"))
+            assert [repr(await system.read(key, "unset", max_age=LONG)) for _ in range(2)] == [wanted] * 2
+
+
+async def test_a_caller_that_changes_a_result_does_not_change_the_cache(twin, local_hosts, unique):
+    async with opened(twin, local_hosts, namespace=unique) as system:
+        await system.write("flag", {"users": ["ann"]})
+        for _ in range(3):
+            (await system.read("flag", max_age=LONG))["users"].append("bob")
+        assert await system.read("flag", max_age=LONG) == {"users": ["ann"]}
+
+
+async def test_a_system_sees_its_own_writes(twin, hosts, unique):
+    async with opened(twin, hosts, namespace=unique) as system:
+        for number in range(5):
+            await system.write(17, number)
+            assert await system.read("17", max_age=LONG) == number
+            await system.update([17, "other"], lambda old, _: (old + 1, old))
+            assert await system.read(b"17", max_age=LONG) == number + 1
+            await system.write_many({17: "many"})
+            assert await system.read(17, max_age=LONG) == "many"
+            await system.delete(17)
+            assert await system.read(17, max_age=LONG) is None
+
+
+@simulated
+async def test_an_absent_key_appears(hosts):
+    async with client(hosts) as ours, client(hosts) as theirs:
+        assert await ours.system.read("mode", max_age=1) is None
+        await theirs.system.write("mode", "on")
+        await asyncio.sleep(1)
+        assert await ours.system.read("mode", max_age=1) == "on"
+
+
+async def test_a_holder_sees_what_was_written_before_its_lock(twin, hosts, unique):
+    async with opened(twin, hosts, namespace=unique) as system, opened(twin, hosts, namespace=unique) as other:
+        for number in range(10):
+            await other.write("balance", number)
+            async with system.lock("ledger"):
+                assert await system.read("balance", max_age=LONG) == number
+
+
+@simulated
+async def test_a_function_in_update_reads_its_unsaved_input(hosts):
+    async with client(hosts) as ours:
+        await ours.system.write("count", 0)
+        await ours.system.read("count", max_age=LONG)
+        seen = []
+
+        async def add(old):
+            seen.append((old, await ours.system.read("count", max_age=LONG)))
+            return old + 1
+
+        await asyncio.gather(*(ours.system.update("count", add) for _ in range(4)))
+        assert seen == [(number, number) for number in range(4)]
+
+
+@simulated
+async def test_a_key_with_a_lifetime_is_read_from_the_nodes(hosts):
+    """A server deletes an expired znode only later, so no event announces the end."""
+    async with client(hosts) as ours:
+        await ours.system.write("token", "valid", ttl_s=2)
+        for _ in range(3):
+            ours.sent.clear()
+            assert await ours.system.read("token", max_age=LONG) == "valid"
+            assert "MultiRead" in ours.sent
+        await asyncio.sleep(4)
+        assert await ours.system.read("token", max_age=LONG) is None
+        await ours.system.write("token", "permanent")
+        await ours.system.read("token", max_age=LONG)
+        ours.sent.clear()
+        assert (await ours.system.read("token", max_age=LONG), ours.sent) == ("permanent", [])
+
+
+async def test_an_overridden_process_request_sees_each_read(local_hosts, unique):
+    class Audited(synod.AsyncDistributedSystem):
+        reads = 0
+
+        async def process_request(self, request, timeout=None):  # noqa: ASYNC109 - as in the base class
+            self.reads += 1
+            return await super().process_request(request, timeout)
+
+    class BlockingAudited(synod.DistributedSystem):
+        reads = 0
+
+        def process_request(self, request):
+            self.reads += 1
+            return super().process_request(request)
+
+    for kind in (Audited, BlockingAudited):
+        async with opened(kind, local_hosts, namespace=unique) as system:
+            assert [await system.read("mode", "unset", max_age=LONG) for _ in range(3)] == ["unset"] * 3
+            assert system.reads == 3
+
+
+@simulated
+async def test_a_loop_of_reads_lets_other_tasks_run(hosts):
+    async with client(hosts) as ours:
+        await ours.system.read("mode", max_age=LONG)
+        other = asyncio.create_task(asyncio.sleep(0))
+        for _ in range(3):
+            await ours.system.read("mode", max_age=LONG)
+        assert other.done()
+
+
+async def test_bad_arguments_and_a_closed_system_raise_although_the_key_is_cached(twin, local_hosts, unique):
+    async with opened(twin, local_hosts, namespace=unique) as system:
+        assert [await system.read("mode", max_age=age) for age in (math.inf, math.inf, 10**400, 1e-9, 0)] == [None] * 5
+        for max_age in (-1, math.nan, "1", timedelta(seconds=1)):
+            for key in ("mode", ["mode"]):
+                with pytest.raises(BadArguments, match="max_age must be"):
+                    await system.read(key, max_age=max_age)
+        with pytest.raises(BadArguments, match="a key must be"):
+            await system.read(None, max_age=LONG)
+    with pytest.raises(synod.NotApplied, match="closed"):
+        await system.read("mode", max_age=LONG)
+    async with opened(twin, local_hosts, nodes=[repr]) as functions:
+        with pytest.raises(synod.UserError, match="max_age needs nodes that store values"):
+            await functions.read("mode", max_age=1)
+
+
+# -- faults -------------------------------------------------------------------------------------------
+
+
+async def test_in_a_partition_only_young_values_are_served(hosts, unique):
+    async with behind_a_relay(hosts, unique) as (relay, ours, theirs):
+        relay.hold_answers()
+        await theirs.system.write("mode", "new")
+        assert await ours.system.read("mode", max_age=LONG) == "old"
+        assert await theirs.system.read("mode", max_age=LONG) == "new"
+        with pytest.raises(synod.Unavailable):
+            await ours.system.read("mode", max_age=1e-6, timeout=0)
+
+
+async def test_a_plain_read_never_uses_the_cache(local_hosts, unique):
+    async with behind_a_relay(local_hosts, unique) as (relay, ours, theirs):
+        relay.hold_answers()
+        await theirs.system.write("mode", "new")
+        reads = [ours.system.read("mode"), ours.system.read("mode", max_age=0), ours.read("mode")]
+        reading = asyncio.gather(*reads)
+        await theirs.cell.sync()
+        relay.let_answers_go()
+        assert await reading == ["new"] * 3
+
+
+async def test_a_new_connection_starts_with_an_empty_cache(hosts, unique):
+    """The event of the write is lost with the old connection."""
+    async with behind_a_relay(hosts, unique) as (relay, ours, theirs):
+        relay.cut()
+        await wait_until(lambda: ours.cell.state == "suspended")
+        await theirs.system.write("mode", "new")
+        assert await ours.system.read("mode", max_age=LONG) == "old"
+        relay.mend()
+        async with ours.system.lock("ledger", timeout=PATIENCE_S):
+            assert await ours.system.read("mode", max_age=LONG) == "new"
+
+
+@simulated
+async def test_the_age_counts_from_before_the_request(hosts):
+    """The response to a `sync` is slow, as if the process had been paused."""
+    async with client(hosts) as ours:
+        served, may_respond = delay_responses(ours.cell, Sync)
+        reading = asyncio.create_task(ours.system.read("mode", max_age=1))
+        await served.wait()
+        await asyncio.sleep(2)
+        may_respond.set()
+        await reading
+        ours.sent.clear()
+        await ours.system.read("mode", max_age=1)
+        assert ours.sent == ["Sync"]
+
+
+@simulated
+async def test_a_read_does_not_trust_a_running_sync_that_is_too_old(hosts):
+    async with client(hosts) as ours:
+        ours.sent.clear()
+        served, may_respond = delay_responses(ours.cell, Sync)
+        first = asyncio.create_task(ours.system.read("mode", max_age=1))
+        await served.wait()
+        await asyncio.sleep(2)
+        second = asyncio.create_task(ours.system.read("mode", max_age=1))
+        await asyncio.sleep(0.1)
+        may_respond.set()
+        await asyncio.gather(first, second)
+        assert ours.sent.count("Sync") == 2
+
+
+@simulated
+async def test_an_event_that_overtakes_its_reader_removes_the_entry(hosts):
+    async with client(hosts) as ours, client(hosts) as theirs:
+        await theirs.system.write("mode", "old")
+        served, may_respond = delay_responses(ours.cell, GetData)
+        reading = asyncio.create_task(ours.system.read("mode", max_age=LONG))
+        await served.wait()
+        await theirs.system.write("mode", "new")
+        await ours.cell.sync()
+        may_respond.set()
+        await reading
+        assert await ours.system.read("mode", max_age=LONG) == "new"
+
+
+@simulated
+async def test_a_canceled_read_leaves_the_key_cacheable(hosts):
+    async with client(hosts) as ours:
+        await ours.system.write("mode", "on")
+        for kind in (GetData, Sync):
+            served, may_respond = delay_responses(ours.cell, kind)
+            reading = asyncio.create_task(ours.system.read("mode", max_age=LONG))
+            await served.wait()
+            reading.cancel()
+            await asyncio.wait([reading])
+            may_respond.set()
+        await ours.system.read("mode", max_age=LONG)
+        ours.sent.clear()
+        assert (await ours.system.read("mode", max_age=LONG), ours.sent) == ("on", [])
+
+
+async def test_nodes_in_the_process_serve_young_values_without_a_majority(twin):
+    async with opened(twin, join=False) as system:
+        await system.write("mode", "on")
+        assert await system.read("mode", max_age=LONG) == "on"
+        for name in NODES[:2]:
+            await system.stop_node(name)
+        assert await system.read("mode", max_age=LONG) == "on"
+        with pytest.raises(synod.NotApplied, match="majority"):
+            await system.read("mode", max_age=1e-6)
+        await system.start_node(NODES[0])
+        await system.write("mode", "off")
+        assert await system.read("mode", max_age=LONG) == "off"
+
+
+def read_in_child(system, pipe):
+    pipe.recv()
+    pipe.send(system.read("mode", max_age=LONG))
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs fork")
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_does_not_use_the_cache_of_its_parent(local_hosts, unique):
+    ours, theirs = multiprocessing.Pipe()
+    with synod.DistributedSystem(NODES, local_hosts, namespace=unique) as system, ours, theirs:
+        system.write("mode", "old")
+        system.read("mode", max_age=LONG)
+        child = multiprocessing.get_context("fork").Process(target=read_in_child, args=(system, theirs))
+        child.start()
+        system.write("mode", "new")
+        ours.send("written")
+        child.join(PATIENCE_S)
+        assert (child.exitcode, ours.recv()) == (0, "new")
+
+
+# -- limits -------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("keys", "value"),
+    [(range(40), "x" * 60_000), (range(40), [0] * 10_000), (range(1500), None)],
+    ids=["large values", "small numbers", "absent keys"],
+)
+async def test_the_cache_stays_within_its_memory(keys, value, local_hosts, unique, monkeypatch):
+    """The sizes that it counts are true, and a full cache still takes a new key."""
+    monkeypatch.setattr(_value_cache, "_BYTES_MAX", 1 << 20)
+    async with client(local_hosts, namespace=unique) as ours:
+        if value is not None:
+            await ours.system.write_many(dict.fromkeys(keys, value))
+        tracemalloc.start()
+        try:
+            for first in range(0, len(keys), 20):
+                await asyncio.gather(*(ours.system.read(key, max_age=LONG) for key in keys[first : first + 20]))
+            await ours.system.read("popular", max_age=LONG)
+            ours.sent.clear()
+            assert (await ours.system.read("popular", max_age=LONG), ours.sent) == (None, [])
+            gc.collect()
+            snapshot = tracemalloc.take_snapshot()
+        finally:
+            tracemalloc.stop()
+    of_client = [tracemalloc.Filter(True, f"*synod?{part}?*") for part in ("client", "framework", "formats")]
+    assert 1 << 19 < sum(trace.size for trace in snapshot.filter_traces(of_client).traces) <= 1 << 20
+
+
+@simulated
+async def test_the_cache_leaves_watches_for_locks(hosts):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(_value_cache, "_ENTRIES_MAX", 20)
+        async with client(hosts) as ours:
+            await asyncio.gather(*(ours.system.read(key, max_age=LONG) for key in range(50)))
+            assert watches_of(ours.cell) == 20
+            await ours.system.close()
+            assert watches_of(ours.cell) == 0
+
+
+@simulated
+async def test_a_burst_of_reads_sets_only_so_many_watches_at_once(hosts):
+    async with client(hosts) as ours:
+        ours.sent.clear()
+        keys = [f"{number:20000}" for number in range(30)]
+        assert await asyncio.gather(*(ours.system.read(key, max_age=LONG) for key in keys)) == [None] * 30
+        assert 0 < ours.sent.count("GetData") < 10
+
+
+@simulated
+async def test_a_connection_without_free_watches_gets_some_back(hosts):
+    async with client(hosts) as ours:
+        for key in range(10):
+            await ours.system.read(key, max_age=LONG)
+
+        async def refuse(*_, **__):
+            raise QuotaExceeded("too many watches")
+
+        ours.cell.get = refuse
+        assert await ours.system.read("one more", "unset", max_age=LONG) == "unset"
+        assert watches_of(ours.cell) == 5
