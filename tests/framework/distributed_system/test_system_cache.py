@@ -70,7 +70,9 @@ async def test_repeated_reads_cost_one_request_for_each_age(hosts):
         await ours.system.write("present", 0)
 
         async def read_both():
-            return [await ours.system.read(key, "unset", max_age=1) for key in ("present", "absent")]
+            values = [await ours.system.read(key, "unset", max_age=1) for key in ("present", "absent")]
+            assert await ours.system.read(["present", "absent"], "unset", max_age=1) == values
+            return values
 
         await read_both()
         ours.sent.clear()
@@ -128,6 +130,32 @@ async def test_a_holder_sees_what_was_written_before_its_lock(twin, hosts, uniqu
                 assert await system.read("balance", max_age=LONG) == number
 
 
+async def test_a_list_of_keys_is_a_snapshot(hosts, unique):
+    async with client(hosts, namespace=unique) as ours, client(hosts, namespace=unique) as theirs:
+        accounts = ["ann", "bob", "eve"]
+        await theirs.system.write_many(dict.fromkeys(accounts, 100))
+
+        async def transfer():
+            for number in range(30):
+                await theirs.system.update(accounts[number % 2 :][:2], lambda one, other: (one - 1, other + 1))
+
+        transferring, seen = asyncio.create_task(transfer()), set()
+        while not transferring.done():
+            seen.add(tuple(await ours.system.read(accounts, max_age=LONG)))
+        await transferring
+        assert len(seen) > 1
+        assert {sum(balances) for balances in seen} == {300}
+
+
+@simulated
+async def test_a_list_has_the_same_limit_whether_it_is_cached_or_not(hosts):
+    async with client(hosts) as ours:
+        await ours.system.write_many(dict.fromkeys(range(16), "x" * 60_000))
+        for options in ({}, {"max_age": LONG}):
+            with pytest.raises(synod.UserError, match="Read fewer keys"):
+                await ours.system.read([*range(16)], **options)
+
+
 @simulated
 async def test_a_function_in_update_reads_its_unsaved_input(hosts):
     async with client(hosts) as ours:
@@ -137,6 +165,7 @@ async def test_a_function_in_update_reads_its_unsaved_input(hosts):
 
         async def add(old):
             seen.append((old, await ours.system.read("count", max_age=LONG)))
+            assert await ours.system.read(["count"], max_age=LONG) == [old]
             return old + 1
 
         await asyncio.gather(*(ours.system.update("count", add) for _ in range(4)))
@@ -216,8 +245,9 @@ async def test_in_a_partition_only_young_values_are_served(hosts, unique):
         await theirs.system.write("mode", "new")
         assert await ours.system.read("mode", max_age=LONG) == "old"
         assert await theirs.system.read("mode", max_age=LONG) == "new"
-        with pytest.raises(synod.Unavailable):
-            await ours.system.read("mode", max_age=1e-6, timeout=0)
+        assert await ours.system.read(["mode"], max_age=LONG) == ["old"]
+        reads = [ours.system.read(key, max_age=1e-6, timeout=0) for key in ("mode", ["mode"])]
+        assert [*map(type, await asyncio.gather(*reads, return_exceptions=True))] == [synod.Unavailable] * 2
 
 
 async def test_a_plain_read_never_uses_the_cache(local_hosts, unique):
@@ -305,13 +335,14 @@ async def test_a_canceled_read_leaves_the_key_cacheable(hosts):
 
 async def test_nodes_in_the_process_serve_young_values_without_a_majority(twin):
     async with opened(twin, join=False) as system:
+        await system.stop_node(NODES[0])
         await system.write("mode", "on")
         assert await system.read("mode", max_age=LONG) == "on"
-        for name in NODES[:2]:
-            await system.stop_node(name)
-        assert await system.read("mode", max_age=LONG) == "on"
-        with pytest.raises(synod.NotApplied, match="majority"):
-            await system.read("mode", max_age=1e-6)
+        await system.stop_node(NODES[1])
+        assert [await system.read(key, max_age=LONG) for key in ("mode", ["mode"])] == ["on", ["on"]]
+        for key in ("mode", ["mode"]):
+            with pytest.raises(synod.NotApplied, match="majority"):
+                await system.read(key, max_age=1e-6)
         await system.start_node(NODES[0])
         await system.write("mode", "off")
         assert await system.read("mode", max_age=LONG) == "off"

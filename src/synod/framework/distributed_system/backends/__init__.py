@@ -17,13 +17,14 @@ from ._backend import NOT_STARTED
 from ._choice import choose_backend
 from ._in_process import InProcessBackend
 from ._options import LOCK_TIMEOUT_S, REQUEST_TIMEOUT_S, SystemOptions
-from ._value_cache import NOT_CACHED
+from ._value_cache import NOT_CACHED, CachedValue
 
 __all__ = [
     "LOCK_TIMEOUT_S",
     "NOT_CACHED",
     "NOT_STARTED",
     "REQUEST_TIMEOUT_S",
+    "CachedValue",
     "InProcessBackend",
     "SystemOptions",
     "choose_backend",
