@@ -10,15 +10,13 @@ import contextlib
 import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Mapping
-from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 from synod.base import BadArguments, NotApplied, OutcomeUnknown, SessionExpired
-from synod.client import Cell, Unavailable, arguments
-from synod.client._internal import another_client
+from synod.client import Unavailable, arguments
 from synod.framework.key_locks import Key
 from synod.framework.state import StateChange
-from synod.framework.state.changes import Feed, FeedSubscription, Subscription
+from synod.framework.state.changes import Feed, FeedSubscription, Shared, Subscription
 from synod.framework.state.models import decode
 
 from ._open_system import OpenSystem
@@ -51,17 +49,17 @@ class _KeySource:
 
 
 class _PrefixSource:
-    """The changes of the keys with a prefix. It has its own connection, because writes would queue behind its first scan."""
+    """The changes of the keys with a prefix. All such sources of a system share one more connection."""
 
     def __init__(self, system: SystemConnection, prefix: str) -> None:
         watchers, options = system.watchers(), system.options
-        connect = partial(another_client, system.backend.reading_client())
 
-        def make_feed(cell: Cell, known: Mapping[str, str]) -> Feed:
+        def make_feed(shared: Shared, known: Mapping[str, str]) -> Feed:
             assert options.state is not None
-            return Feed(cell, connect, options.state, options.state_name, state_key(prefix), known)
+            tree = shared.tree
+            return Feed(tree.cell, tree.connect, options.state, options.state_name, state_key(prefix), known, shared)
 
-        self._feed = FeedSubscription(watchers, connect, make_feed, {})
+        self._feed = FeedSubscription(watchers, watchers.shared_client.use, make_feed, {})
         self._changes: deque[StateChange] = deque()
         self._batches = 0
         self.close = self._feed.close

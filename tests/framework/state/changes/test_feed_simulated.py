@@ -17,7 +17,7 @@ import synod
 from framework.keys.saving.simulated_world import SEQUENTIAL_CELL, _use_one_bucket
 from synod.formats.state import CELL, Layout, Location, StateValue
 from synod.framework.state.cell import CellStore
-from synod.framework.state.changes import Feed, _feed_marks
+from synod.framework.state.changes import Feed, _feed_marks, _key_tree
 from synod.framework.state.location import StateOptions
 from synod.framework.state.models import encode
 from synod.sim import Simulation, run
@@ -119,14 +119,14 @@ def seen(monkeypatch) -> Counter:
     """Count the ways in which feeds have recovered."""
     _use_one_bucket(monkeypatch)
     monkeypatch.setattr(_feed_marks, "BUCKETS", ("00",))
-    monkeypatch.setattr(_feed_marks, "WATCHES_PER_SESSION", 5)
+    monkeypatch.setattr(_key_tree, "WATCHES_PER_SESSION", 5)
     counts = Counter()
 
     def count(owner, name):
         original = getattr(owner, name)
         monkeypatch.setattr(owner, name, lambda *given, **more: counts.update([name]) or original(*given, **more))
 
-    count(_feed_marks, "missed_events")
+    count(_key_tree, "missed_events")
     count(Feed, "_scan")
     return counts
 

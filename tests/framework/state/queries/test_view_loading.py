@@ -120,7 +120,7 @@ async def test_a_new_session_removes_the_records_that_were_deleted_before_it(sta
     tables = await start(True, items := lazy("/items/{}"))
     await fill(synod_cell.hosts, keys := ["/items/1", "/items/2"])
     assert await tables.keys(items) == keys
-    monkeypatch.setattr(_feed_marks.Marks, "_key_at", lambda *_: None)  # no event arrives
+    monkeypatch.setattr(_feed_marks.Marks, "_on_event", lambda *_: None)  # no event arrives
     async with synod.connect(synod_cell.hosts) as cell:
         await cell.multi([Delete(Layout("shop").key_path("/items/1"))])
     async with synod.connect(synod_cell.hosts, session=tables.engine._cell.session):

@@ -41,6 +41,7 @@ from ._change_signals import RETRY_S
 from ._feed_location import FeedLocation
 from ._feed_marks import Marks, Page, pages_of
 from ._feed_rounds import Rounds
+from ._key_tree import KeyTree
 
 _PORTION_PAGES: Final = 10
 _SHARED_PORTION_PAGES: Final = 2
@@ -121,7 +122,8 @@ class CopyFeed(Generic[View]):
         self._rounds = Rounds[_Barrier](name)
         store = self._location.store
         assert isinstance(store, CellStore)
-        self._marks = Marks(store, connect, self._is_followed, self._all_keys, self._rounds.wake, self._note_lifetime)
+        tree = KeyTree(cell, connect, store.layout)
+        self._marks = Marks(store, tree, self._is_followed, self._all_keys, self._rounds.wake, self._note_lifetime)
 
     async def batches(self, rest_s: float) -> AsyncGenerator[tuple[View, Page]]:
         """Yield a view, and some of its keys with their states. A state may be the one that the consumer has.

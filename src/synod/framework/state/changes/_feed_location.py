@@ -31,6 +31,11 @@ class FeedLocation:
         self._generation: int | None = None
         self._check_at = 0.0
 
+    @property
+    def until_check_s(self) -> float:
+        """Time until `check_if_due` checks again."""
+        return self._check_at - self._clock()
+
     async def has_state(self) -> bool:
         """Return False if the service has never started."""
         return await self._located.check()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Final, Generic, TypeVar
 
@@ -12,9 +11,8 @@ from synod.base import NoNode, SessionExpired
 from synod.client import Unavailable, waiting
 
 from ._change_signals import RETRY_S
+from ._delay_log import DelayLog
 from ._feed_location import ReadAgain
-
-_log = logging.getLogger("synod.state")
 
 OUTAGES: Final = (*waiting.TRANSIENT_ERRORS, SessionExpired, NoNode)
 """Errors that only delay a feed. The directories of a new state are created after its location."""
@@ -28,10 +26,12 @@ class Rounds(Generic[Request]):
 
     Args:
         name: of the service.
+        delay_log: if the feed shares one with other feeds.
     """
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, delay_log: DelayLog | None = None) -> None:
         self._name = name
+        self._delay_log = delay_log or DelayLog(name)
         self._clock = asyncio.get_running_loop().time
         self._waiters: dict[asyncio.Future[None], Request] = {}
         self._wakeup = asyncio.Event()
@@ -64,13 +64,12 @@ class Rounds(Generic[Request]):
                 except ReadAgain:
                     continue
                 except OUTAGES as error:
-                    if not is_delayed:
-                        _log.warning("the changes of %s are delayed; retrying: %s", self._name, error)
+                    self._delay_log.delayed(error)
                     is_delayed = True
                     await asyncio.sleep(RETRY_S)
                     continue
                 if is_delayed:
-                    _log.info("the changes of %s have resumed", self._name)
+                    self._delay_log.resumed()
                 is_delayed, took_s = False, self._clock() - began
                 for waiter in waiters:
                     if not waiter.done():
@@ -79,6 +78,8 @@ class Rounds(Generic[Request]):
                 await rest(took_s)
         finally:
             self._has_ended = True
+            if is_delayed:
+                self._delay_log.ended()
             for waiter in self._waiters:
                 if not waiter.done():
                     waiter.set_exception(self._ended())

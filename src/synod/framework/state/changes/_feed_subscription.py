@@ -6,8 +6,8 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
 
-from synod.client import Cell
 from synod.framework.state import StateChange
 
 from ._change_signals import RETRY_S
@@ -17,13 +17,15 @@ from ._watchers import Watchers
 
 _log = logging.getLogger("synod.state")
 
+Client = TypeVar("Client")
+
 
 class FeedSubscription:
     """One consumer of a feed. Call `next_batch` on the event loop of `watchers`, and everything else in any thread.
 
     Args:
         watchers: of the instance, whose end also ends the feed.
-        connect: creates the feed's client.
+        connect: returns a context manager that opens the feed's client.
         make_feed: creates a feed from that client and the etags of the copy.
         known: the etags at the start.
     """
@@ -31,13 +33,13 @@ class FeedSubscription:
     def __init__(
         self,
         watchers: Watchers,
-        connect: Callable[[], Cell],
-        make_feed: Callable[[Cell, Mapping[str, str]], Feed],
+        connect: Callable[[], contextlib.AbstractAsyncContextManager[Client]],
+        make_feed: Callable[[Client, Mapping[str, str]], Feed],
         known: Mapping[str, str],
     ) -> None:
         self.watchers = watchers
-        self._connect = connect
-        self._make_feed = make_feed
+        self._connect: Callable[[], contextlib.AbstractAsyncContextManager[Any]] = connect
+        self._make_feed: Callable[[Any, Mapping[str, str]], Feed] = make_feed
         self._known = known
         self._task: asyncio.Task[None] | None = None
         self._batch: list[StateChange] = []
@@ -83,7 +85,7 @@ class FeedSubscription:
             self.watchers.loop.call_soon_threadsafe(self._cancel)
 
     async def wait_closed(self) -> None:
-        """Wait until the connection is closed, after `close`."""
+        """Wait until the feed has left its client, after `close`."""
         if self._task is not None:
             await asyncio.wait([self._task])
 
@@ -99,8 +101,8 @@ class FeedSubscription:
     async def _run(self) -> None:
         while True:
             try:
-                async with self._connect() as cell:
-                    await self._follow(self._make_feed(cell, self._known))
+                async with self._connect() as client:
+                    await self._follow(self._make_feed(client, self._known))
             except OUTAGES as error:
                 _log.warning("a feed of changes cannot connect; retrying: %s", error)
                 await asyncio.sleep(RETRY_S)

@@ -26,13 +26,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import QuotaExceeded
 from synod.client import Unavailable
-from synod.client._internal import keep_running, start_own_loop
+from synod.client._internal import another_client, keep_running, start_own_loop
 from synod.framework.state.cell import CellStore
 from synod.framework.state.commit import Store
 from synod.framework.state.location import LocatedStore, StateReader
 from synod.framework.state.models import EMPTY
 
 from ._change_signals import PAUSE_S, RETRY_S, CellSignals
+from ._shared_client import SharedClient
 
 if TYPE_CHECKING:
     from ._postgres_signals import PostgresSignals
@@ -84,7 +85,11 @@ class _KeyReader:
 
 
 class Watchers:
-    """The watched keys of one instance or client. Create and use it on the store's event loop."""
+    """The watched keys of one instance or client. Create and use it on the store's event loop.
+
+    Attributes:
+        shared_client: for feeds that need no connection of their own.
+    """
 
     def __init__(self, store: Store | StateReader) -> None:
         self.loop = asyncio.get_running_loop()
@@ -93,6 +98,7 @@ class Watchers:
         located = store.located if isinstance(store, StateReader) else store
         assert isinstance(located, LocatedStore)
         self._cell = located.locator.cell
+        self.shared_client = SharedClient(partial(another_client, self._cell), located.locator.name)
         self._signals = _signals_of(located)
         self._read_slots = asyncio.Semaphore(self._signals.reads_max)
         self._outages = 0
