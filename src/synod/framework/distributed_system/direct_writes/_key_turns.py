@@ -228,7 +228,7 @@ class KeyTurns:
         behind = [len(_followers(turn.line, _FLIGHT_MAX)) for turn in batch if turn.line.waiting]
         depth = await self._commits.reserve(1 + max(behind)) if any(behind) else 1
         try:
-            planned = await self._commits.plan(list(batch.values()))
+            planned = await self._commits.plan(list(batch.values()), is_retry=any(turn.attempts for turn in batch))
         except SynodError:  # the lock waits for the cell, and explains the errors
             planned = [None] * len(batch)
         first = {}
