@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Final
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final, TypeVar
 
 from synod.base import LockLost, NotApplied, UserError
 from synod.framework.key_locks import Key, key_bytes
@@ -23,8 +25,11 @@ from .requests import (
     fenced_off,
     loaded,
     lost_unsaved,
+    not_changed,
     with_loss_logged,
 )
+
+T = TypeVar("T")
 
 _TIMEOUT_S_MIN: Final = 0.05
 """A write with a shorter timeout takes the lock, which has rules for a timeout that ends during a round trip."""
@@ -40,33 +45,73 @@ async def write_value(
     terms: Terms,
 ) -> RequestOutcome:
     """Write a key that the caller has not locked: in one transaction if possible, and otherwise under its lock."""
-    locks, name, seconds = system.locks, state_key(key), deadline.lock_wait(lock_timeout)
-    if (turns := locks.turns) is None:
-        raise NotApplied(NOT_STARTED)
-    is_direct = seconds >= _TIMEOUT_S_MIN and system.nodes.can_pick and terms.lifetimes is None
-    state, stored = _encoded(name, request) if is_direct else (None, {})
+    seconds = deadline.lock_wait(lock_timeout)
+    is_direct = _may_be_direct(seconds, terms) and system.nodes.can_pick
+    state, stored = _encoded(state_key(key), request) if is_direct else (None, {})
+    under_lock = partial(write_under, system, request=request, deadline=deadline, terms=terms, releases=True)
     try:
-        turn = turns.enter(locks.path_of(key), seconds, name, state, terms.fences.paths())
+        fences = terms.fences.paths()
     except LockLost:
         return fenced_off(key, terms.fences)
-    limit = None
+    result = await _write_in_turn(system, key, state, fences, owner, seconds, deadline, under_lock)
+    if isinstance(result, RequestOutcome):
+        return result
+    if isinstance(result, Refusal):
+        return RequestOutcome(handled=False, reason=result.reason)
+    node = system.nodes.count(key_bytes(key), is_applied=True)
+    return RequestOutcome(handled=True, value=value_in(stored), node=node, fencing_token=result)
+
+
+async def write_state(
+    system: SystemConnection,
+    key: Key,
+    state: bytes,
+    owner: object,
+    lock_wait_s: float,
+    deadline: RequestDeadline,
+    terms: Terms,
+) -> None:
+    """Do what `write_value` does, for an encoded value. A failure is raised and not logged, and no node is picked."""
+    direct = state if _may_be_direct(lock_wait_s, terms) else None
+    under_lock = partial(write_state_under, system, state=state, deadline=deadline, terms=terms, releases=True)
+    result = await _write_in_turn(system, key, direct, terms.fences.paths(), owner, lock_wait_s, deadline, under_lock)
+    if isinstance(result, Refusal):
+        raise not_changed(key, result.reason)
+
+
+def _may_be_direct(lock_wait_s: float, terms: Terms) -> bool:
+    return lock_wait_s >= _TIMEOUT_S_MIN and terms.lifetimes is None
+
+
+async def _write_in_turn(
+    system: SystemConnection,
+    key: Key,
+    state: bytes | None,
+    fences: list[str],
+    owner: object,
+    lock_wait_s: float,
+    deadline: RequestDeadline,
+    under_lock: Callable[[LockedKey], Awaitable[T]],
+) -> int | T | Refusal:
+    """Return the fencing token of a direct write, or else the result of `under_lock`. Without a `state`, take the lock."""
+    locks = system.locks
+    if (turns := locks.turns) is None:
+        raise NotApplied(NOT_STARTED)
+    turn, limit = turns.enter(locks.path_of(key), lock_wait_s, state_key(key), state, fences), None
     try:
         if (left := deadline.left) is not None:
             limit = asyncio.get_running_loop().call_later(left + GRACE_S, turn.end_unconfirmed)
         result = await turn.result
         if result is Verdict.USE_LOCK:
-            locked = await lock_key(system, key, seconds, owner, turn)
+            locked = await lock_key(system, key, lock_wait_s, owner, turn)
             if isinstance(locked, Refusal):
-                return RequestOutcome(handled=False, reason=locked.reason)
+                return locked
             try:
-                return await write_under(system, locked, request, deadline, terms, releases=True)
+                return await under_lock(locked)
             finally:
                 await locks.force_release(locked.lock)
         measure_turn(turn)
-        if isinstance(result, Verdict):
-            return RequestOutcome(handled=False, reason=not_acquired(seconds, result).reason)
-        node = system.nodes.count(key_bytes(key), is_applied=True)
-        return RequestOutcome(handled=True, value=value_in(stored), node=node, fencing_token=result)
+        return not_acquired(lock_wait_s, result) if isinstance(result, Verdict) else result
     finally:
         turns.leave(turn)
         if limit is not None:
@@ -96,6 +141,20 @@ async def write_under(
             return fenced_off(key.lock.key, terms.fences)
         return with_loss_logged(lost_unsaved(dispatcher.outcome), key.lock)
     return dispatcher.outcome
+
+
+async def write_state_under(
+    system: SystemConnection,
+    key: LockedKey,
+    state: bytes,
+    deadline: RequestDeadline,
+    terms: Terms,
+    *,
+    releases: bool = False,
+) -> None:
+    """Do what `write_under` does, in the manner of `write_state`."""
+    await loaded(key.load(), key.name, deadline)
+    await confirmed(_replace(system, key, state, terms, releases=releases), deadline)
 
 
 async def _replace(
