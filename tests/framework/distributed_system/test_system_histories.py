@@ -1,4 +1,5 @@
 """All methods together are linearizable, and a key has one holder at a time, whatever fails.
+A read with `max_age` may be stale, but only as far as it promises.
 
 A seed fixes a simulated run completely. With real threads it fixes the choices of each caller and the faults, but not the timing.
 """
@@ -19,7 +20,15 @@ import pytest
 import synod
 from _old_znodes import HIGHEST, LAST, age_by_seed, seeds_of
 from _waiting import PATIENCE_S, wait_for
-from framework.distributed_system.system_history import GUARDED, KEYS, SOME_VALUE, History, Step, is_linearizable
+from framework.distributed_system.system_history import (
+    AGES_S,
+    GUARDED,
+    KEYS,
+    SOME_VALUE,
+    History,
+    Step,
+    is_linearizable,
+)
 from framework.distributed_system.system_twins import NODES, Blocking, run_blocking
 from synod.service import lock_path
 from synod.sim import Plan, check
@@ -43,6 +52,75 @@ def test_the_checker_finds_anomalies(later, verdict):
     assert is_linearizable([Step(0, 1, writes="a"), *later]) is verdict
 
 
+class Scripted:
+    """A system whose reads return `result`, and whose writes take a second."""
+
+    def __init__(self, times):
+        self._times, self.result, self.while_waiting = times, None, []
+
+    async def sleep(self, *_):
+        self._times.append(self._times[-1] + 1)
+
+    write = sleep
+
+    async def read(self, *_, **__):
+        return self.result
+
+    async def update(self, _key, change):
+        return await change(None)
+
+    @contextlib.asynccontextmanager
+    async def lock(self, _key):
+        for call in self.while_waiting:
+            await call
+        yield
+
+
+@pytest.mark.parametrize(
+    ("events", "max_age", "result", "verdict"),
+    [
+        pytest.param("other wait", 1.5, "0", True, id="stale within the age"),
+        pytest.param("other wait", 0.5, "0", False, id="too old"),
+        pytest.param("other wait", 0.5, "1", True, id="latest"),
+        pytest.param("other wait", 1.5, None, False, id="absent for too long"),
+        pytest.param("other", 60, "2", False, id="never written"),
+        pytest.param("own", 60, "0", False, id="misses its own write"),
+        pytest.param("own other", 60, "1", True, id="sees only its own write"),
+        pytest.param("other wait lock", 60, "0", False, id="misses a write before its lock"),
+        pytest.param("queue", 60, "0", False, id="misses a write while it waited for its lock"),
+        pytest.param("lock other wait", 60, "0", True, id="misses a write after its lock"),
+        pytest.param("other wait foreign-lock", 60, "0", True, id="another system has locked"),
+    ],
+)
+def test_the_checker_judges_a_read_with_an_age(events, max_age, result, verdict):
+    """Another system has written "0" before the events. Further writes count up."""
+    times = [0]
+    history, reader, other = History(lambda: times[-1], trusts_leases=True), Scripted(times), Scripted(times)
+
+    async def lock(system, *while_waiting):
+        system.while_waiting = while_waiting
+        async with history.holding(system, "b"):
+            await system.sleep()
+
+    calls = {
+        "wait": reader.sleep,
+        "own": lambda: history.write(reader, "a", None),
+        "other": lambda: history.write(other, "a", None),
+        "lock": lambda: lock(reader),
+        "foreign-lock": lambda: lock(other),
+        "queue": lambda: lock(reader, calls["other"](), history.update(other, "b", random.Random(0))),
+    }
+
+    async def run():
+        for event in ["other", "wait", *events.split()]:
+            await calls[event]()
+        reader.result = result
+        await history.read_recent(reader, "a", max_age)
+
+    run_blocking(run())
+    assert history.is_legal("a") is verdict
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds",
@@ -53,13 +131,30 @@ def test_the_checker_finds_anomalies(later, verdict):
     ],
 )
 def test_tasks_through_crashes_partitions_and_lost_sessions(seeds):
-    """Random faults seldom hit a holder, so each run also freezes one until it has lost its lock."""
+    """Random faults seldom hit a holder, so each run also freezes one until it has lost its lock.
+
+    Callers wait during most faults, so pollers keep reading from the caches. Each run also cuts one of them off during a write.
+    """
 
     def scenario(world):
-        history = History(lambda: world.now, trusts_leases=True)
+        history, busy = History(lambda: world.now, trusts_leases=True), {0, 1}
+
+        async def poller(system, max_age, rng):
+            while busy:
+                with contextlib.suppress(synod.NotApplied):
+                    await history.read_recent(system, rng.choice([*KEYS, GUARDED]), max_age)
+                await asyncio.sleep(rng.uniform(0, 0.4))
+
+        async def miss_a_write(system, rng):
+            """The simulator fails the run if this does not finish."""
+            while not history.stale_reads:
+                await asyncio.sleep(rng.uniform(1, 3))
+                processes[1].cut(1)
+                with contextlib.suppress(synod.NotApplied, synod.OutcomeUnknown, synod.LockLost):
+                    await history.write(system, rng.choice(KEYS), rng)
 
         async def caller(system, rng):
-            for _ in range(40):
+            for _ in range(36):
                 await history.call_or_cancel(system, rng)
                 await asyncio.sleep(rng.choice([0, 0, 0, 0.5]))
 
@@ -83,11 +178,20 @@ def test_tasks_through_crashes_partitions_and_lost_sessions(seeds):
                         break
                 work = [caller(system, random.Random(f"{world.seed} {number} {n}")) for n in range(4)]
                 if number == 0:
-                    work.append(lose_a_lock(system))
+                    work += [lose_a_lock(system), miss_a_write(system, random.Random(world.seed))]
+                pollers = asyncio.gather(
+                    *(poller(system, age, random.Random(f"{world.seed} {number} {age} s")) for age in AGES_S[1:])
+                )
                 await asyncio.gather(*work)
+                busy.remove(number)
+                await pollers
+
+        def verify():
+            history.verify()
+            assert history.instant_reads >= 20, "the caches were hardly used"
 
         processes = [world.process(process, number) for number in range(2)]
-        world.at_end(history.verify)
+        world.at_end(verify)
 
     plan = replace(Plan.calm(), client_cuts=True, client_pauses=True, resets=True, crashes=True, partitions=True)
     for seed in seeds:
