@@ -1,7 +1,7 @@
 """The processes of the soak test, and what each of them uses.
 
-A cell of three machines with TLS serves a service, its proxy and a worker. A second service exists only to be reloaded, so that
-the instance of the first one can age.
+A cell of three machines with TLS serves a service, its proxy, a worker and a reader. A second service exists only to be
+reloaded, so that the instance of the first one can age.
 """
 
 from __future__ import annotations
@@ -94,7 +94,8 @@ class Deployment:
         (self.directory / "shop.py").write_text((PROGRAMS / "shop.py").read_text())
         self._spawn("supervisor", [SYNOD, "run", "shop:app", "--port", self._shop_port], SHOP_NAME="shop")
         self._spawn("reloaded", [SYNOD, "run", "shop:app", "--port", self._reloaded_port], SHOP_NAME="other")
-        self._spawn("worker", [sys.executable, PROGRAMS / "worker.py", self.hosts], has_pipes=True)
+        for name in ("worker", "reader"):
+            self._spawn(name, [sys.executable, PROGRAMS / f"{name}.py", self.hosts], has_pipes=True)
         retry(lambda: [fetch(port, "/.synod/ready") for port in (self._shop_port, self._reloaded_port)])
         self._spawn("proxy", [SYNOD, "proxy", "shop", "--port", self.proxy_port])
         retry(lambda: fetch(self.proxy_port, "/buy/first", method="POST"))
@@ -139,7 +140,7 @@ class Deployment:
         return [name for name, pid in self.pids.items() if pid not in running]
 
     def measure(self) -> dict[str, dict[str, int]]:
-        """Return the figures of each process."""
+        """Return the figures of each process, and of the cell."""
         figures = {}
         for name, pid in self.pids.items():
             status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
@@ -148,10 +149,12 @@ class Deployment:
                 "descriptors": len(list(Path(f"/proc/{pid}/fd").iterdir())),
                 "threads": int(status["Threads"]),
             }
+        figures["cell"] = {"watches": 0}
         for number, (_, _, http_port) in enumerate(self.machines, 1):
             status = json.loads(fetch(http_port, "/status", tls=self.tls, headers=self.login))
             files = (self.directory / f"data{number}").rglob("*")
             figures[f"replica{number}"]["znodes"] = status["znodes"]
+            figures["cell"]["watches"] += status["watches"]  # a client that reconnects takes its watches along
             figures[f"replica{number}"]["disk KiB"] = sum(file.stat().st_size for file in files) >> 10
         return figures
 

@@ -28,8 +28,9 @@ PAGES = [f"/page/{name}" for name in ("now", "locks", "tree", "services", "jobs"
 def run_round(number: int, deployment: Deployment, cell: synod.BlockingCell) -> None:
     """Let each event happen. Rounds alternate between a change of the leader, and reloads."""
     began = time.monotonic()
-    worker = deployment.started["worker"]
+    worker, reader = deployment.started["worker"], deployment.started["reader"]
     worker.stdin.write(b"go\n")
+    reader.stdin.write(b"go\n")
     turn_over_the_log(cell)
     call_the_service(deployment.proxy_port)
     open_and_close_sessions(deployment.hosts)
@@ -40,6 +41,7 @@ def run_round(number: int, deployment: Deployment, cell: synod.BlockingCell) -> 
                 knock(port, held)
         retry(lambda: subprocess.run([sys.executable, PROGRAMS / "crash.py", deployment.hosts], check=True, timeout=60))
         assert int(worker.stdout.readline()), "the worker has finished nothing"
+        assert reader.stdout.readline(), "the reader has failed"
         if number % 2:
             retry(lambda: deployment.command("transfer-leader"))
         else:

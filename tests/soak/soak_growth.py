@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 # Each allowance is at least twice the largest repeated rise in the run of docs/internals/evidence.md, or in any beginning of that run.
-ALLOWANCES = {"memory KiB": 256, "descriptors": 2, "threads": 0, "znodes": 1, "disk KiB": 4096}
+# The watches vary by at most twice theirs: each of the reader's two connections keeps between 512 and 1,024 abandoned watches.
+ALLOWANCES = {"memory KiB": 256, "descriptors": 2, "threads": 0, "znodes": 1, "watches": 512, "disk KiB": 4096}
 
-MEMORY_KIB_ALLOWANCES = {"replica": 1024, "instance": 512, "worker": 640}
+MEMORY_KIB_ALLOWANCES = {"replica": 1024, "instance": 512, "worker": 640, "reader": 1024}
 """The heaps of these processes settle late."""
 
 
