@@ -28,6 +28,7 @@ _IN_THE_MANUAL: Final = frozenset(
         "tables in postgresql",
         "round trips",
         "single calls",
+        "reads",
         "increments",
         "conditions",
     }

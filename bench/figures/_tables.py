@@ -11,7 +11,7 @@ from bench import tables as records
 from bench._state_report import CELL
 from bench._timers_cost import ROUTES
 
-from . import _cell, _increments, _lists, _requests, _single_calls, _transfers
+from . import _cell, _increments, _lists, _reads, _requests, _single_calls, _transfers
 from ._results import Part
 from ._services import IDEMPOTENT, STORES
 
@@ -45,6 +45,7 @@ def tables(parts: Mapping[str, Part]) -> dict[str, Table]:
         **_timers(parts["timers"]),
         "requests": _process_request(parts["requests"]),
         "single calls": _one_thread(parts["single"]),
+        "reads": _reads_and_bulk_calls(parts["reads"]),
         **_one_counter(parts["increments"]),
         "balancing": _relative(parts["balancing"], "Policy", {"mean_ms": "Mean latency, ms", "p95_ms": "p95, ms"}),
         "edge": _edge(parts["edge"]),
@@ -309,6 +310,11 @@ def _one_thread(part: Part) -> Table:
     systems = _single_calls.SYSTEMS
     rows: Table = [[call, *(part.median(f"{call}: {system}") for system in systems)] for call in _single_calls.CALLS]
     return [["Operations per second", *systems], *rows]
+
+
+def _reads_and_bulk_calls(part: Part) -> Table:
+    rows: Table = [[title, part.median(title, "cpu_us"), row.promise] for title, row in _reads.ROWS.items()]
+    return [["Call", "CPU time for one key, µs", "Promise"], *rows]
 
 
 def _one_counter(part: Part) -> dict[str, Table]:

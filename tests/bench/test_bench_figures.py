@@ -15,6 +15,11 @@ from bench.figures._parts import measure
 from bench.figures._results import Part, load, store
 from bench.figures._rounds import Result
 
+NEEDS_ALL_PEERS = [
+    pytest.mark.requires("zookeeper", "pysyncobj"),
+    pytest.mark.skipif(bool(SyncedRedis.missing()), reason="needs Redis"),
+]
+
 
 @pytest.mark.parametrize(("value", "text"), [(16_034, "16,000"), (9.96, "10"), (1, "1.0"), (0.0234, "0.023"), (0, "0")])
 def test_a_figure_has_two_digits(value, text):
@@ -77,13 +82,8 @@ def test_a_failed_part_does_not_stop_the_others(monkeypatch):
         pytest.param("transfers", marks=pytest.mark.requires("postgres")),
         pytest.param("lists", marks=pytest.mark.requires("postgres")),
         pytest.param("increments", marks=pytest.mark.requires("zookeeper", "pysyncobj")),
-        pytest.param(
-            "single",
-            marks=[
-                pytest.mark.requires("zookeeper", "pysyncobj"),
-                pytest.mark.skipif(bool(SyncedRedis.missing()), reason="needs Redis"),
-            ],
-        ),
+        pytest.param("single", marks=NEEDS_ALL_PEERS),
+        pytest.param("reads", marks=NEEDS_ALL_PEERS),
         pytest.param("balancing", marks=pytest.mark.requires("haproxy")),
     ],
 )
