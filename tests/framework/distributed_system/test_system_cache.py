@@ -278,13 +278,13 @@ async def test_the_age_counts_from_before_the_request(hosts):
     """The response to a `sync` is slow, as if the process had been paused."""
     async with client(hosts) as ours:
         served, may_respond = delay_responses(ours.cell, Sync)
-        reading = asyncio.create_task(ours.system.read("mode", max_age=1))
+        reading = asyncio.create_task(ours.system.read("mode", max_age=0.2))
         await served.wait()
-        await asyncio.sleep(2)
+        await asyncio.sleep(0.4)
         may_respond.set()
         await reading
         ours.sent.clear()
-        await ours.system.read("mode", max_age=1)
+        await ours.system.read("mode", max_age=0.2)
         assert ours.sent == ["Sync"]
 
 
@@ -293,14 +293,24 @@ async def test_a_read_does_not_trust_a_running_sync_that_is_too_old(hosts):
     async with client(hosts) as ours:
         ours.sent.clear()
         served, may_respond = delay_responses(ours.cell, Sync)
-        first = asyncio.create_task(ours.system.read("mode", max_age=1))
+        first = asyncio.create_task(ours.system.read("mode", max_age=0.2))
         await served.wait()
-        await asyncio.sleep(2)
-        second = asyncio.create_task(ours.system.read("mode", max_age=1))
+        await asyncio.sleep(0.4)
+        second = asyncio.create_task(ours.system.read("mode", max_age=0.2))
         await asyncio.sleep(0.1)
         may_respond.set()
         await asyncio.gather(first, second)
         assert ours.sent.count("Sync") == 2
+
+
+@simulated
+async def test_a_stalled_cache_leaves_time_for_an_ordinary_read(hosts):
+    """On machines, that read goes to another node."""
+    async with client(hosts) as ours:
+        await ours.system.write("mode", "on")
+        delay_responses(ours.cell, GetData)
+        assert await ours.system.read("mode", max_age=1, timeout=1) == "on"
+        assert await ours.system.read(["mode"], max_age=1) == ["on"]
 
 
 @simulated
@@ -406,6 +416,17 @@ async def test_the_cache_leaves_watches_for_locks(hosts):
             assert watches_of(ours.cell) == 20
             await ours.system.close()
             assert watches_of(ours.cell) == 0
+
+
+@simulated
+async def test_a_list_does_not_displace_its_own_keys(hosts):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(_value_cache, "_ENTRIES_MAX", 20)
+        async with client(hosts) as ours:
+            for keys in (range(10), range(10, 21), range(10)):
+                await ours.system.read([*keys], max_age=LONG)
+            ours.sent.clear()
+            assert (await ours.system.read([*range(10)], max_age=LONG), ours.sent) == ([None] * 10, [])
 
 
 @simulated
