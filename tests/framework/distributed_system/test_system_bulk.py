@@ -149,6 +149,48 @@ def test_a_subclass_keeps_its_own_attribute(twin, name):
         assert getattr(plain(), name) == "patched"
 
 
+def test_the_calls_can_be_mocked_with_their_signatures(twin):
+    system = mock.create_autospec(twin, instance=True)
+    for call in (system.write_many({"a": 1}), system.items(), system.items("sku/")):
+        assert inspect.iscoroutine(call) is (twin is synod.AsyncDistributedSystem)
+        call.close()
+    with pytest.raises(TypeError, match="values"):
+        system.write_many()
+    with mock.patch.object(twin, "items", autospec=True) as items:
+        twin.items(system, "sku/").close()
+    items.assert_called_once_with(system, "sku/")
+
+
+async def test_a_subclass_is_warned_once_that_its_own_methods_are_not_called(twin, local_hosts, unique, caplog):
+    class Encrypting(twin):
+        read = write = None
+
+    class Complete(Encrypting):
+        def write_many(self, values):
+            return super().write_many(values)
+
+        def items(self):
+            return super().items()
+
+    for kind in (twin, Complete, Encrypting, Encrypting):
+        async with opened(kind, local_hosts, namespace=unique) as system:
+            await system.write_many({"a": 1})
+            await system.items()
+    assert [message.partition(".")[0] for message in caplog.messages if "overrides" in message] == [
+        "Encrypting overrides write, which write_many does not call",
+        "Encrypting overrides read, which items does not call",
+    ]
+
+
+@pytest.mark.slow
+@pytest.mark.requires("zookeeper")
+async def test_a_lifetime_that_the_server_lacks_saves_nothing(zookeeper_hosts, unique):
+    async with client(zookeeper_hosts, namespace=unique) as ours:
+        with pytest.raises(synod.UserError, match="extendedTypesEnabled"):
+            await ours.system.write_many(dict.fromkeys(range(300), 1), ttl_s={299: 30})
+        assert await ours.system.keys() == []
+
+
 # -- locks --------------------------------------------------------------------------------------------
 
 
