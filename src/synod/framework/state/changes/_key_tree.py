@@ -32,6 +32,9 @@ WATCHES_PER_SESSION: Final = 20_000
 READS_MAX: Final = 32
 """Maximum number of pages in flight. Each may fill a frame, and the short requests behind them must not time out."""
 
+SCANS_MAX: Final = 2
+"""Of those, the pages of scans. On a slow link, the news of every other feed queue behind them."""
+
 KeyWatcher = Callable[[str], None]
 
 
@@ -63,11 +66,13 @@ class KeyTree:
 
     Attributes:
         read_slots: a feed holds a slot while it reads a page.
+        scan_slots: a scan first takes one of these.
     """
 
     def __init__(self, cell: Cell, connect: Callable[[], Cell], layout: Layout) -> None:
         self.cell, self.connect = cell, connect
         self.read_slots = asyncio.Semaphore(READS_MAX)
+        self.scan_slots = asyncio.Semaphore(SCANS_MAX)
         self._layout = layout
         self._root = layout.keys
         self._watchers: dict[str, dict[KeyWatcher, None]] = {}  # by prefix
