@@ -138,6 +138,28 @@ async def test_paused_and_closed_watches_leave_the_others_alone(system, clients)
     assert await take(system.watch(prefix="job/new")) == {"job/new": ["value"]}
 
 
+async def test_scans_have_only_so_many_keys_in_flight(system, monkeypatch):
+    """Otherwise they delay the other watches on a slow link. Small pages must still be read side by side."""
+    await system.write_many(dict.fromkeys([f"job/{number}" for number in range(300)], 1))
+    read, running, seen = _feed_marks.Marks.read, [], []
+
+    async def counting(marks, keys):
+        running.append(len(keys))
+        seen.append([*running])
+        try:
+            return await read(marks, keys)
+        finally:
+            running.remove(len(keys))
+
+    async def load(watch):
+        return len([await anext(watch) for _ in range(300)])
+
+    monkeypatch.setattr(_feed_marks.Marks, "read", counting)
+    assert await asyncio.gather(*(load(system.watch(prefix="job/")) for _ in range(30))) == [300] * 30
+    assert max(map(sum, seen)) <= 400
+    assert max(map(len, seen)) > 4
+
+
 async def test_a_shared_search_begins_at_the_oldest_gap(system, clients, monkeypatch):
     """The watch of `old` pauses, while the others complete rounds after the write that it has missed."""
     watches = {key: system.watch(prefix=key) for key in ("first", "old", "last")}

@@ -12,9 +12,11 @@ No call here waits for a consumer, so a consumer that pauses delays no other fee
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import math
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from typing import Final, NamedTuple
 
 from synod.base import state_znode_name
@@ -32,8 +34,9 @@ WATCHES_PER_SESSION: Final = 20_000
 READS_MAX: Final = 32
 """Maximum number of pages in flight. Each may fill a frame, and the short requests behind them must not time out."""
 
-SCANS_MAX: Final = 2
-"""Of those, the pages of scans. On a slow link, the news of every other feed queue behind them."""
+_SCAN_SLOTS: Final = 40
+_KEYS_PER_SCAN_SLOT: Final = 10
+"""Scans have at most 400 keys in flight. On a slow link, the news of every other feed queue behind them."""
 
 KeyWatcher = Callable[[str], None]
 
@@ -66,13 +69,12 @@ class KeyTree:
 
     Attributes:
         read_slots: a feed holds a slot while it reads a page.
-        scan_slots: a scan first takes one of these.
     """
 
     def __init__(self, cell: Cell, connect: Callable[[], Cell], layout: Layout) -> None:
         self.cell, self.connect = cell, connect
         self.read_slots = asyncio.Semaphore(READS_MAX)
-        self.scan_slots = asyncio.Semaphore(SCANS_MAX)
+        self._scan_slots, self._scan_turn = asyncio.Semaphore(_SCAN_SLOTS), asyncio.Lock()
         self._layout = layout
         self._root = layout.keys
         self._watchers: dict[str, dict[KeyWatcher, None]] = {}  # by prefix
@@ -95,6 +97,15 @@ class KeyTree:
     async def watch(self) -> None:
         """Set the watch on the present connection, unless it has the watch."""
         await watch_tree(self.cell, self._root, self._on_event)
+
+    @contextlib.asynccontextmanager
+    async def scanning(self, key_count: int) -> AsyncIterator[None]:
+        """Wait until a scan may read a page with so many keys."""
+        async with contextlib.AsyncExitStack() as slots:
+            async with self._scan_turn:  # two scans with half of their slots could wait for each other
+                for _ in range(min(math.ceil(key_count / _KEYS_PER_SCAN_SLOT), _SCAN_SLOTS)):
+                    await slots.enter_async_context(self._scan_slots)
+            yield
 
     async def keys_in(self, buckets: list[str], prefix: str) -> list[str]:
         """Return the keys with a prefix in some buckets. Some may be empty or expired."""
