@@ -166,6 +166,9 @@ async def test_a_subclass_is_warned_once_that_its_own_methods_are_not_called(twi
         read = write = None
 
     class Complete(Encrypting):
+        def __getattr__(self, name):
+            return getattr({}, name)
+
         def write_many(self, values):
             return super().write_many(values)
 
