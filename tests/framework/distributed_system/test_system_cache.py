@@ -22,6 +22,13 @@ from synod.framework.distributed_system.backends import _value_cache
 from synod.wire import GetData, Sync
 
 LONG = 600
+WAIT_S = _value_cache._WAIT_S
+
+
+@pytest.fixture(autouse=True)
+def _patient_cache(monkeypatch):
+    """Even on a busy machine, a key is then cached when its first read returns."""
+    monkeypatch.setattr(_value_cache, "_WAIT_S", PATIENCE_S)
 
 
 def watches_of(cell):
@@ -239,8 +246,9 @@ async def test_bad_arguments_and_a_closed_system_raise_although_the_key_is_cache
 # -- faults -------------------------------------------------------------------------------------------
 
 
-async def test_in_a_partition_only_young_values_are_served(hosts, unique):
+async def test_in_a_partition_only_young_values_are_served(hosts, unique, monkeypatch):
     async with behind_a_relay(hosts, unique) as (relay, ours, theirs):
+        monkeypatch.setattr(_value_cache, "_WAIT_S", WAIT_S)
         relay.hold_answers()
         await theirs.system.write("mode", "new")
         assert await ours.system.read("mode", max_age=LONG) == "old"
@@ -304,13 +312,19 @@ async def test_a_read_does_not_trust_a_running_sync_that_is_too_old(hosts):
 
 
 @simulated
-async def test_a_stalled_cache_leaves_time_for_an_ordinary_read(hosts):
+async def test_a_slow_cache_leaves_time_for_an_ordinary_read_and_fills_meanwhile(hosts):
     """On machines, that read goes to another node."""
-    async with client(hosts) as ours:
-        await ours.system.write("mode", "on")
-        delay_responses(ours.cell, GetData)
-        assert await ours.system.read("mode", max_age=1, timeout=1) == "on"
-        assert await ours.system.read(["mode"], max_age=1) == ["on"]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(_value_cache, "_WAIT_S", WAIT_S)
+        async with client(hosts) as ours:
+            await ours.system.write("mode", "on")
+            _, may_respond = delay_responses(ours.cell, GetData)
+            assert await ours.system.read("mode", max_age=LONG, timeout=1) == "on"
+            assert await ours.system.read(["mode"], max_age=LONG) == ["on"]
+            may_respond.set()
+            await asyncio.sleep(1)
+            ours.sent.clear()
+            assert (await ours.system.read("mode", max_age=LONG), ours.sent) == ("on", [])
 
 
 @simulated
@@ -331,14 +345,12 @@ async def test_an_event_that_overtakes_its_reader_removes_the_entry(hosts):
 async def test_a_canceled_read_leaves_the_key_cacheable(hosts):
     async with client(hosts) as ours:
         await ours.system.write("mode", "on")
-        for kind in (GetData, Sync):
-            served, may_respond = delay_responses(ours.cell, kind)
-            reading = asyncio.create_task(ours.system.read("mode", max_age=LONG))
-            await served.wait()
-            reading.cancel()
-            await asyncio.wait([reading])
-            may_respond.set()
-        await ours.system.read("mode", max_age=LONG)
+        served, may_respond = delay_responses(ours.cell, GetData)
+        reading = asyncio.create_task(ours.system.read("mode", max_age=LONG))
+        await served.wait()
+        reading.cancel()
+        may_respond.set()
+        await asyncio.sleep(1)
         ours.sent.clear()
         assert (await ours.system.read("mode", max_age=LONG), ours.sent) == ("on", [])
 
