@@ -76,6 +76,8 @@ SYSTEM_CALLS = {
     "delete": 'system.delete("k")',
     "update": 'system.update("k", str)',
     "keys": "system.keys()",
+    "items": "system.items()",
+    "write_many": 'system.write_many({"k": 1})',
     "watch": 'system.watch("k")',
     "lock": 'enter(system.lock("k"))',
     "copies": 'system.copies("k")',
