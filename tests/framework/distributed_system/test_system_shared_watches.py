@@ -35,7 +35,7 @@ def calls(monkeypatch):
     counts = Counter()
     for owner, name in (_key_tree, "list_keys"), (_feed_marks.Marks, "_on_event"):
 
-        def counted(*given, name=name, original=getattr(owner, name), **more):  # noqa: B008
+        def counted(*given, name=name, original=getattr(owner, name), **more):  # noqa: B008 - binds each name
             counts[name] += 1
             return original(*given, **more)
 
