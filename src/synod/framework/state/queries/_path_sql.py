@@ -1,0 +1,131 @@
+"""The SQL that makes an engine take a given path. Every path gives the same records, and only their cost differs.
+
+SQLite is told the index. PostgreSQL has no hints, so the statement leaves it no better choice:
+
+PostgreSQL would                                    unless
+--------------------------------------------------  --------------------------------------------------------
+use the index of another filter                     that filter is `hidden`
+walk the index of the order                         OFFSET 0 ends the subquery that finds the records
+join a list of values with the whole table          a LATERAL subquery searches the index for each value
+read both sides of `__ne` before the first row      each range has a SELECT of its own
+"""
+
+# ruff: noqa: S608 -- the text of a statement comes only from the declaration, and all values are bound
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import NamedTuple
+
+from ._condition_sql import all_of, apart_from, behind_cursor, hidden, limit_to, order_by, sql_type
+from ._paths import Path, order_in
+from ._selection import Condition, Selection
+from ._view_query import Query
+
+
+class Plan(NamedTuple):
+    """How a statement finds its records.
+
+    Attributes:
+        path: None leaves the choice to the engine.
+        rivals: the conditions that other paths serve.
+    """
+
+    path: Path | None = None
+    rivals: frozenset[Condition] = frozenset()
+
+
+class _Search(NamedTuple):
+    """The reading of one range of an index.
+
+    Attributes:
+        source: what follows FROM. It ends with a condition.
+        values: in PostgreSQL, the items of FROM that give `source` each value of the path's lists, if it has any.
+    """
+
+    source: str
+    values: str = ""
+
+    def rows(self, columns: str = "*", end: str = "OFFSET 0") -> str:
+        """Return what follows FROM. If there are lists of values, `columns` and `end` apply to each search."""
+        if not self.values:
+            return self.source
+        return f"{self.values} LATERAL (SELECT {columns} FROM {self.source} {end}) AS found"
+
+
+def sources(query: Query, selection: Selection, plan: Plan, without: Collection[str]) -> list[str]:
+    """Return what follows FROM in one or more SELECTs. Together, they have each record of a selection once."""
+    return [search.rows() for search in _complete_searches(query, selection, plan, without)]
+
+
+def sorted_source(query: Query, selection: Selection, plan: Plan, without: Collection[str], rows: int) -> str:
+    """Return what follows FROM, including ORDER BY, for a statement that reads up to the given number of rows."""
+    path, dialect = plan.path, query.dialect
+    order = selection.order if path is None else order_in(selection, path.index)
+    searches = _complete_searches(query, selection, plan, without)
+    if path is None or path.is_walk or (dialect.is_sqlite and len(searches) == 1):  # SQLite merges by itself
+        return f"{searches[0].source} {order_by(dialect.columns, order)}"
+    if path.sorted_columns:
+        columns, sorting = _sort_keys(query, order)
+        return f"{searches[0].rows(columns, f'{sorting} {limit_to(query, rows)}')} {sorting}"
+    found = " UNION ALL ".join(f"SELECT * FROM {search.rows()}" for search in searches)
+    return f"({found}{'' if dialect.is_sqlite else ' OFFSET 0'}) AS gathered {order_by(dialect.columns, order)}"
+
+
+def short_walk(query: Query, selection: Selection, path: Path, without: Collection[str], steps: int) -> str:
+    """Return a `sorted_source` that ends after some entries of an index. Its rows are the first ones of the selection."""
+    [search] = _searches(query, selection, path)
+    columns, sorting = _sort_keys(query, order_in(selection, path.index))
+    walk = f"SELECT {columns} FROM {search.source} {sorting} {limit_to(query, steps)}"
+    others = all_of(query, [condition for condition in selection.conditions if condition not in path.served])
+    return f"({walk}) AS walk WHERE 1 = 1{others}{apart_from(query, without)} {sorting}"
+
+
+def size(query: Query, selection: Selection, path: Path, size_max: int) -> str:
+    """Return the expression that counts the records that a path finds, up to a limit. It reads no state."""
+    limit = limit_to(query, size_max)  # also for each value, or PostgreSQL would collect all its entries first
+    if path.item is not None and (entries := query.dialect.lists[path.item.column].entries):
+        found = [entries.replace("{}", ", ".join(map(query.bind, sorted(path.item.value))))]
+    else:
+        found = [search.rows("1", limit) for search in _searches(query, selection, path)]
+    rows = " UNION ALL ".join(f"SELECT 1 FROM {source}" for source in found)
+    return f"(SELECT count(*) FROM ({rows} {limit}) AS sample)"
+
+
+def _sort_keys(query: Query, order: dict[str, bool]) -> tuple[str, str]:
+    """Return all columns with the sort keys, and the order by their names. PostgreSQL then computes each key only once."""
+    names = {name: f"sort_{number}" for number, name in enumerate(order)}
+    keys = ", ".join(f"{query.dialect.columns[name]} AS {alias}" for name, alias in names.items())
+    return f"*, {keys}", order_by(names, order)
+
+
+def _complete_searches(query: Query, selection: Selection, plan: Plan, without: Collection[str]) -> list[_Search]:
+    """Return the searches of a plan, each with all conditions of the selection."""
+    path = plan.path
+    if path is None:  # the cursor comes first, because SQLite seeks to the first bound of a column
+        where = behind_cursor(query, selection) + all_of(query, selection.conditions)
+        return [_Search(query.dialect.source + where + apart_from(query, without))]
+    others = [condition for condition in selection.conditions if condition not in path.served]
+    rivals = [condition for condition in others if condition in plan.rivals or path.item is not None]
+    where = all_of(query, [condition for condition in others if condition not in rivals])
+    where += hidden(all_of(query, rivals) + ("" if path.is_walk else behind_cursor(query, selection)))
+    where += apart_from(query, without)
+    return [search._replace(source=search.source + where) for search in _searches(query, selection, path)]
+
+
+def _searches(query: Query, selection: Selection, path: Path) -> list[_Search]:
+    """Return the searches of a path, with only the conditions that its index finds."""
+    source, values = query.dialect.indexed.get(path.index, query.dialect.source), ""
+    if path.sorted_columns:
+        source += behind_cursor(query, selection)
+    for number, condition in enumerate(path.fixed):
+        name, operator, value = condition
+        if operator == "item":
+            source += f" AND {query.has_item(query.dialect.lists[name].found, sorted(value))}"
+        elif operator == "in" and not query.dialect.is_sqlite:  # the subquery hides the length from the planner
+            array = f"{query.bind(list(value))}::{sql_type(query.spec.kind(name))}[]"
+            values += f"unnest((SELECT {array})) AS wanted_{number} CROSS JOIN "
+            source += f" AND {query.dialect.columns[name]} = wanted_{number}"
+        else:
+            source += all_of(query, [condition])
+    return [_Search(source + all_of(query, bounds), values) for bounds in path.ranges]
