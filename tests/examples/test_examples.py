@@ -42,11 +42,12 @@ def module(folder, environment, *words):
 
 
 @contextlib.contextmanager
-def served(folder, environment, target):
-    """Run two instances, and yield a client that opens a new connection for each request. The log must stay clean."""
+def served(folder, environment, target, instances="2"):
+    """Run the instances, and yield a client that opens a new connection for each request. The log must stay clean."""
     (port,) = free_ports(1)
     log = folder / "log"
-    command = [sys.executable, "-m", "synod", "run", target, "--instances", "2", "--port", str(port), "--linger", "0.2"]
+    options = ["--instances", instances, "--port", str(port), "--linger", "0.2"]
+    command = [sys.executable, "-m", "synod", "run", target, *options]
     limits = httpx.Limits(max_keepalive_connections=0)
     with (
         log.open("w") as output,
@@ -99,6 +100,47 @@ def test_an_example_with_state_passes_its_own_tests(name, count, tmp_path):
     environment = clean_environment(PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
     output = module(copy_of(name, tmp_path), environment, "pytest", "-q", "--tb=short", "-p", "synod.testing")
     assert f"{count} passed" in output
+
+
+@pytest.fixture(params=["cell", pytest.param("postgres", marks=pytest.mark.requires("postgres"))])
+def blog_database(request):
+    """The URL of a new database, or "" for the cell."""
+    if request.param == "cell":
+        yield ""
+    else:
+        with postgres_server.server() as socket:
+            yield f"postgresql://postgres@/postgres?host={socket}"
+
+
+def test_the_blog_passes_its_own_tests(blog_database, tmp_path):
+    environment = clean_environment(PYTEST_DISABLE_PLUGIN_AUTOLOAD="1", TEST_DATABASE_URL=blog_database)
+    output = module(copy_of("conduit", tmp_path), environment, "pytest", "-q", "--tb=short", "-p", "synod.testing")
+    assert ("17 passed, 1 skipped" if blog_database else "18 passed") in output
+
+
+def test_the_blog_runs_as_its_readme_says_and_keeps_its_sessions(blog_database, tmp_path, synod_cell):
+    """A token works at every instance and after a restart, and is never logged. PostgreSQL needs no lasting cell."""
+    folder = copy_of("conduit", tmp_path)
+    target, instances = re.search(
+        r"(?m)^synod run (\S+) --instances (\d)$", (folder / "README.md").read_text()
+    ).groups()
+    store = {"CONDUIT_DATABASE": blog_database, **({} if blog_database else {"SYNOD_CELL": synod_cell.hosts})}
+    account = {"username": "ann", "email": "ann@example.com", "password": "password of ann"}
+    article = {"title": "Tea", "description": "How to brew", "body": "Boil water.", "tagList": ["tea"]}
+    with served(folder, clean_environment(**store), target, instances) as http:
+        token = http.post("/api/users", json={"user": account}).json()["user"]["token"]
+        http.headers["Authorization"] = f"Token {token}"
+        slug = http.post("/api/articles", json={"article": article}).json()["article"]["slug"]
+
+        def comment(number):
+            return http.post(f"/api/articles/{slug}/comments", json={"comment": {"body": str(number)}}).json()
+
+        with ThreadPoolExecutor(4) as pool:
+            assert sorted(reply["comment"]["id"] for reply in pool.map(comment, range(12))) == list(range(1, 13))
+    assert token not in (folder / "log").read_text()
+    with served(folder, clean_environment(**store), target, instances) as http:
+        assert http.get("/api/user", headers={"Authorization": f"Token {token}"}).json()["user"]["username"] == "ann"
+        assert http.get("/api/tags").json() == {"tags": ["tea"]}
 
 
 def test_the_chat_saves_a_cancelled_reply(tmp_path):
