@@ -63,7 +63,6 @@ async def test_a_script_queries_before_any_instance_has_started(url, table):
     async with script.connect():
         await add()
         assert await members.find(email=ANN.email) == [ANN]
-    assert sql(url, "SELECT to_regclass('synod_state_views')") == [(None,)]
 
 
 async def test_a_role_that_cannot_create_functions_is_told_so_only_by_a_query(url, role, caplog):

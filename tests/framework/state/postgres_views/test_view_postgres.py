@@ -22,7 +22,7 @@ from framework.state.state_databases import server, sql, url
 from synod.framework.state.models._encoding import to_text
 from synod.framework.state.postgres import Database, _postgres_store
 from synod.framework.state.postgres._view_postgres_indexes import drop_unused
-from synod.framework.state.postgres_views import _view_postgres
+from synod.framework.state.postgres_views import _view_postgres_schema, _view_postgres_upkeep
 from synod.framework.state.postgres_views._view_postgres import PostgresViews
 from synod.framework.state.postgres_views._view_postgres_sql import CREATE_FUNCTIONS, as_v1, expression_of, indexes_of
 from synod.framework.state.queries._columns import NONE, Column
@@ -188,7 +188,7 @@ async def test_each_kind_of_query_can_use_its_index(start, url):
 
 
 async def test_writes_and_queries_continue_during_a_build_which_survives_an_interruption(start, url, monkeypatch):
-    monkeypatch.setattr(_view_postgres, "RENEWAL_S", 0.05)
+    monkeypatch.setattr(_view_postgres_upkeep, "RENEWAL_S", 0.05)
     old = await start([])
     with psycopg.connect(url) as writer:  # the build waits for this transaction
         writer.execute("LOCK TABLE synod_state IN ROW EXCLUSIVE MODE")
@@ -216,7 +216,7 @@ async def test_instances_and_services_that_start_together_build_everything_witho
 
 
 async def test_only_indexes_that_the_service_has_not_used_for_a_day_are_dropped(start, url, monkeypatch):
-    monkeypatch.setattr(_view_postgres, "RENEWAL_S", 0.05)
+    monkeypatch.setattr(_view_postgres_upkeep, "RENEWAL_S", 0.05)
     monkeypatch.setattr(_postgres_store, "CLEANUP_S", 3600)
     old, new, other = await start(["stock"]), await start(["price"]), await start(["at"], name="other")
     database = new.store.store.rows.database
@@ -289,7 +289,7 @@ async def test_behind_a_pooler_queries_work_and_the_statements_are_logged(start,
 @pytest.mark.parametrize("cure", ["need version 99", "encoding UTF8"])
 async def test_an_unsuitable_server_saves_state_and_refuses_queries(start, url, monkeypatch, caplog, cure):
     if "version" in cure:
-        monkeypatch.setattr(_view_postgres, "_VERSION_MIN", 99)
+        monkeypatch.setattr(_view_postgres_schema, "_VERSION_MIN", 99)
     else:
         sql(url, "CREATE DATABASE ascii ENCODING SQL_ASCII TEMPLATE template0")
         url = url.replace("///postgres", "///ascii")
@@ -372,13 +372,13 @@ async def as_after_0_5_0(views, url):
 
 async def test_an_upgrade_uses_the_old_indexes_until_the_new_ones_are_built(start, url, monkeypatch):
     old = await as_after_0_5_0(await start(), url)
-    may_build, build = asyncio.Event(), _view_postgres.build
+    may_build, build = asyncio.Event(), _view_postgres_schema.build
 
     async def build_later(*arguments):
         await may_build.wait()
         return await build(*arguments)
 
-    monkeypatch.setattr(_view_postgres, "build", build_later)
+    monkeypatch.setattr(_view_postgres_schema, "build", build_later)
     new = await start(waits=False, at=f"{url}&enable_seqscan=off")
     assert await new.keys(stock=1) == ["/items/usual"]
     query = Query(new.spec, new.engine.dialects[new.spec], {"stock": 1})

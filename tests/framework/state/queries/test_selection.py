@@ -193,7 +193,7 @@ async def rows_read(tables, state, selection, monkeypatch):
         copy._db.set_progress_handler(lambda: next(steps) < 0, 10)
         assert len(await select(tables.engine, selection, 10)) == 10
         return next(steps)
-    database, plans = tables.engine._database, []
+    database, plans = tables.store.store.rows.database, []
     read = database.read
 
     async def explain(statement, *values):

@@ -59,6 +59,13 @@ async def renew(database: Database, name: str, indexes: Mapping[str, str]) -> No
     )
 
 
+async def count_idle(database: Database, name: str, indexes: Mapping[str, str]) -> int:
+    """Return how many indexes a service has, beside these, that no running process renews."""
+    sql = f"SELECT count(*) FROM synod_state_views WHERE {_IS_UNUSED} AND index <> ALL ($3)"  # noqa: S608 -- a constant
+    [[count]] = await database.read(sql, name, 2 * RENEWAL_S, list(indexes))
+    return int(count)
+
+
 async def build(database: Database, indexes: Mapping[str, str]) -> bool:
     """Create the missing indexes, given their names and statements. Return False if another session has the turn.
 
@@ -125,7 +132,7 @@ def _drop(index: str) -> str:
 
 
 async def _obstacle(database: Database) -> str | None:
-    """Return why this instance cannot change indexes, with the start of the cure."""
+    """Return why this process cannot change indexes, with the start of the cure."""
     [[is_allowed]] = await database.read(
         "SELECT pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relnamespace, 'CREATE') FROM pg_class "
         "WHERE oid = to_regclass($1)",
