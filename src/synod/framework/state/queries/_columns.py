@@ -41,6 +41,8 @@ NONE: Final[dict[str, Any]] = {
     "number": "",
 }
 """For each kind of column, the value that stands for None. It is lower than all others."""
+HIGHEST: Final[dict[str, Any]] = {"text": "/", "int": 2**63 - 1, "time": 2**63 - 1, "float": math.inf}
+"""For each kind of column that can be sorted, a value that no other exceeds. Each text but that of None starts with a dot."""
 NESTED: Final = "*"
 """The value of every list and dict in a column of the kind "any", which keeps the types of JSON apart."""
 SYNTAX: Final = {

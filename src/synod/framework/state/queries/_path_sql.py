@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import NamedTuple
 
+from ._columns import HIGHEST, NONE
 from ._condition_sql import all_of, apart_from, behind_cursor, hidden, limit_to, order_by, sql_type
 from ._paths import Path, order_in
 from ._selection import Condition, Selection
@@ -66,8 +67,7 @@ def sorted_source(query: Query, selection: Selection, plan: Plan, without: Colle
     if path is None or path.is_walk or (dialect.is_sqlite and len(searches) == 1):  # SQLite merges by itself
         return f"{searches[0].source} {order_by(dialect.columns, order)}"
     if path.sorted_columns:
-        columns, sorting = _sort_keys(query, order)
-        return f"{searches[0].rows(columns, f'{sorting} {limit_to(query, rows)}')} {sorting}"
+        return _merge(query, path, searches[0], order, rows)
     found = " UNION ALL ".join(f"SELECT * FROM {search.rows()}" for search in searches)
     return f"({found}{'' if dialect.is_sqlite else ' OFFSET 0'}) AS gathered {order_by(dialect.columns, order)}"
 
@@ -78,7 +78,7 @@ def short_walk(query: Query, selection: Selection, path: Path, without: Collecti
     columns, sorting = _sort_keys(query, order_in(selection, path.index))
     walk = f"SELECT {columns} FROM {search.source} {sorting} {limit_to(query, steps)}"
     others = all_of(query, [condition for condition in selection.conditions if condition not in path.served])
-    return f"({walk}) AS walk WHERE 1 = 1{others}{apart_from(query, without)} {sorting}"
+    return f"({walk}) AS walk WHERE 1 = 1{hidden(others + apart_from(query, without))} {sorting}"
 
 
 def size(query: Query, selection: Selection, path: Path, size_max: int) -> str:
@@ -90,6 +90,27 @@ def size(query: Query, selection: Selection, path: Path, size_max: int) -> str:
         found = [search.rows("1", limit) for search in _searches(query, selection, path)]
     rows = " UNION ALL ".join(f"SELECT 1 FROM {source}" for source in found)
     return f"(SELECT count(*) FROM ({rows} {limit}) AS sample)"
+
+
+def _merge(query: Query, path: Path, search: _Search, order: dict[str, bool], rows: int) -> str:
+    """Return PostgreSQL's `sorted_source` for a merge. It parses each record that it sorts, so it sorts few.
+
+    With more values than rows, it begins with the first record of each value. The best of these *heads* would fill the page.
+    So only their values are searched again, and only as far as the last of them.
+    """
+    columns, sorting = _sort_keys(query, order)
+    page = f"{sorting} {limit_to(query, rows)}"
+    if path.searches <= rows:
+        return f"{search.rows(columns, page)} {sorting}"
+    constant = {condition.column for condition in path.fixed if condition.operator == "eq"}
+    number, name = next((number, name) for number, name in enumerate(order) if name not in constant)
+    kind = query.spec.kind(name) if name else "text"
+    comparison, last, end = (">=", "min", NONE[kind]) if order[name] else ("<=", "max", HIGHEST[kind])
+    bound = f"CASE WHEN count(*) = {query.bind(rows)} THEN {last}(sort_{number}) ELSE {query.bind(end)} END"
+    is_near = f"{query.dialect.columns[name]} {comparison} (SELECT {bound} FROM heads)"
+    again = _Search(f"{search.source} AND {is_near}", "heads CROSS JOIN")
+    heads = f"SELECT * FROM {search.rows(columns, f'{sorting} LIMIT 1')} {page}"
+    return f"(WITH heads AS ({heads}) SELECT found.* FROM {again.rows(columns, page)}) AS merged {sorting}"
 
 
 def _sort_keys(query: Query, order: dict[str, bool]) -> tuple[str, str]:

@@ -7,6 +7,7 @@ cost a small multiple of the best path, however large the table is.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
@@ -24,9 +25,6 @@ _RECORDS_PER_STEP: Final = 2
 
 _GROWTH: Final = 4
 
-_INTERSECTION_MIN: Final = 2048
-"""If each of several equalities has so many records, PostgreSQL chooses. It can intersect indexes without parsing a record."""
-
 Trial = Callable[[Path, int], Awaitable[bool]]
 """Walks a path for some steps, and returns whether that has filled the page."""
 
@@ -40,28 +38,25 @@ async def choose(
     served = frozenset(condition for path in paths for condition in path.served)
     walk = next((path for path in paths if path.is_walk), None) if try_walk else None
     bounded = [path for path in paths if path.served or selection.after]  # any other path has all records
-    may_intersect = all(path.is_equality for path in paths) and not engine.dialects[selection.spec].is_sqlite
     steps = max(_STEPS_MIN, _STEPS_PER_ROW * rows)
     while True:
         size_max = _RECORDS_PER_STEP * steps
         for path in paths:
-            if rows and _reads_at_most(selection, path, rows) < size_max:
+            if rows and _merge_cost(selection, path, rows) < _GROWTH * size_max:  # a failed round would end here
                 return Plan(path, served)
         sizes = await _probe(engine, selection, bounded, size_max)
         if min(sizes) < size_max:
             return Plan(bounded[sizes.index(min(sizes))], served)
         if walk is not None and try_walk is not None and await try_walk(walk, steps):
             return Plan(walk, served)
-        if may_intersect and size_max >= _INTERSECTION_MIN:
-            return Plan()
         steps *= _GROWTH
 
 
-def _reads_at_most(selection: Selection, path: Path, rows: int) -> float:
-    """Return a bound that needs no probe: a merge that serves all conditions reads one page for each value."""
-    if path.sorted_columns == len(selection.order) and path.served.issuperset(selection.conditions):
-        return path.searches * rows
-    return float("inf")
+def _merge_cost(selection: Selection, path: Path, rows: int) -> float:
+    """Return about how many records a merge reads. That needs no probe if its index has the order and all conditions."""
+    if path.sorted_columns < len(selection.order) or not path.served.issuperset(selection.conditions):
+        return math.inf
+    return path.searches * rows if path.searches <= rows else path.searches + rows
 
 
 async def _probe(engine: Views, selection: Selection, paths: Sequence[Path], size_max: int) -> list[int]:
