@@ -4,7 +4,6 @@
 
 import asyncio
 import contextlib
-from collections import Counter
 
 import pytest
 
@@ -12,6 +11,7 @@ import synod
 from framework.state.state_databases import server, sql, url
 from framework.state.state_stores import few_shards, options, zookeeper
 from framework.tables.library_world import Library, Member, in_both, in_cell, library, rival
+from framework.tables.query_probes import calls_by_turn
 from synod.core.tree import _limits
 from synod.framework.state import TooLarge
 from synod.framework.state.cell import CellCommits, _cell_commits
@@ -22,30 +22,6 @@ from synod.framework.tables._search import TableSearch
 
 NAMES = [f"m{number:02}" for number in range(12)]
 LONG = "x" * 100_000
-
-
-@contextlib.contextmanager
-def calls_by_turn(owner, *methods, weight=lambda _self: 1):
-    """Count the calls of some methods in each turn of the event loop."""
-    loop, counts, turn = asyncio.get_running_loop(), Counter(), 0
-
-    def end_turn():
-        nonlocal turn
-        turn += 1
-
-    def counted(method):
-        def call(self, *args, **kwargs):
-            if turn not in counts:
-                loop.call_soon(end_turn)
-            counts[turn] += weight(self)
-            return method(self, *args, **kwargs)
-
-        return call
-
-    with pytest.MonkeyPatch.context() as patch:
-        for name in methods:
-            patch.setattr(owner, name, counted(getattr(owner, name)))
-        yield counts.values()
 
 
 async def put_long(library):

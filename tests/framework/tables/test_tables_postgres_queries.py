@@ -24,6 +24,7 @@ from framework.state.postgres.postgres_cluster import primary, url_of
 from framework.state.state_databases import server, sql, url
 from framework.state.state_stores import few_shards, needing, options
 from framework.tables.library_world import Library, Loan, Member, guard_all_queries, library, rival
+from framework.tables.query_probes import own_repeats, runs_of
 from synod.framework.state.postgres import PostgresCommits, _postgres_commits, _postgres_queries
 from synod.framework.tables._search import TableSearch
 
@@ -31,21 +32,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.requires("postgres")]
 
 direct = pytest.mark.parametrize("options", ["postgres"], indirect=True)
 also_pooled = pytest.mark.parametrize("options", ["postgres", needing("pgbouncer", "postgres")], indirect=True)
-
-
-async def runs_of(library, query, meanwhile=None, *, writes=True):
-    """Run a transaction, and `meanwhile` after its first query. Return the result that each run has seen."""
-    results = []
-
-    async def handler():
-        results.append(await query())
-        if meanwhile is not None and len(results) == 1:
-            await meanwhile()
-        if writes:
-            await library.members.put(Member(name=secrets.token_hex(8)))
-
-    await library.transact(handler)
-    return results
 
 
 def loans_of_ann(library):
@@ -78,19 +64,6 @@ def logged_errors(server):
     log = Path(server, "log")
     start = log.stat().st_size
     return lambda: [line for line in log.read_bytes()[start:].splitlines() if b"ERROR:" in line]
-
-
-@pytest.fixture
-def own_repeats(monkeypatch):
-    """The queries that a process has repeated itself, because the server does not."""
-    holds, searches = TableSearch.holds, []
-
-    async def counted(search):
-        searches.append(search)
-        return await holds(search)
-
-    monkeypatch.setattr(TableSearch, "holds", counted)
-    return searches
 
 
 # -- results ------------------------------------------------------------------------------------------
