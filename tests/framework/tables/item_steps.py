@@ -6,6 +6,7 @@
     stock KEY FIELDS         calls `add`, and catches `Taken`
     move KEY FIELDS          changes fields in place, or creates the record
     tally, list, top FILTERS calls `count`, `find` or `first`
+    split NAME FILTERS       calls `count_by`
     admit KEY N FIELD        moves a record to a value, if fewer than N records have that value
 
 `item_values` has the words of fields and filters.
@@ -33,7 +34,7 @@ from framework.tables.item_values import (
 )
 from framework.tables.table_history import TableTransaction
 
-ITEM_STEPS = ("look", "drop", "stock", "move", "tally", "list", "top", "admit")
+ITEM_STEPS = ("look", "drop", "stock", "move", "tally", "list", "top", "split", "admit")
 
 
 @dataclass
@@ -141,6 +142,10 @@ class ItemSteps:
         count = await self._table.count(**dict(map(argument_of, filters)))
         self._steps.append(("tally", filters, count))
         return count
+
+    async def split(self, name: str, *filters: str) -> None:
+        groups = await self._table.count_by(name, **dict(map(argument_of, filters)))
+        self._steps.append(("split", name, filters, groups))
 
     async def list(self, *filters: str) -> None:
         self._note(filters, None, *await self._table.find(**dict(map(argument_of, filters))))

@@ -32,6 +32,9 @@ VALUES = {
 
 DEFAULTS = {name: values[0][0] for name, values in VALUES.items()} | {"level": "1"}
 
+GROUPED = ("level", "zone", "tags", "token", "note")
+"""Fields that `count_by` takes. The last one has no index in the current release."""
+
 _TEXTS = {"at": "2030-01-{}".format, "token": lambda word: "-".join(word * size for size in (8, 4, 4, 4, 12))}
 _TYPES = {"zone": str, "tags": list, "price": Decimal, "at": dt.datetime.fromisoformat, "token": UUID}
 _RANGES = {"lt": operator.lt, "lte": operator.le, "gt": operator.gt, "gte": operator.ge}
@@ -61,6 +64,12 @@ def state_of(words: dict[str, str], by: int) -> str:
 
 def words_of(state: str) -> dict[str, str]:
     return dict(pair.split("=") for pair in state.split())
+
+
+def groups_of(state: str, name: str) -> set[object]:
+    """Return the groups in which `count_by` counts a record."""
+    value = value_of(name, words_of(state)[name])
+    return set(value) if name == "tags" else {value}
 
 
 def argument_of(condition: str) -> tuple[str, object]:

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import functools
 import math
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -26,7 +27,7 @@ from typing import NamedTuple
 from framework.keys.saving.state_history import EMPTY, Attempt, Request
 from framework.keys.transactions import transaction_history
 from framework.keys.transactions.transaction_history import Transaction
-from framework.tables.item_values import ITEMS, matches
+from framework.tables.item_values import ITEMS, groups_of, matches
 
 EXPIRING = "l"
 """A key is the letter of its table and its ID. The records of this table have a lifetime."""
@@ -95,6 +96,9 @@ class Replay:
 
     def tally(self, filters: tuple[str, ...]) -> int:
         return len(self.select(filters, None))
+
+    def split(self, name: str, filters: tuple[str, ...]) -> Counter[object]:
+        return Counter(group for _, state in self.select(filters, None) for group in groups_of(state, name))
 
     def mark(self) -> None:
         self._marks.append({**self.writes})

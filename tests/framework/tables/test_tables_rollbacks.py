@@ -69,7 +69,8 @@ async def test_the_last_queries_of_a_random_program_equal_those_after_its_commit
 
     async def answers():
         ranking = [order.id for order in await table.find(order_by=["-total", "price"])]
-        return ranking, await table.sum("total"), await table.sum("price"), await table.count(total__gt=3, count=0)
+        sums, groups = [await table.sum("total"), await table.sum("price")], await table.count_by("total", count=0)
+        return ranking, sums, groups, await table.count(total__gt=3, count=0)
 
     async def program(argument, steps):
         references = [argument]

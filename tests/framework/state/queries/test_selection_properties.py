@@ -5,10 +5,12 @@ The oracle shares no code with them: each stored value is listed beside the Pyth
 
 # ruff: noqa: F401, F811 -- imported fixtures
 
+import itertools
 import json
 import operator
 import random
 import re
+from collections import Counter
 from datetime import time, timedelta
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -21,7 +23,16 @@ from framework.state.queries import view_values
 from framework.state.queries.table_world import start, state
 from framework.state.queries.view_values import LISTS, TWINS, UNPARSABLE, Thing, plain
 from framework.state.state_databases import server, url
-from synod.framework.state.queries import Selection, TableSpec, count, duplicates, escape_id, select
+from synod.framework.state.queries import (
+    Grouping,
+    Selection,
+    TableSpec,
+    count,
+    count_groups,
+    duplicates,
+    escape_id,
+    select,
+)
 
 
 class Record(Thing):
@@ -85,6 +96,7 @@ UNORDERED = ("site", "path", "address", "secret", "raw", "anything")
 ORDERED = [name for name in VALID if name not in (*LISTS, *UNORDERED, "extra")]
 SEARCHED = ("title", "status", "nick", "org", "site", "path")
 INDEX = ["title", "at", "tags", "anything", "site", ("status", "id"), ("title", "status", "nick", "owner")]
+GROUPED = ("title", "status", "nick", "is_new", "owner", "color", "number", "made", "day", "tags", "codes", "org", "id")
 RANGES = {"lt": operator.lt, "lte": operator.le, "gt": operator.gt, "gte": operator.ge}
 
 
@@ -112,7 +124,7 @@ def passes(value, suffix, given):
 class World:
     def __init__(self, spec, tables, seed):
         self.spec, self.tables, self.random = spec, tables, random.Random(seed)
-        self.states, self.meanings = {}, {}
+        self.states, self.meanings, self.grouped = {}, {}, itertools.cycle(GROUPED)
 
     async def change(self):
         org, number = self.random.choice(ORGS), self.random.choice(VALID["id"])[0]
@@ -169,6 +181,7 @@ class World:
         without = self.random.sample(list(self.states), self.random.choice([0, 5]))
         rest = [key for key in self.expected(filters, order_by) if key not in without]
         forms = {key: self.spec.forms(key, stored) for key, stored in self.states.items() if key not in without}
+        await self.check_groups(Selection(self.spec, arguments), rest, without)
         limit, after, engine = self.random.choice([4, 15, 10_001]), None, self.tables.engine
         while True:
             selection, context = Selection(self.spec, arguments, order_by, after), (arguments, order_by, after)
@@ -184,6 +197,22 @@ class World:
             if not rows:
                 return
             after, rest = selection.cursor(rows[-1][0], forms[rows[-1][0]]), rest[limit:]
+
+    async def check_groups(self, selection, keys, without):
+        field = next(self.grouped)
+        if field in ("number", "made"):  # `count_by` refuses some values that filters take for None
+            unknown = [key for key in keys if self.meanings[key][field] is None]
+            unknown = [key for key in unknown if self.states[key].get(field, "missing") is not None]
+            keys, without = [key for key in keys if key not in unknown], [*without, *unknown]
+        grouping, expected, own = Grouping(self.spec, field), Counter(), Counter()
+        for key in keys:
+            meaning = self.meanings[key][field]
+            if field == "color":
+                meaning = meaning and view_values.Color(meaning)
+            expected.update(set(map(comparable, meaning or ())) if field in LISTS else [comparable(meaning)])
+            own.update(grouping.labels(self.spec.forms(key, self.states[key])))
+        for sizes in own, await count_groups(self.tables.engine, selection, grouping, without):
+            assert await grouping.counter(sizes) == expected, (field, selection.conditions)
 
     async def check_duplicates(self):
         fields, groups, by_value = tuple(self.random.sample(ORDERED, self.random.choice([1, 2]))), {}, {}
