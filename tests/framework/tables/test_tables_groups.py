@@ -163,6 +163,25 @@ async def test_the_groups_are_those_of_the_loaded_records(options, style):
 
 
 @in_both
+async def test_a_list_is_told_apart_from_whatever_looks_like_it(options):
+    """PostgreSQL searches the text of a record for the list."""
+    texts = ["a", "]", "a]b", "[", "{", "}", '"', '"]', "\\", '","', ',"tags":["x"]', '{"tags":["x"]}', "\n", "茶"]
+    extras = [{}, {"tags": ["x"]}, {"a": 1, "tags": ["x"]}, [{"tags": ["x"]}], ["tags", ["x"]], *texts]
+    fields = {"first": list[str], "id": int, "before": Any, "old_tags": list[str], "tags": list[str] | None}
+    model = model_of("pydantic", fields | {"after": Any})
+    lists = [None, [], *([text] for text in texts), *(["a", text, "a"] for text in texts)]
+    things = [
+        model(first=tags or [], id=n, before=extra, old_tags=["x"], tags=tags, after={"tags": ["x"]})
+        for n, (tags, extra) in enumerate((tags, extra) for tags in lists for extra in extras)
+    ]
+    async with (library := with_things(options, model)).app.connect():
+        await put(library, *things)
+        for name in "first", "tags":
+            expected = Counter(tag for thing in things for tag in set(getattr(thing, name) or ()))
+            assert await library.things.count_by(name) == expected
+
+
+@in_both
 async def test_the_fields_of_an_id_have_groups(options):
     texts = ["a", "a/b", "a%2Fb", "%", "%25", "%00", "é", f"{LONG}a", f"{LONG}b"]
     ids = {name: FIELDS[name] for name in ("number", "flag", "card", "status", "level", "day")}
@@ -341,6 +360,16 @@ async def test_the_limit_of_groups_is_exact_with_the_changes_of_a_transaction(li
         with pytest.raises(synod.UserError, match="at most 3 groups"):
             await count()
     assert await library.transact(partial(count_after, deleted="bcd")) == Counter("aaef")
+
+
+@in_both
+async def test_groups_that_are_too_long_together_are_refused(library, monkeypatch):
+    monkeypatch.setattr(_selection_sql, "LABEL_CHARS_MAX", 1000)
+    await library.put(*[Member(name=name, email=name * 400, tags=[name * 400]) for name in "abc"])
+    for field in "email", "tags":
+        assert await library.members.count_by(field, name__ne="c") == {"a" * 400: 1, "b" * 400: 1}
+        with pytest.raises(synod.UserError, match="count by a shorter field"):
+            await library.members.count_by(field)
 
 
 @in_cell
