@@ -114,6 +114,9 @@ def selective(size):
 
 BROAD = [
     {},
+    {"status": "paid"},
+    {"kind": "sale", "status": "paid"},
+    {"shop": "main"},
     {"status__ne": "draft"},
     {"courier__isnull": False},
     {"score__gte": 20},
