@@ -388,6 +388,8 @@ class Database:
             return UserError(f"{self._describe('does not support a parameter', error)}. {advice}")
         if sqlstate.startswith(_MISCONFIGURED):
             advice = "Check the URL, the password, and the user's privileges."
+            if sqlstate == "42501":  # a missing privilege
+                advice += " If another role has created synod's tables, change their owner with ALTER TABLE."
             return UserError(f"{self._describe('refused access', error)}. {advice}")
         return RejectedStatement(self._describe("rejected a statement", error), sqlstate)
 

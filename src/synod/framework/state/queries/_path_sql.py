@@ -15,13 +15,16 @@ read both sides of `__ne` before the first row      each range has a SELECT of i
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ._columns import HIGHEST, NONE
 from ._condition_sql import all_of, apart_from, behind_cursor, hidden, limit_to, order_by, sql_type
 from ._paths import Path, order_in
 from ._selection import Condition, Selection
 from ._view_query import Query
+
+_ROWS_MAX: Final = 2**40
+"""More than any table has, and small enough that its multiples fit into 64 bits."""
 
 
 class Plan(NamedTuple):
@@ -34,6 +37,23 @@ class Plan(NamedTuple):
 
     path: Path | None = None
     rivals: frozenset[Condition] = frozenset()
+
+
+class Window(NamedTuple):
+    """The part of the sorted records that a statement returns."""
+
+    limit: int
+    offset: int
+
+    @property
+    def rows(self) -> int:
+        """The number of records up to its end."""
+        return min(self.offset + self.limit, _ROWS_MAX)
+
+    def clause(self, query: Query) -> str:
+        """Return the end of the statement."""
+        offset = f" OFFSET (SELECT CAST({query.bind(self.offset)} AS bigint))" if self.offset else ""
+        return limit_to(query, self.limit) + offset
 
 
 class _Search(NamedTuple):
@@ -59,41 +79,67 @@ def sources(query: Query, selection: Selection, plan: Plan, without: Collection[
     return [search.rows() for search in _complete_searches(query, selection, plan, without)]
 
 
-def sorted_source(query: Query, selection: Selection, plan: Plan, without: Collection[str], rows: int) -> str:
-    """Return what follows FROM, including ORDER BY, for a statement that reads up to the given number of rows."""
+def records(query: Query, selection: Selection, plan: Plan, without: Collection[str], window: Window) -> str:
+    """Return the statement for some records of a selection, in order."""
     path, dialect = plan.path, query.dialect
     order = selection.order if path is None else order_in(selection, path.index)
     searches = _complete_searches(query, selection, plan, without)
-    if path is None or path.is_walk or (dialect.is_sqlite and len(searches) == 1):  # SQLite merges by itself
-        return f"{searches[0].source} {order_by(dialect.columns, order)}"
+    sorting = order_by(dialect.columns, order)
+    if path is None or path.is_walk:
+        return _select(query, f"{searches[0].source} {sorting}", window)
+    if dialect.is_sqlite:  # it merges by itself
+        columns, sorting = _sort_keys(query, order)
+        found = " UNION ALL ".join(f"SELECT {columns} FROM {search.source}" for search in searches)
+        return _select_by_id(query, selection, f"({found}) {sorting}", window)
     if path.sorted_columns:
-        return _merge(query, path, searches[0], order, rows)
+        return _select(query, _merge(query, path, searches[0], order, window.rows), window)
     found = " UNION ALL ".join(f"SELECT * FROM {search.rows()}" for search in searches)
-    return f"({found}{'' if dialect.is_sqlite else ' OFFSET 0'}) AS gathered {order_by(dialect.columns, order)}"
+    return _select(query, f"({found} OFFSET 0) AS gathered {sorting}", window)
 
 
-def short_walk(query: Query, selection: Selection, path: Path, without: Collection[str], steps: int) -> str:
-    """Return a `sorted_source` that ends after some entries of an index. Its rows are the first ones of the selection."""
+def short_walk(
+    query: Query, selection: Selection, path: Path, without: Collection[str], window: Window, *, steps: int
+) -> str:
+    """Like `records`, but the statement ends after some entries of an index. It can lack the last records."""
     [search] = _searches(query, selection, path)
     columns, sorting = _sort_keys(query, order_in(selection, path.index))
-    walk = f"SELECT {columns} FROM {search.source} {sorting} {limit_to(query, steps)}"
     others = all_of(query, [condition for condition in selection.conditions if condition not in path.served])
-    return f"({walk}) AS walk WHERE 1 = 1{hidden(others + apart_from(query, without))} {sorting}"
+    is_match = f"(1 = 1{others}{apart_from(query, without)})"
+    walk = f"SELECT {columns}, {is_match} AS is_match FROM {search.source} {sorting} {limit_to(query, steps)}"
+    source = f"({walk}) AS walk WHERE is_match {sorting}"
+    if query.dialect.is_sqlite:
+        return _select_by_id(query, selection, source, window)
+    return _select(query, source, window)
 
 
 def size(query: Query, selection: Selection, path: Path, size_max: int) -> str:
-    """Return the expression that counts the records that a path finds, up to a limit. It reads no state."""
-    limit = limit_to(query, size_max)  # also for each value, or PostgreSQL would collect all its entries first
+    """Return the expression that counts the records that a path finds. It reads no state, and ends at a limit."""
+    limit = limit_to(
+        query, size_max
+    )  # for each range and each value, or PostgreSQL would collect all their entries first
     if path.item is not None and (entries := query.dialect.lists[path.item.column].entries):
         found = [entries.replace("{}", ", ".join(map(query.bind, sorted(path.item.value))))]
     else:
         found = [search.rows("1", limit) for search in _searches(query, selection, path)]
-    rows = " UNION ALL ".join(f"SELECT 1 FROM {source}" for source in found)
+    rows = " UNION ALL ".join(f"SELECT 1 FROM (SELECT 1 FROM {source} {limit}) AS part" for source in found)
     return f"(SELECT count(*) FROM ({rows} {limit}) AS sample)"
 
 
+def _select(query: Query, source: str, window: Window) -> str:
+    return f"SELECT {query.dialect.row} FROM {source} {window.clause(query)}"
+
+
+def _select_by_id(query: Query, selection: Selection, source: str, window: Window) -> str:
+    """Return SQLite's statement for a source of IDs. It copies each row that it sorts, so the states come last."""
+    by_id, _ = query.dialect.around_lists
+    ids = f"SELECT id FROM {source} {window.clause(query)}"
+    return (
+        f"SELECT {query.dialect.row} FROM {by_id} AND id IN ({ids}) {order_by(query.dialect.columns, selection.order)}"
+    )
+
+
 def _merge(query: Query, path: Path, search: _Search, order: dict[str, bool], rows: int) -> str:
-    """Return PostgreSQL's `sorted_source` for a merge. It parses each record that it sorts, so it sorts few.
+    """Return what follows FROM in PostgreSQL's merge. It parses each record that it sorts, so it sorts few.
 
     With more values than rows, it begins with the first record of each value. The best of these *heads* would fill the page.
     So only their values are searched again, and only as far as the last of them.
@@ -114,10 +160,10 @@ def _merge(query: Query, path: Path, search: _Search, order: dict[str, bool], ro
 
 
 def _sort_keys(query: Query, order: dict[str, bool]) -> tuple[str, str]:
-    """Return all columns with the sort keys, and the order by their names. PostgreSQL then computes each key only once."""
+    """Return the columns of a record with its sort keys, and the order by their names. PostgreSQL then computes each key only once."""
     names = {name: f"sort_{number}" for number, name in enumerate(order)}
     keys = ", ".join(f"{query.dialect.columns[name]} AS {alias}" for name, alias in names.items())
-    return f"*, {keys}", order_by(names, order)
+    return f"{'id' if query.dialect.is_sqlite else '*'}, {keys}", order_by(names, order)
 
 
 def _complete_searches(query: Query, selection: Selection, plan: Plan, without: Collection[str]) -> list[_Search]:

@@ -47,6 +47,8 @@ def _missing_index(selection: Selection) -> Index:
     if lists := fields("item"):
         return () if any((name,) in spec.indexes for name in lists) else (lists[0],)
     equal = fields("eq", "in")
+    if set(equal) >= set(spec.ids):  # no index finds records faster than their IDs
+        return ()
     rest = [
         name for name in (*selection.sorted_by, *fields("lt", "lte", "gt", "gte"), *fields("ne")) if name not in equal
     ]
