@@ -15,7 +15,7 @@ import synod
 from _waiting import wait_until
 from framework.state.postgres.state_pgbouncer import pgbouncer
 from framework.state.state_databases import server, sql, url
-from synod.framework.state.postgres import Database
+from synod.framework.state.postgres import Database, _view_postgres_indexes
 from synod.framework.state.postgres._view_postgres_indexes import drop_unused
 from synod.framework.state.postgres_views import _view_postgres_schema, _view_postgres_upkeep
 from synod.framework.state.postgres_views._view_postgres_statements import QueryStatements
@@ -120,6 +120,33 @@ async def test_an_import_does_not_read_other_tables_for_each_record(url, service
     fill(url, 1000, service=service, table="founders")
     await Program(url).run(4)
     assert await rows_read(url) < 6 * 1000  # a build reads the table twice
+
+
+@contextlib.contextmanager
+def open_cursor(url):
+    with psycopg.connect(url) as source, source.cursor("input") as cursor:
+        yield cursor.execute("SELECT generate_series(1, 1000)").fetchone()
+
+
+async def test_an_import_from_a_cursor_in_the_same_database_has_its_indexes(url, caplog, monkeypatch):
+    monkeypatch.setattr(_view_postgres_upkeep, "_BUILD_WAIT_S", 20)
+    with open_cursor(url):
+        await Program(url).run()
+        assert (indexes(url), warnings(caplog)) == (2, [])
+
+
+async def test_beside_many_records_that_import_is_warned_and_an_instance_cures_it(url, caplog, monkeypatch):
+    monkeypatch.setattr(_view_postgres_indexes, "_SMALL_BYTES", 0)
+    await prepare(url)
+    with open_cursor(url), monkeypatch.context() as impatient:
+        impatient.setattr(_view_postgres_upkeep, "_BUILD_WAIT_S", 0.5)
+        await Program(url).run(2)
+    [warning] = warnings(caplog)
+    assert "start an instance of the service before you run the script" in warning
+    await serve_once(url)
+    with open_cursor(url):
+        await Program(url).run()
+        assert (indexes(url), warnings(caplog)) == (2, [warning])
 
 
 @pytest.mark.parametrize("check", ["unique", "outside"])

@@ -1,9 +1,12 @@
-"""Builds and drops the indexes of views, without blocking writes.
+"""Builds and drops the indexes of views, while the service keeps writing.
 
 Several releases of a service can run at once, so no instance knows which indexes are needed. Instead, each instance
 records in `synod_state_views`, every `RENEWAL_S`, that it uses its own. An index that nobody has used for `UNUSED_S` is
 dropped, so a rollback within that time finds its indexes. Queries are correct without an index, and each renewal
 rebuilds what is missing.
+
+A concurrent build waits for all older transactions of the database, such as the cursor from which a script reads its input. So a
+script builds in the ordinary way while the table is small. That waits only for the table's writers, and blocks them for a moment.
 
 Two concurrent builds on one table can deadlock, so an advisory lock admits one session at a time. The lock and the
 statements need a session of their own, which a pooler does not provide. There, the statements are only logged.
@@ -18,7 +21,7 @@ from typing import Final
 
 from synod.base import SynodError, UserError
 
-from ._postgres_pool import Database
+from ._postgres_pool import Database, RejectedStatement
 
 _log = logging.getLogger("synod.state")
 
@@ -30,6 +33,9 @@ UNUSED_S: Final = 86_400.0
 _BUILD_S: Final = 6 * 3600.0
 _DROP_S: Final = 20.0
 """Both statements wait for older transactions. A drop that runs out of time is finished by the next one."""
+
+_SMALL_BYTES: Final = 4 * 2**20
+_BRIEFLY: Final = "SET LOCAL lock_timeout = '200ms'; SET LOCAL statement_timeout = '1s'"
 
 _LOCK: Final = int.from_bytes(b"synodv")
 _UNLOCK: Final = "SELECT pg_advisory_unlock_all()"
@@ -66,7 +72,7 @@ async def count_idle(database: Database, name: str, indexes: Mapping[str, str]) 
     return int(count)
 
 
-async def build(database: Database, indexes: Mapping[str, str]) -> bool:
+async def build(database: Database, indexes: Mapping[str, str], *, is_script: bool = False) -> bool:
     """Create the missing indexes, given their names and statements. Return False if another session has the turn.
 
     Raises:
@@ -80,10 +86,20 @@ async def build(database: Database, indexes: Mapping[str, str]) -> bool:
         if not await _try_lock(session):
             return False
         _log.info("building the indexes for queries in PostgreSQL at %s", database.address)
+        if is_script:
+            await _build_if_small(session, indexes)
         for statement in await _repairs(session, indexes):
             await session.write(statement)
         await session.read(_UNLOCK)
     return True
+
+
+async def _build_if_small(session: Database, indexes: Mapping[str, str]) -> None:
+    [[is_small]] = await session.read("SELECT pg_table_size('synod_state') <= $1", _SMALL_BYTES)
+    if is_small:
+        with contextlib.suppress(RejectedStatement):  # a concurrent build does the rest
+            for statement in await _repairs(session, indexes):
+                await session.write(f"{_BRIEFLY}; {statement.replace(' CONCURRENTLY', '', 1)}")
 
 
 async def drop_unused(database: Database, name: str, unused_s: float = UNUSED_S) -> None:

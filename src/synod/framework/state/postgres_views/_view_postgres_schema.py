@@ -122,7 +122,7 @@ class QuerySchema:
         self.is_installed = True
         return refusal
 
-    async def maintain(self) -> None:
+    async def maintain(self, *, is_script: bool = False) -> None:
         """Create what is missing, and record that the indexes are in use.
 
         Raises:
@@ -137,7 +137,7 @@ class QuerySchema:
                 raise UserError(
                     f"{error} This role needs SELECT, INSERT, UPDATE and DELETE on synod_state_views."
                 ) from None
-            if await build(self._database, indexes):
+            if await build(self._database, indexes, is_script=is_script):
                 break
             await asyncio.sleep(_TURN_S)
         self._valid |= indexes.keys()
@@ -161,4 +161,4 @@ class QuerySchema:
                 "the service has too many unused indexes for a script to add more. Start an instance that queries the "
                 "same tables. If the default of an indexed field differs between runs, use a default_factory."
             )
-        await self.maintain()
+        await self.maintain(is_script=True)

@@ -33,15 +33,20 @@ _BUILD_WAIT_S: Final = 2.0
 """How long a script waits for its indexes, once. That is ample for a new table, so that even a short script leaves them complete.
 If a script ends during a longer build, the server finishes the current index, and the next script builds the next."""
 
+_UNFINISHED: Final = (
+    "the build is not finished yet. It waits for all older transactions of the database. If this script keeps one open, as for "
+    "a cursor, start an instance of the service before you run the script."
+)
 
-def _warn(schema: QuerySchema, error: SynodError) -> None:
+
+def _warn(schema: QuerySchema, reason: str) -> None:
     if schema.reads_v1:
         effect = "miss values that are not spelled as synod stores them"
     elif schema.is_installed:
         effect = "are slow without their indexes"
     else:
         effect = "do not work yet"
-    _log.warning("the queries of %s %s: %s", schema.name, effect, str(error))
+    _log.warning("the queries of %s %s: %s", schema.name, effect, reason)
 
 
 class InstanceUpkeep:
@@ -75,7 +80,7 @@ class InstanceUpkeep:
                 warned = ""
             except SynodError as error:
                 if str(error) != warned:
-                    _warn(self._schema, error)
+                    _warn(self._schema, str(error))
                     warned = str(error)
             self.is_loaded.set()
             await asyncio.sleep(RENEWAL_S)
@@ -125,9 +130,12 @@ class ScriptUpkeep:
         try:
             await self._schema.maintain_for_script()
         except SynodError as error:
-            if not self._schema.has_indexes and str(error) != self._warned:
-                _warn(self._schema, error)
-                self._warned = str(error)
+            self._warn_once(str(error))
+
+    def _warn_once(self, reason: str) -> None:
+        if not self._schema.has_indexes and reason != self._warned:
+            _warn(self._schema, reason)
+            self._warned = reason
 
     async def before_query(self) -> None:
         """Raise `SynodError` if queries cannot work. Wait briefly for the first build."""
@@ -139,6 +147,8 @@ class ScriptUpkeep:
             self._needs_indexes.set()
             self._wait_until = now() + _BUILD_WAIT_S
         if not schema.has_indexes and now() < self._wait_until:
-            with contextlib.suppress(TimeoutError):
+            try:
                 async with asyncio.timeout_at(self._wait_until):
                     await self._has_tried.wait()
+            except TimeoutError:
+                self._warn_once(_UNFINISHED)
