@@ -30,7 +30,7 @@ class User(BaseModel):
 
 
 class Session(BaseModel):
-    """A login. It has only a hash of its token, so a log or a backup lets nobody log in."""
+    """A login. The record has only a hash of its token."""
 
     token_hash: str
     user: UUID
