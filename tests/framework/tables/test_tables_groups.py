@@ -246,6 +246,16 @@ async def test_a_group_has_the_stored_value_that_filters_compare(options):
         assert typed(await library.things.count_by("status")) == typed({"gone": 1, Status.DRAFT: 1})
 
 
+@in_cell
+async def test_a_model_with_enum_values_has_these_as_its_groups(options):
+    class Shirt(BaseModel, use_enum_values=True):
+        id: int
+        color: Color
+
+    async with (library := with_things(options, Shirt)).app.connect():
+        await check_everywhere(library, [Shirt(id=1, color=Color.RED)], ["color"])
+
+
 @in_both
 async def test_a_value_that_does_not_fit_is_refused_and_not_shown(options):
     class New(BaseModel):
