@@ -12,7 +12,16 @@ import pytest
 
 from framework.state.queries.table_world import start, state
 from framework.state.state_databases import server, url
-from synod.framework.state.queries import Grouping, Selection, TableSpec, _selection_sql, count, count_groups, select
+from synod.framework.state.queries import (
+    Grouping,
+    Selection,
+    TableSpec,
+    _selection_sql,
+    _simple_statements,
+    count,
+    count_groups,
+    select,
+)
 from synod.framework.state.queries._path_sql import Plan
 from synod.framework.state.queries._paths import paths_of
 
@@ -140,3 +149,17 @@ async def test_each_path_gives_the_same_totals(checker):
     for filters, passes in FILTERS + PAIRS[::3]:
         await checker.check_totals(filters, passes)
     assert checker.paths_taken["gather"] > len(FILTERS)
+
+
+async def test_a_remembered_statement_takes_the_values_of_each_query(checker, monkeypatch):
+    monkeypatch.setattr(_simple_statements, "_STATEMENTS_MAX", 5)
+    remembered = checker.engine.dialects[checker.spec].statements
+    fields = [(), ("author",), ("id",), ("author", "created"), ("created", "author"), ("author", "score")]
+    for names, order_by, limit in itertools.product(fields, ORDERS, [2, 5]):
+        for sample in map(article, (1, 5, 14)):
+            filters = {name: sample[name] for name in names}
+            keys = expected_keys(lambda a, filters=filters: filters.items() <= a.items(), order_by, ())
+            selection = Selection(checker.spec, filters, order_by)
+            assert [key for key, _ in await select(checker.engine, selection, limit)] == keys[:limit], filters
+            assert await count(checker.engine, selection) == len(keys)
+            assert 0 < len(remembered) <= 5

@@ -26,6 +26,8 @@ from ._view_query import Query
 _ROWS_MAX: Final = 2**40
 """More than any table has, and small enough that its multiples fit into 64 bits."""
 
+_PAGE_ROWS_MAX: Final = 10_000
+
 
 class Plan(NamedTuple):
     """How a statement finds its records.
@@ -44,6 +46,11 @@ class Window(NamedTuple):
 
     limit: int
     offset: int
+
+    @property
+    def is_page(self) -> bool:
+        """Whether it is short. A query with a large limit wants all matches."""
+        return self.limit <= _PAGE_ROWS_MAX
 
     @property
     def rows(self) -> int:
@@ -77,6 +84,12 @@ class _Search(NamedTuple):
 def sources(query: Query, selection: Selection, plan: Plan, without: Collection[str]) -> list[str]:
     """Return what follows FROM in one or more SELECTs. Together, they have each record of a selection once."""
     return [search.rows() for search in _complete_searches(query, selection, plan, without)]
+
+
+def number_of(query: Query, selection: Selection, plan: Plan, without: Collection[str]) -> str:
+    """Return the statement that counts the records of a selection."""
+    counts = [f"SELECT count(*) FROM {source}" for source in sources(query, selection, plan, without)]
+    return counts[0] if len(counts) == 1 else f"SELECT ({') + ('.join(counts)})"
 
 
 def records(query: Query, selection: Selection, plan: Plan, without: Collection[str], window: Window) -> str:
@@ -114,9 +127,8 @@ def short_walk(
 
 def size(query: Query, selection: Selection, path: Path, size_max: int) -> str:
     """Return the expression that counts the records that a path finds. It reads no state, and ends at a limit."""
-    limit = limit_to(
-        query, size_max
-    )  # for each range and each value, or PostgreSQL would collect all their entries first
+    # The limit applies to each range and each value too, or PostgreSQL would collect all their entries first.
+    limit = limit_to(query, size_max)
     if path.item is not None and (entries := query.dialect.lists[path.item.column].entries):
         found = [entries.replace("{}", ", ".join(map(query.bind, sorted(path.item.value))))]
     else:
