@@ -374,9 +374,9 @@ async def test_an_upgrade_uses_the_old_indexes_until_the_new_ones_are_built(star
     old = await as_after_0_5_0(await start(), url)
     may_build, build = asyncio.Event(), _view_postgres_schema.build
 
-    async def build_later(*arguments):
+    async def build_later(*arguments, **options):
         await may_build.wait()
-        return await build(*arguments)
+        return await build(*arguments, **options)
 
     monkeypatch.setattr(_view_postgres_schema, "build", build_later)
     new = await start(waits=False, at=f"{url}&enable_seqscan=off")

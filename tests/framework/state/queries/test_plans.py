@@ -64,7 +64,7 @@ PAIRS = [
     for (first, passes_first), (second, passes_second) in itertools.combinations(FILTERS, 2)
     if first.keys().isdisjoint(second)
 ]
-ORDERS = [[], ["created"], ["-created"], ["author", "-created"], ["-score"]]
+ORDERS = [[], ["created"], ["-created"], ["author", "-created"], ["-score"], ["-created", "score"]]
 
 
 def expected_keys(passes, order_by, without):

@@ -142,11 +142,11 @@ def queries(engine, spec, size):
         assert (await count_groups(engine, selection, Grouping(spec, "labels"))).total() == RARE
         await total(engine, selection, "score")
 
-    async def two_pages(filters):
-        first = Selection(spec, filters, "-created")
+    async def two_pages(filters, order_by="-created"):
+        first = Selection(spec, filters, order_by)
         key, encoded = (await select(engine, first, 10))[-1]
         after = first.cursor(key, spec.forms(key, json.loads(encoded)))
-        await page(Selection(spec, filters, "-created", after), 10, 10)
+        await page(Selection(spec, filters, order_by, after), 10, 10)
 
     found = {}
     for name, filters in zip(selective(SMALL), selective(size), strict=True):
@@ -158,6 +158,12 @@ def queries(engine, spec, size):
     for filters in BROAD:
         found[f"{filters}: two pages"] = two_pages, filters
         found[f"{filters}: an offset"] = page, Selection(spec, filters, "-created"), 10, 10, 10
+        if "region__in" not in filters:  # a merge needs the whole order
+            found[f"{filters}: few ties"] = two_pages, filters, ["-created", "score"]
+    hundred = [{"created__lt": moment(100)}, {"created__gte": moment(size - 100)}, {"tags__contains": "archived"}]
+    for number, filters in enumerate(hundred):
+        for order_by in (["-kind", "created"], ["kind", "-created"], "-region"):
+            found[f"hundred {number}: many ties by {order_by}"] = two_pages, filters, order_by
     key = f"{spec.prefix}/main/3"
     last_page = Selection(spec, {}, "-created").cursor(key, spec.forms(key, order(3, size)))
     found["the last page"] = page, Selection(spec, {"tags__contains": "usual"}, "-created", last_page), 10, 3

@@ -36,23 +36,29 @@ def apart_from(query: Query, keys: Collection[str]) -> str:
     return f" AND key NOT IN {_set(query, 'text', [as_text(key) for key in keys])}" if keys else ""
 
 
-def behind_cursor(query: Query, selection: Selection) -> str:
+def behind_cursor(query: Query, selection: Selection, names: Collection[str]) -> str:
     """Return the condition of a cursor, behind an AND. It compares rows, one for each run of columns with the same direction.
 
     A column that a filter fixes to the cursor's value is left out, because an index could not seek past it.
+
+    Args:
+        query: the statement.
+        selection: its cursor and order.
+        names: the columns to compare, from the start of the order. If some are missing, the cursor's ties pass too.
     """
     if not selection.after:
         return ""
+    or_equal = "=" * (len(names) < len(selection.order))
     terms = [
         (is_descending, query.dialect.columns[name], query.bind(value))
         for (name, is_descending), value in zip(selection.order.items(), selection.after, strict=True)
-        if (name, "eq", value) not in selection.conditions
+        if name in names and (name, "eq", value) not in selection.conditions
     ]
     sql = ""
     for is_descending, run in groupby(reversed(terms), lambda term: term[0]):
         _, columns, marks = zip(*reversed(list(run)), strict=True)
         left, right = f"({', '.join(columns)}) {'<' if is_descending else '>'}", f"({', '.join(marks)})"
-        sql = f"{left}= {right} AND ({left} {right} OR {sql})" if sql else f"{left} {right}"
+        sql = f"{left}= {right} AND ({left} {right} OR {sql})" if sql else f"{left}{or_equal} {right}"
     return f" AND {sql}"
 
 

@@ -2,12 +2,13 @@
 
 SQLite is told the index. PostgreSQL has no hints, so the statement leaves it no better choice:
 
-PostgreSQL would                                    unless
---------------------------------------------------  --------------------------------------------------------
-use the index of another filter                     that filter is `hidden`
-walk the index of the order                         OFFSET 0 ends the subquery that finds the records
-join a list of values with the whole table          a LATERAL subquery searches the index for each value
-read both sides of `__ne` before the first row      each range has a SELECT of its own
+PostgreSQL would                                     unless
+---------------------------------------------------  --------------------------------------------------------
+use the index of another filter                      that filter is `hidden`
+walk the index of the order                          OFFSET 0 ends the subquery that finds the records
+sort all records if the index has part of the order  a subquery with only that part ends with the page's ties
+join a list of values with the whole table           a LATERAL subquery searches the index for each value
+read both sides of `__ne` before the first row       each range has a SELECT of its own
 """
 
 # ruff: noqa: S608 -- the text of a statement comes only from the declaration, and all values are bound
@@ -19,7 +20,7 @@ from typing import Final, NamedTuple
 
 from ._columns import HIGHEST, NONE
 from ._condition_sql import all_of, apart_from, behind_cursor, hidden, limit_to, order_by, sql_type
-from ._paths import Path, order_in
+from ._paths import Path, order_in, sorted_names
 from ._selection import Condition, Selection
 from ._view_query import Query
 
@@ -98,6 +99,10 @@ def records(query: Query, selection: Selection, plan: Plan, without: Collection[
     order = selection.order if path is None else order_in(selection, path.index)
     searches = _complete_searches(query, selection, plan, without)
     sorting = order_by(dialect.columns, order)
+    if path is not None and path.is_walk and path.sorted_columns < len(selection.order) and not dialect.is_sqlite:
+        stepping = order_by(dialect.columns, _sorted_part(selection, path))
+        limit = f"FETCH FIRST (SELECT CAST({query.bind(window.rows)} AS bigint)) ROWS WITH TIES"
+        return _select(query, f"(SELECT * FROM {searches[0].source} {stepping} {limit}) AS tied {sorting}", window)
     if path is None or path.is_walk:
         return _select(query, f"{searches[0].source} {sorting}", window)
     if dialect.is_sqlite:  # it merges by itself
@@ -116,10 +121,15 @@ def short_walk(
     """Like `records`, but the statement ends after some entries of an index. It can lack the last records."""
     [search] = _searches(query, selection, path)
     columns, sorting = _sort_keys(query, order_in(selection, path.index))
+    _, stepping = _sort_keys(query, _sorted_part(selection, path))
     others = all_of(query, [condition for condition in selection.conditions if condition not in path.served])
-    is_match = f"(1 = 1{others}{apart_from(query, without)})"
-    walk = f"SELECT {columns}, {is_match} AS is_match FROM {search.source} {sorting} {limit_to(query, steps)}"
-    source = f"({walk}) AS walk WHERE is_match {sorting}"
+    is_match = f"(1 = 1{others}{_rest_of_cursor(query, selection, path)}{apart_from(query, without)})"
+    walk = f"SELECT {columns}, {is_match} AS is_match FROM {search.source} {stepping} {limit_to(query, steps)}"
+    if stepping == sorting:
+        source = f"({walk}) AS walk WHERE is_match {sorting}"
+    else:  # The walk may have seen only some of its last ties, so these do not count.
+        shares = f"SELECT *, cume_dist() OVER ({stepping}) AS share FROM ({walk}) AS walk"
+        source = f"({shares}) AS shares WHERE is_match AND share < 1 {sorting}"
     if query.dialect.is_sqlite:
         return _select_by_id(query, selection, source, window)
     return _select(query, source, window)
@@ -171,6 +181,12 @@ def _merge(query: Query, path: Path, search: _Search, order: dict[str, bool], ro
     return f"(WITH heads AS ({heads}) SELECT found.* FROM {again.rows(columns, page)}) AS merged {sorting}"
 
 
+def _sorted_part(selection: Selection, path: Path) -> dict[str, bool]:
+    """Return the start of `order_in` that a path delivers."""
+    names = sorted_names(selection, path)
+    return {name: is_descending for name, is_descending in order_in(selection, path.index).items() if name in names}
+
+
 def _sort_keys(query: Query, order: dict[str, bool]) -> tuple[str, str]:
     """Return the columns of a record with its sort keys, and the order by their names. PostgreSQL then computes each key only once."""
     names = {name: f"sort_{number}" for number, name in enumerate(order)}
@@ -182,21 +198,27 @@ def _complete_searches(query: Query, selection: Selection, plan: Plan, without: 
     """Return the searches of a plan, each with all conditions of the selection."""
     path = plan.path
     if path is None:  # the cursor comes first, because SQLite seeks to the first bound of a column
-        where = behind_cursor(query, selection) + all_of(query, selection.conditions)
+        where = behind_cursor(query, selection, selection.order) + all_of(query, selection.conditions)
         return [_Search(query.dialect.source + where + apart_from(query, without))]
     others = [condition for condition in selection.conditions if condition not in path.served]
     rivals = [condition for condition in others if condition in plan.rivals or path.item is not None]
     where = all_of(query, [condition for condition in others if condition not in rivals])
-    where += hidden(all_of(query, rivals) + ("" if path.is_walk else behind_cursor(query, selection)))
+    where += hidden(all_of(query, rivals) + _rest_of_cursor(query, selection, path))
     where += apart_from(query, without)
     return [search._replace(source=search.source + where) for search in _searches(query, selection, path)]
+
+
+def _rest_of_cursor(query: Query, selection: Selection, path: Path) -> str:
+    """Return the condition of the cursor, unless the index of a path finds exactly the records behind it."""
+    is_exact = path.is_walk and path.sorted_columns == len(selection.order)
+    return "" if is_exact else behind_cursor(query, selection, selection.order)
 
 
 def _searches(query: Query, selection: Selection, path: Path) -> list[_Search]:
     """Return the searches of a path, with only the conditions that its index finds."""
     source, values = query.dialect.indexed.get(path.index, query.dialect.source), ""
     if path.sorted_columns:
-        source += behind_cursor(query, selection)
+        source += behind_cursor(query, selection, sorted_names(selection, path))
     for number, condition in enumerate(path.fixed):
         name, operator, value = condition
         if operator == "item":
