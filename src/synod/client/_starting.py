@@ -10,7 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from synod.base import ConnectionLoss
+from synod.base import ConnectionLoss, OutcomeUnknown
 
 from ._errors import Unavailable
 
@@ -21,18 +21,21 @@ START_ATTEMPTS: Final = 5
 _log = logging.getLogger("synod.client")
 
 
-async def start_with_retries(start: Callable[[], Awaitable[T]], what: str) -> T:
+async def start_with_retries(
+    start: Callable[[], Awaitable[T]], what: str, *, retry_on: type[OutcomeUnknown] = ConnectionLoss
+) -> T:
     """Return the result of `start`, which must close whatever it has opened when it fails.
 
-    The attempts need no pauses, because each request waits for a connection.
+    The attempts need no pauses, because each request waits for a connection. For a single idempotent step, pass
+    `retry_on=OutcomeUnknown`, which includes timeouts. Repeating a whole start after a timeout would multiply its time limit.
     """
     for _ in range(START_ATTEMPTS - 1):
         try:
             return await start()
-        except ConnectionLoss:
+        except retry_on:
             pass
         except Unavailable as error:  # as which a store reports the loss of a write that has none of the user's data
             if not isinstance(error.__context__, ConnectionLoss):
                 raise
-        _log.warning("the connection to the cell was lost while %s was starting; trying again", what)
+        _log.warning("the connection to the cell was lost or too slow while %s was starting; trying again", what)
     return await start()
