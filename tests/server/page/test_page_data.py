@@ -29,9 +29,11 @@ from synod.core.replica import digest_identity
 from synod.core.tree._acl import OPEN_ACL
 from synod.server.page import AuthorizedView
 from synod.server.page._jobs import jobs
+from synod.server.page._lock_queues import Contender, Queue
 from synod.server.page._lock_troubles import deadlocks, long_waits
-from synod.server.page._locks import Contender, LockScan, LockScanner, Queue, cycles
+from synod.server.page._locks import LockScan, LockScanner
 from synod.server.page._time_slice import TimeSlice
+from synod.server.page._wait_cycles import find_cycles
 from synod.tools.cli._dashboard import show
 
 pytestmark = pytest.mark.slow
@@ -239,8 +241,8 @@ def contender(lock: str, session: int, number: int = 0, since_ms: int = 0) -> Co
 def test_circles_are_found_once():
     """Two that wait for each other, and a third that waits for one of them."""
     a, b = contender("a", 1), contender("b", 2)
-    assert [{one.path for one in cycle} for cycle in cycles({1: [b], 2: [a], 3: [a]})] == [{a.path, b.path}]
-    assert cycles({1: [b], 3: [a]}) == []
+    assert [{one.path for one in cycle} for cycle in find_cycles({1: [b], 2: [a], 3: [a]})] == [{a.path, b.path}]
+    assert find_cycles({1: [b], 3: [a]}) == []
 
 
 async def test_two_clients_with_many_tasks_are_not_stuck(monkeypatch):
@@ -258,9 +260,9 @@ async def test_two_clients_with_many_tasks_are_not_stuck(monkeypatch):
             queues[path] = Queue(path, in_order)
         nodes = {path: SimpleNamespace(acl=OPEN_ACL) for path in (b"/", *queues)}
         scan = LockScan(queues, 100_000)
-        await scan.sort(TimeSlice())
+        await scan.analyze(TimeSlice())
         visible = await scan.visible(AuthorizedView(SimpleNamespace(nodes=nodes), [], {}, 0))
-        assert (len(visible.waited), visible.waiting, len(visible.cycles)) == (200, 200, circles_found)
+        assert (len(visible.contended), visible.waiter_count, len(visible.cycles)) == (200, 200, circles_found)
     assert len(gave_way) > 10
 
 
@@ -273,7 +275,7 @@ async def test_a_writer_that_waits_for_the_second_reader_is_found():
     }
     nodes = {path: SimpleNamespace(acl=OPEN_ACL) for path in (b"/", *queues)}
     scan = LockScan(queues, 100_000)
-    await scan.sort(TimeSlice())
+    await scan.analyze(TimeSlice())
     visible = await scan.visible(AuthorizedView(SimpleNamespace(nodes=nodes), [], {}, 0))
     assert [{one.path for one in cycle} for cycle in visible.cycles] == [{readers[1].path, b"/other/c3__lock__1"}]
 
@@ -287,7 +289,7 @@ async def test_a_circle_ends_when_one_client_stops_waiting():
     paths = (b"/", *queues, *(one.path for queue in queues.values() for one in queue.contenders))
     view = AuthorizedView(SimpleNamespace(nodes={path: _znode(b"") for path in paths}, sessions={}), [], {}, 0)
     scan = LockScan(queues, 100_000)
-    await scan.sort(TimeSlice())
+    await scan.analyze(TimeSlice())
     visible = await scan.visible(view)
     assert len(list(deadlocks(view, visible))) == 1
     del view.tree.nodes[b"/b/c1__lock__1"]
@@ -309,7 +311,7 @@ async def _seen(sessions: dict[str, tuple[int, ...]]):
         AuthorizedView(SimpleNamespace(nodes=nodes, sessions={}), [], status, 100_000),
         LockScan(queues, 100_000),
     )
-    await scan.sort(TimeSlice())
+    await scan.analyze(TimeSlice())
     return view, await scan.visible(view)
 
 
@@ -317,7 +319,7 @@ async def test_candidates_of_synods_own_elections_do_not_wait():
     """A healthy service or job shows no wait. A user's lock below /jobs is a lock like any other."""
     names = ("shards/shop/planner", "jobs/shop/feed/leader", "jobs/shop/.beat", "jobs/nightly")
     view, visible = await _seen(dict.fromkeys(names, (1, 2)))
-    assert ([queue.path for queue in visible.waited], visible.waiting) == ([b"/jobs/nightly"], 1)
+    assert ([queue.path for queue in visible.contended], visible.waiter_count) == ([b"/jobs/nightly"], 1)
     assert [one.path for one in long_waits(view, visible)] == ["/jobs/nightly"]
 
 

@@ -15,7 +15,7 @@ from ._drains import DRAINS, drain_requests, entries_of, guard_of
 from ._events import LogEvents
 from ._history import Counters, Durations
 from ._jobs import job_document, job_named
-from ._locks import holder_named
+from ._lock_queues import holder_named
 from ._routes import (
     PAGE_PATHS,
     DashboardState,

@@ -13,7 +13,11 @@ from typing import Final
 from synod.admin.findings import Deadlock, LongWait
 
 from ._authorized_view import AuthorizedView, text
-from ._locks import LONG_MS, Contender, VisibleLocks, directory_of
+from ._lock_queues import Contender
+from ._locks import VisibleLocks
+
+LONG_MS: Final = 60_000
+"""A wait for a lock that is reported as long."""
 
 WAITS_MAX: Final = 5
 """Long waits that are named; the others are in the list of locks."""
@@ -23,12 +27,12 @@ def deadlocks(view: AuthorizedView, visible: VisibleLocks) -> Iterator[Deadlock]
     """Yield each cycle of clients that wait for each other, once for the same locks."""
     seen = set()
     for cycle in visible.cycles:
-        held = frozenset(directory_of(one) for one in cycle)
-        if held in seen or not visible.lasts(cycle, view.tree):
+        held = frozenset(one.lock_path for one in cycle)
+        if held in seen or not visible.is_still_deadlocked(cycle, view.tree):
             continue
         seen.add(held)
         yield Deadlock(
-            holders=[(_named(one, view), text(directory_of(one))) for one in cycle],
+            holders=[(_named(one, view), text(one.lock_path)) for one in cycle],
             is_certain=all(one.origin is not None for one in cycle),
             since_ms=max(one.since_ms for one in cycle),
         )
@@ -36,13 +40,13 @@ def deadlocks(view: AuthorizedView, visible: VisibleLocks) -> Iterator[Deadlock]
 
 def long_waits(view: AuthorizedView, visible: VisibleLocks) -> Iterator[LongWait]:
     """Yield the longest waits, but for those that a cycle explains."""
-    explained = {directory_of(one) for cycle in visible.cycles for one in cycle}
-    left = (queue for queue in visible.waited if queue.path not in explained)
+    explained = {one.lock_path for cycle in visible.cycles for one in cycle}
+    left = (queue for queue in visible.contended if queue.path not in explained)
     for old in islice(left, WAITS_MAX):
-        queue = old.present(view.tree)
-        if queue is None or not queue.waiting():
+        queue = old.refreshed(view.tree)
+        if queue is None or not queue.waiters():
             continue
-        since, count = queue.waiting()[0].since_ms, len(queue.waiting())
+        since, count = queue.waiters()[0].since_ms, len(queue.waiters())
         if view.wall_ms - since < LONG_MS:
             continue
         holder = queue.holders()[0]
@@ -50,7 +54,7 @@ def long_waits(view: AuthorizedView, visible: VisibleLocks) -> Iterator[LongWait
 
 
 def _named(one: Contender, view: AuthorizedView) -> str:
-    told = one.described(view)
+    told = one.describe(view)
     place = f"{told['host']}:{told['pid']}" if told["host"] else told["session"]
     name = told["name"].removeprefix(f"{place} ")  # the identifier of `synod lock` begins with its place
     return f"{name} {place}".strip()

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from synod.core.tree import permits_read
 
 from ._authorized_view import AuthorizedView, Document, text
-from ._locks import SHARED, Contender, contender_of, directory_of
+from ._lock_queues import SHARED_MARKS, Contender, contender_of
 
 if TYPE_CHECKING:
     from synod.core.tree import Loss, Tree
@@ -61,8 +61,8 @@ class Losses:
             one = contender_of(loss.path, loss)
             if one is None:
                 continue
-            shares = one.is_shared and any(mark in loss.first for mark in SHARED)
-            known = self._found.setdefault(directory_of(one), [])
+            shares = one.is_shared and any(mark in loss.first for mark in SHARED_MARKS)
+            known = self._found.setdefault(one.lock_path, [])
             if (loss.first == loss.path or shares) and len(known) < BEFORE_MAX:
                 known.append((loss, one))
 

@@ -42,8 +42,9 @@ from ._calls import stored_calls
 from ._chroots import LISTS, Chroots, find_chroots, nested
 from ._events import LogEvents
 from ._history import History
+from ._lock_queues import Queue, queue_at
 from ._lock_troubles import deadlocks, long_waits
-from ._locks import LockScan, LockScanner, Queue, VisibleLocks, described, queue_at
+from ._locks import LockScan, LockScanner, VisibleLocks, describe_locks
 from ._losses import Losses
 from ._models import model_misfits
 from ._refusals import failing_loops, refusals, wrong_clocks
@@ -344,7 +345,7 @@ async def _one_lock(view: AuthorizedView, scan: LockScan, shared: DashboardState
     """Return one lock as it is at this moment: `synod locks --break` takes the holder from this."""
     about_all = _about_all(view, scan, await scan.visible(view))
     view, one = view.knowing(path), queue_at(view.tree, path)
-    shown = described([one] if one else [], view, shared.losses, 1, contenders=CONTENDERS_MAX)
+    shown = describe_locks([one] if one else [], view, shared.losses, 1, contenders_max=CONTENDERS_MAX)
     raw = path.encode(errors="surrogatepass")
     before = shared.losses.of(view, raw)
     is_hidden = not view.is_within_rights(raw) or (
@@ -361,7 +362,7 @@ async def _locks(
     Without a text, `locks` has the locks for which clients wait, and `idle_locks` has the rest of the page.
     """
     visible, knowing, end = await scan.visible(view), view.knowing(find), offset + LOCKS_MAX
-    wanted: list[Queue] = visible.waited
+    wanted: list[Queue] = visible.contended
     if find:
         wanted = await shared.results.get(("find", find, *view.key), partial(scan.find, knowing, find))
 
@@ -369,10 +370,10 @@ async def _locks(
         idle = [] if find else await scan.idle(view, end - len(wanted), time_slice)
         return _write(
             {
-                "locks": described(wanted[offset:end], knowing, shared.losses, LOCKS_MAX),
-                "idle_locks": described(idle[max(0, offset - len(wanted)) :], view, shared.losses, LOCKS_MAX),
+                "locks": describe_locks(wanted[offset:end], knowing, shared.losses, LOCKS_MAX),
+                "idle_locks": describe_locks(idle[max(0, offset - len(wanted)) :], view, shared.losses, LOCKS_MAX),
                 "more": max(0, len(wanted) - end),
-                "total": len(wanted) if find else visible.held,
+                "total": len(wanted) if find else visible.lock_count,
                 "limit": LOCKS_MAX,
                 "before": [],
                 **_about_all(view, scan, visible),
@@ -392,12 +393,12 @@ def _about_all(view: AuthorizedView, scan: LockScan, visible: VisibleLocks) -> D
     """Return what each answer about locks says of all of them."""
     cycles = list(deadlocks(view, visible))
     return {
-        "held": visible.held,
+        "held": visible.lock_count,
         "is_partial": visible.is_partial,
-        "idle": visible.held - len(visible.waited),
+        "idle": visible.lock_count - len(visible.contended),
         "deadlocks": [one.paths for one in cycles if one.is_certain],
         "suspected": [one.paths for one in cycles if not one.is_certain],
-        "looked_ms": scan.looked_ms,
+        "looked_ms": scan.scanned_ms,
     }
 
 
@@ -455,8 +456,8 @@ async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> 
         "znodes": status["znodes"],
         "certificate_ms": tls["expires_ms"] if tls else None,
         "last_election": status["last_election"],
-        "held": visible.held,
-        "waiting": visible.waiting,
-        "looked_ms": scan.looked_ms if view.wall_ms - scan.looked_ms > OLD_MS else None,
-        "locks": described(visible.waited, view, shared.losses, 5),
+        "held": visible.lock_count,
+        "waiting": visible.waiter_count,
+        "looked_ms": scan.scanned_ms if view.wall_ms - scan.scanned_ms > OLD_MS else None,
+        "locks": describe_locks(visible.contended, view, shared.losses, 5),
     }
