@@ -1,4 +1,21 @@
-"""Runs a function as a transaction, in the calling task or thread, or as a part of its caller's transaction."""
+"""Runs a function that is declared with `@app.transaction`, in the calling task or thread.
+
+A call takes one of two forms:
+
+- `_NewTransaction`: no transaction is open, so the function gets its own. If the commit loses a conflict, the function runs again.
+- `_JoinedCall`: a handler or another such function has called it, so it is a part of the caller's transaction. It runs once and
+  commits nothing. If it raises an exception, only its own changes are undone, as with a savepoint in SQL. If they cannot be
+  told from the caller's changes, the whole transaction fails.
+
+Both have the same methods, which `run_transaction` (for `async def`) and `run_transaction_blocking` (for `def`) call in this order:
+
+    begin    returns the `Nesting` through which the function's table calls find their transaction
+    call     calls the user's function
+    end      returns True if its result or exception stands, and False to repeat these three steps; raises if the commit fails
+    close    releases everything, also after a cancellation, which skips `end`
+
+`call` runs in the caller's task or thread. The other methods run on the engine's event loop, which may belong to another thread.
+"""
 
 from __future__ import annotations
 
@@ -31,93 +48,118 @@ forced_restarts: Final[set[object]] = set()
 """The test fixtures that currently want every transaction of this process to restart once."""
 
 
-class _Outermost:
-    """The attempts of a function that no transaction has called. Its coroutines run on the engine's event loop."""
+class _NewTransaction:
+    """A call that has its own transaction. Each attempt is one `Transaction`.
 
-    _transaction: Transaction | None = None
-    _has_doubted = False
+    An attempt may change the function's arguments, so a restart must first change them back. `GivenRecords` does that for records
+    (objects of a table's model), and `Arguments` for all other objects. `snapshots/_arguments.py` has the table of cases.
+
+    Args:
+        caller: the context of the calling code. A `ReadSession` is a request that only reads. A `Nesting` belongs to a transaction
+            that is no longer open, and that has started the calling task.
+    """
 
     def __init__(self, engine: Engine, caller: Nesting | ReadSession | None, arguments: Arguments) -> None:
-        self.loop, self._engine, self._caller, self._arguments = engine.loop, engine, caller, arguments
-        self._contention: Contention | None = None
-        self._must_restart = bool(forced_restarts)
-        arguments.observe(self._is_inside)
+        self.loop = engine.loop
+        self._engine = engine
+        self._caller = caller
+        self._arguments = arguments
+        self._transaction: Transaction | None = None  # the current attempt
+        self._contention: Contention | None = None  # remembers lost conflicts from one attempt to the next
+        self._is_test_restart_due = bool(forced_restarts)
+        self._has_retried_doubtful_change = False
+        arguments.observe(self._is_in_current_attempt)
 
-    def _is_inside(self) -> bool:
-        place = self._engine.catalog.current.get()
-        return isinstance(place, Nesting) and place.transaction is self._transaction
+    def _is_in_current_attempt(self) -> bool:
+        """Whether the running code is the function, as opposed to other code that shares one of its arguments."""
+        current = self._engine.catalog.current.get()
+        return isinstance(current, Nesting) and current.transaction is self._transaction
 
     async def begin(self) -> Nesting:
         if isinstance(self._caller, Nesting):
+            # A background task must save nothing if the request that started it has failed.
             await self._caller.transaction.committed()
         context = await self._engine.context()
         self._contention = self._contention or Contention(context.popularity)
         await self._contention.before_attempt()
         self._transaction = Transaction(self._engine, context, self._contention)
         if records := self._arguments.records:
-            self._transaction.give(self._arguments.function, records, loaded=[*filter(self._is_loaded, records)])
+            self._transaction.give(self._arguments.function, records, loaded=self._note_loaded(records))
         return self._transaction.root
 
-    def _is_loaded(self, record: object) -> bool:
-        watches, original = self._engine.catalog.watches, self._arguments.original(record)
-        if not (watches.is_loaded(original) or (isinstance(self._caller, ReadSession) and self._caller.has(original))):
-            return False
-        watches.note_loaded(record)  # for `put`
-        return True
+    def _note_loaded(self, records: Sequence[object]) -> list[object]:
+        """Return the records that were read from a table before this call. The commit refuses to lose a change to one of them.
+
+        After a restart, a record may be a private copy of the caller's object. It is marked as loaded too, so that `put` treats it alike.
+        """
+        watches, loaded = self._engine.catalog.watches, []
+        for record in records:
+            original = self._arguments.original(record)
+            if watches.is_loaded(original) or (isinstance(self._caller, ReadSession) and self._caller.has(original)):
+                watches.note_loaded(record)
+                loaded.append(record)
+        return loaded
 
     def call(self, function: Callable[..., T]) -> T:
         return function(*self._arguments.args, **self._arguments.kwargs)
 
     async def end(self, error: BaseException | None) -> bool:
-        """Return False if the function must run again. An exception may come from states that never existed together."""
-        transaction, reason = self._transaction, "conflict"
+        """Commit, or save nothing if the function has raised `error`. Return False if the function must run again."""
+        transaction = self._transaction
         assert transaction is not None
-        has_raised = error is not None
+        reason = "conflict"
         try:
             await transaction.seal()
             self._arguments.check_own_changes()
-            if self._restarts_for_test():
+            if self._take_test_restart():
                 reason = "test"
             else:
-                await _commit(transaction, has_raised=has_raised)
-                transaction.close(
-                    is_committed=not has_raised, outer=self._caller if isinstance(self._caller, ReadSession) else None
-                )
+                await _commit_or_reject(transaction, has_raised=error is not None)
+                reads = self._caller if isinstance(self._caller, ReadSession) else None
+                transaction.close(is_committed=error is None, outer=reads)
                 self._arguments.finish()
                 return True
         except Collision:
             pass
         except DoubtfulChange:
-            if self._has_doubted or self._arguments.is_read_once:
+            # A list or a dict in a loaded record has changed, and other code may have done that. The next attempt gets a private
+            # copy. If that changes too, the function has changed a record that it cannot save, and the caller gets the error.
+            if self._has_retried_doubtful_change or self._arguments.is_read_once:
                 raise
-            self._has_doubted = True  # the next attempt gets a private copy
-        self._prepare_restart(transaction)
+            self._has_retried_doubtful_change = True
+        self._restore_arguments(transaction)
         transaction.close()
         measure("transaction.restarts", service=self._engine.catalog.service, reason=reason)
         return False
 
-    def _prepare_restart(self, transaction: Transaction) -> None:
-        """What the attempt was going to save is its own. Other lists and dicts may have been changed by other code."""
-        taken: Collection[int] = ()
+    def _restore_arguments(self, transaction: Transaction) -> None:
+        """Give the next attempt the arguments as they were at the call, or raise `UserError` if that is impossible.
+
+        A change to an object that the lost attempt was going to save counts as the function's, and is undone. A change to any other
+        list, dict or set may come from other code, so that object stays as it is, and the next attempt gets a copy.
+        """
+        ids_to_save: Collection[int] = ()
         if (given := transaction.given) is not None:
-            taken = transaction.contents().objects
-            given.restore(doubtful=self._arguments.collections().difference(taken))
+            ids_to_save = transaction.contents().objects
+            given.restore(doubtful=self._arguments.collections().difference(ids_to_save))
             if given.is_contested:
                 raise self._arguments.refusal(
                     "both it and other code have assigned the same field of a record among its arguments",
                     "Pass the record's ID, or a copy of the record.",
                 )
-        self._arguments.prepare_restart(taken)
+        self._arguments.prepare_restart(ids_to_save)
 
-    def _restarts_for_test(self) -> bool:
-        must_restart, self._must_restart = self._must_restart, False
+    def _take_test_restart(self) -> bool:
+        """Return True once if `forced_restarts` asks for a restart. If the arguments cannot be restored, log a warning instead."""
+        if not self._is_test_restart_due:
+            return False
+        self._is_test_restart_due = False
         try:
-            if must_restart:
-                self._arguments.check_rehearsal()
+            self._arguments.check_rehearsal()
         except UserError as obstacle:
             _log.warning("%s: %s", self._engine.catalog.service, cause_of(obstacle))
             return False
-        return must_restart
+        return True
 
     def close(self) -> None:
         self._arguments.close()
@@ -127,88 +169,116 @@ class _Outermost:
             self._contention.close()
 
 
-async def _commit(transaction: Transaction, *, has_raised: bool) -> None:
+async def _commit_or_reject(transaction: Transaction, *, has_raised: bool) -> None:
+    """Commit, unless the function has raised an exception. Raise `Collision` if the attempt's reads are outdated.
+
+    Reads take no locks, so an attempt may see records that never existed together. An exception that this has caused must not
+    reach the caller. `reject` only checks the reads, and so turns such an exception into a restart.
+    """
     if has_raised:
         await transaction.reject()
         return
     try:
         await transaction.commit()
     except Exception as error:
-        if transaction.may_rest_on_reads(error):
+        if transaction.may_rest_on_reads(error):  # such as an invalid record, or a unique value that is taken
             await transaction.reject()
         raise
 
 
-class _Joined:
-    """A function inside a transaction. If it raises, its changes are undone, or else the transaction fails."""
+class _JoinedCall:
+    """A call inside its caller's transaction.
 
-    _mark: Mark | None = None
-    _settled: Sequence[object] = ()
-    """The loaded records among its arguments that the caller has not changed."""
+    The caller may catch the function's exception and go on, so the function's changes must then be undone. `begin` takes a
+    savepoint (a `Mark`). `end` drops it if the function has returned, and `close` rolls back to it otherwise.
+    """
 
     def __init__(self, caller: Nesting, name: str, args: Sequence[object], kwargs: Mapping[str, object]) -> None:
-        self.loop, self._caller, self._transaction, self._name = (
-            caller.transaction.engine.loop,
-            caller,
-            caller.transaction,
-            name,
-        )
-        self._level = Nesting(caller.transaction)
+        self._transaction = caller.transaction
+        self._catalog = caller.transaction.engine.catalog
+        self.loop = caller.transaction.engine.loop
+        self._caller = caller
+        self._nesting = Nesting(caller.transaction)
+        self._name = name
         self._args, self._kwargs = args, kwargs
-        self._has_lock = False
-        catalog = caller.transaction.engine.catalog
-        self._records = [value for value in (*args, *kwargs.values()) if type(value) in catalog.classes]
+        self._records = [value for value in (*args, *kwargs.values()) if type(value) in self._catalog.classes]
+        self._has_caller_lock = False
+        self._savepoint: Mark | None = None
+        self._other_changes_at_begin: object = None
+        self._unchanged_records: Sequence[object] = ()
+        """The arguments that were loaded before the transaction, and that had no unsaved change when this call began."""
 
     async def begin(self) -> Nesting:
-        self._has_lock = await self._caller.lock.acquire()
-        await self._transaction.yield_now_and_then()
-        self._transaction.engine.catalog.follow_assignments()
-        self._transaction.check_open()
-        self._transaction.is_joined = True
-        self._caller.inner = self._level  # first, because a thread may assign a field during the mark
-        self._others, self._mark = self._other_changes(), self._transaction.mark()
-        if loaded := [*filter(self._transaction.engine.catalog.watches.is_loaded, self._records)]:
-            self._transaction.give(self._name, loaded, loaded=loaded)
-        if (given := self._transaction.given) is not None:
-            self._settled = [*filter(given.is_settled, self._records)]
-        return self._level
+        transaction = self._transaction
+        # Calls that the caller starts together, as with `gather`, run one at a time. Otherwise their savepoints would overlap.
+        await self._caller.lock.acquire()
+        self._has_caller_lock = True
+        await transaction.yield_now_and_then()
+        self._catalog.follow_assignments()
+        transaction.check_open()
+        transaction.is_joined = True
+        # From here on, `_nesting` notes what the caller does in other tasks and threads, even while the savepoint is being taken.
+        self._caller.inner = self._nesting
+        self._other_changes_at_begin = self._other_changes()
+        self._savepoint = transaction.mark()
+        if loaded := [record for record in self._records if self._catalog.watches.is_loaded(record)]:
+            transaction.give(self._name, loaded, loaded=loaded)
+        if (given := transaction.given) is not None:
+            self._unchanged_records = [record for record in self._records if given.is_settled(record)]
+        return self._nesting
 
     def call(self, function: Callable[..., T]) -> T:
         return function(*self._args, **self._kwargs)
 
     def _other_changes(self) -> object:
-        return self._transaction.other_changes and self._transaction.other_changes()
+        """Return a value that differs after each change through `synod.state()` or a keyed function, which a `Mark` does not cover."""
+        read = self._transaction.other_changes
+        return None if read is None else read()
 
     async def end(self, error: BaseException | None) -> bool:
-        async with self._level.lock:
+        """Keep or undo the function's changes. Always return True, because only the whole transaction can run again."""
+        async with self._nesting.lock:  # waits for its own joined calls that have begun in other tasks
             if error is None:
-                self._mark = None
+                self._savepoint = None
             else:
                 self._transaction.note_function_raised(error)
         self.close()
         return True
 
     def close(self) -> None:
-        mark, self._mark, transaction = self._mark, None, self._transaction
-        if mark is not None and transaction.phase is Phase.OPEN:
-            cause = (
-                f"{self._name} raised an exception, and its changes cannot be told from the others of its transaction"
-            )
-            advice = (
-                "Let the exception pass, or do not run it beside other code or with synod.state() or keyed functions."
-            )
-            transaction.roll_back(mark)
-            if transaction.given is not None:
-                for record in self._settled:
-                    transaction.given.settle(record)
-            failure, transaction.failure = transaction.failure, unsaved(UserError, cause, advice)
-            with contextlib.suppress(UserError):  # an invalid state of a key leaves that failure in place
-                is_disturbed = self._level.is_disturbed or transaction.has_any_of(self._level.assigned_beside)
-                if not is_disturbed and self._other_changes() == self._others:
-                    transaction.failure = failure
-        if self._has_lock:
-            self._has_lock, self._caller.inner = False, None
+        """Roll back unless the function has returned, and let the caller's next call begin. A second `close` does nothing."""
+        savepoint, self._savepoint = self._savepoint, None
+        if savepoint is not None and self._transaction.phase is Phase.OPEN:
+            self._roll_back(savepoint)
+        if self._has_caller_lock:
+            self._has_caller_lock = False
+            self._caller.inner = None
             self._caller.lock.release()
+
+    def _roll_back(self, savepoint: Mark) -> None:
+        """Undo the function's changes. If that undoes too much or too little, forbid the whole transaction to commit."""
+        transaction = self._transaction
+        transaction.roll_back(savepoint)
+        if transaction.given is not None:
+            # The commit need not complain that it loses a change which the failed function has made to one of these.
+            for record in self._unchanged_records:
+                transaction.given.settle(record)
+        # The transaction counts as failed until the check has shown otherwise, in case the check itself raises an exception.
+        earlier_failure = transaction.failure
+        transaction.failure = unsaved(
+            UserError,
+            f"{self._name} raised an exception, and its changes cannot be told from the others of its transaction",
+            "Let the exception pass, or do not run it beside other code or with synod.state() or keyed functions.",
+        )
+        with contextlib.suppress(UserError):  # `_other_changes` raises it if `synod.state()` holds an invalid value
+            if self._was_rollback_exact():
+                transaction.failure = earlier_failure
+
+    def _was_rollback_exact(self) -> bool:
+        """Whether the caller has left the tables alone during this call, and all changes were ones that the savepoint covers."""
+        if self._nesting.is_disturbed or self._transaction.has_any_of(self._nesting.assigned_beside):
+            return False
+        return self._other_changes() == self._other_changes_at_begin
 
 
 async def run_transaction(
@@ -220,27 +290,38 @@ async def run_transaction(
     args: Sequence[object] = (),
     kwargs: Mapping[str, object] = _NO_KEYWORDS,
 ) -> T:
-    """Run an `async def` function, as often as needed."""
+    """Run an `async def` function as a transaction, and return its result.
+
+    Args:
+        catalog: the tables of the service.
+        name: the function's name, for error messages.
+        function: is called with `args` and `kwargs`, once for each attempt.
+        engine: where a new transaction runs. By default, the catalog finds or starts one.
+        args: its positional arguments.
+        kwargs: its keyword arguments.
+    """
     caller = catalog.current.get()
-    attempts: _Joined | _Outermost
+    steps: _JoinedCall | _NewTransaction
     if isinstance(caller, Nesting) and caller.transaction.phase is Phase.OPEN:
-        attempts = _Joined(caller, name, args, kwargs)
+        steps = _JoinedCall(caller, name, args, kwargs)
     else:
-        attempts = _Outermost(engine or await catalog.engine(), caller, Arguments(name, args, kwargs, catalog.classes))
+        steps = _NewTransaction(
+            engine or await catalog.engine(), caller, Arguments(name, args, kwargs, catalog.classes)
+        )
     try:
         while True:
-            nesting = await on_loop(attempts.loop, attempts.begin())
+            nesting = await on_loop(steps.loop, steps.begin())
             try:
                 with catalog.entered(nesting):
-                    result = await attempts.call(function)
+                    result = await steps.call(function)
             except ENDINGS as error:
-                if await on_loop(attempts.loop, attempts.end(error)):
+                if await on_loop(steps.loop, steps.end(error)):
                     raise
             else:
-                if await on_loop(attempts.loop, attempts.end(None)):
+                if await on_loop(steps.loop, steps.end(None)):
                     return result
     finally:
-        _close(attempts)
+        _close(steps)
 
 
 def run_transaction_blocking(
@@ -251,32 +332,33 @@ def run_transaction_blocking(
     args: Sequence[object] = (),
     kwargs: Mapping[str, object] = _NO_KEYWORDS,
 ) -> T:
-    """Run a `def` function in the calling thread, as often as needed."""
+    """The same as `run_transaction`, for a `def` function. It blocks the calling thread while the event loop runs a step."""
     refuse_event_loop(f"{name} is a `def` function", "Make it `async def`, or call it with asyncio.to_thread.")
     caller = catalog.current.get()
     with contextlib.ExitStack() as stack:
-        attempts: _Joined | _Outermost
+        steps: _JoinedCall | _NewTransaction
         if isinstance(caller, Nesting) and caller.transaction.phase is Phase.OPEN:
-            attempts = _Joined(caller, name, args, kwargs)
+            steps = _JoinedCall(caller, name, args, kwargs)
         else:
             engine = stack.enter_context(catalog.engine_in_thread())
-            attempts = _Outermost(engine, caller, Arguments(name, args, kwargs, catalog.classes))
-        stack.callback(_close, attempts)
+            steps = _NewTransaction(engine, caller, Arguments(name, args, kwargs, catalog.classes))
+        stack.callback(_close, steps)
         while True:
-            nesting = wait_on(attempts.loop, attempts.begin())
+            nesting = wait_on(steps.loop, steps.begin())
             try:
                 with catalog.entered(nesting):
-                    result = attempts.call(function)
+                    result = steps.call(function)
             except ENDINGS as error:
-                if wait_on(attempts.loop, attempts.end(error)):
+                if wait_on(steps.loop, steps.end(error)):
                     raise
             else:
-                if wait_on(attempts.loop, attempts.end(None)):
+                if wait_on(steps.loop, steps.end(None)):
                     return result
 
 
-def _close(attempts: _Joined | _Outermost) -> None:
-    if running_loop() is attempts.loop:
-        attempts.close()
-    elif not attempts.loop.is_closed():
-        attempts.loop.call_soon_threadsafe(attempts.close)
+def _close(steps: _JoinedCall | _NewTransaction) -> None:
+    """Close on the engine's event loop, without waiting: the calling task may have been cancelled."""
+    if running_loop() is steps.loop:
+        steps.close()
+    elif not steps.loop.is_closed():
+        steps.loop.call_soon_threadsafe(steps.close)
