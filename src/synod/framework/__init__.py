@@ -1,4 +1,4 @@
-"""What applications build on top of a client: services, load balancing, fenced transactions, jobs and live settings.
+"""`DistributedSystem`, and everything else that is built on a client: services, tables, load balancing, jobs and live settings.
 
-Programs import these through `synod` and modules such as `synod.service`. Start with `service`.
+Programs import these through `synod` and modules such as `synod.service`. Start with `distributed_system`, and then read `service`.
 """
