@@ -36,7 +36,10 @@ def test_an_overloaded_instance_serves_at_its_capacity_and_recovers_at_once(rout
     is_noticed_late = (route, factor, new_connections) == ("in another task", 5, False)  # only by its lost responses
     assert served_rate(peak, 12 if is_noticed_late else 5, 15) > 0.85 * CAPACITY  # reading the others takes up to 5%
     assert served_share(after) == 1
-    assert is_noticed_late or world.longest_iteration_s < 2, "the instance keeps its session"
+    if is_noticed_late:
+        assert world.longest_iteration_s < 7, "the stall that docs/reference/limits.md states"
+    else:
+        assert world.longest_iteration_s < 2, "the instance keeps its session"
     assert world.reported == {(route, "threads" if route == "def" else "cpu")}
 
 
