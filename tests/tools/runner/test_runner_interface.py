@@ -1,5 +1,6 @@
 """The process manager works without the command line, and with instances of another release."""
 
+import shlex
 import subprocess
 import sys
 
@@ -93,7 +94,7 @@ async def place(number: int):
 """
 
 
-def test_a_first_run_warns_once_and_names_the_command_that_reloads_it(tmp_path):
+def test_a_first_run_warns_once_and_names_the_commands_that_reach_it(tmp_path):
     (tmp_path / "shop.py").write_text(TABLE)
     command = [sys.executable, "-m", "synod", "run", "shop:app", "--port=0", "--linger=0", "--instances=2"]
     log = tmp_path / "output.log"
@@ -108,6 +109,9 @@ def test_a_first_run_warns_once_and_names_the_command_that_reloads_it(tmp_path):
             assert f"`synod reload {program.pid}`" in log.read_text()
             dashboard = log.read_text().partition("the dashboard is at ")[2].split()[0]
             assert "/state/shop" in httpx2.get(f"{dashboard}/page/state", timeout=PATIENCE_S, trust_env=False).text
+            advised = shlex.split(log.read_text().partition("to inspect the stored data, run `")[2].partition("`")[0])
+            listing = subprocess.check_output([sys.executable, "-m", *advised], env=clean_environment(), text=True)
+            assert listing.splitlines()[1].split()[:2] == ["shop", "cell"]
             assert request_reload(program.pid, 120) is None
         finally:
             program.terminate()
