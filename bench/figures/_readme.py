@@ -19,8 +19,9 @@ These figures are for the [compiled build](docs/operations/deploy.md#choose-a-bu
 With everything on {cores} cores, three instances and three replicas serve {transfers} transfers like the one above per second. On one
 PostgreSQL server, the same route serves {orm} with SQLAlchemy, and {sql} with plain SQL. synod stores three copies of the data, and that server stores one.
 
-synod is slower than plain SQL in every test of tables. It is also slower than SQLAlchemy for sign-ups with a unique address ({sign_ups} per second
-against {orm_sign_ups}), and for some transactions that contain a query.
+synod is slower than plain SQL in every test of tables. It is also slower than SQLAlchemy for sign-ups with a unique address, and for some transactions that contain a query.
+
+`DistributedSystem.read` is linearizable, and costs {read} µs of CPU time. With `max_age=1`, it costs {cached_read} µs, and is at most 1 s stale.
 
 With TLS, the replicas alone commit {writes} durable writes per second from 64 clients, where ZooKeeper commits {zookeeper}. Writes resume {killed} s after the
 leader is killed, or {frozen} s after it freezes. With default timeouts, a dead holder's lock is free after {lock} s.
@@ -38,8 +39,8 @@ def headline(parts: Mapping[str, Part]) -> dict[str, str]:
         "transfers": parts["tables"].median("Transfer among 1,000 records: Tables in the cell"),
         "sql": parts["tables"].median("Transfer among 1,000 records: SQL"),
         "orm": parts["tables"].median("Transfer among 1,000 records: SQLAlchemy"),
-        "sign_ups": parts["tables"].median("Sign-up with a unique address: Tables in the cell"),
-        "orm_sign_ups": parts["tables"].median("Sign-up with a unique address: SQLAlchemy"),
+        "read": parts["reads"].median("`read`", "cpu_us"),
+        "cached_read": parts["reads"].median("`read` with `max_age=1`", "cpu_us"),
         "writes": parts["cell"].median("Writes, 64 clients: synod"),
         "zookeeper": parts["cell"].median("Writes, 64 clients: ZooKeeper"),
         "killed": parts["leader"].median("killed: synod", "seconds"),
