@@ -36,7 +36,7 @@ def balancer(*names: str, policy: str = "round_robin", seed: int = 5, **options)
 
 
 def pick(policy: Balancer, name: str, now: int = 0) -> Pick:
-    """Return a lease on the endpoint of this name."""
+    """Return a pick of the endpoint of this name."""
     others = {line.endpoint.name for line in policy.statistics()} - {name}
     return policy.pick(now, tried=others)
 
@@ -53,9 +53,9 @@ def served(policy: Balancer, now: int, count: int = 60) -> Counter[str]:
     """Count the picks of `count` requests at one time, each cancelled, so that it does not affect health."""
     counts: Counter[str] = Counter()
     for _ in range(count):
-        lease = policy.pick(now)
-        counts[lease.endpoint.name] += 1
-        lease.done(Outcome.CANCELLED, now)
+        open_pick = policy.pick(now)
+        counts[open_pick.endpoint.name] += 1
+        open_pick.done(Outcome.CANCELLED, now)
     return counts
 
 
@@ -102,9 +102,9 @@ def traffic(made: Balancer, outcome_at, count: int = 2_000) -> tuple[int, int]:
     failures = ejected_max = 0
     for number in range(count):
         now = number * SECOND // 100
-        lease = made.pick(now)
-        outcome = outcome_at(lease.endpoint.name, number)
-        lease.done(outcome, now)
+        open_pick = made.pick(now)
+        outcome = outcome_at(open_pick.endpoint.name, number)
+        open_pick.done(outcome, now)
         failures += number >= count // 2 and outcome is not Outcome.SUCCESS
         ejected_max = max(ejected_max, sum(line.state is not HealthState.HEALTHY for line in made.statistics()))
     return failures, ejected_max
@@ -163,9 +163,9 @@ def test_five_abandoned_requests_in_a_row_eject(waited):
     now = 0
     for outcome in [Outcome.CANCELLED] * 4 + [Outcome.SUCCESS] + [Outcome.CANCELLED] * 5:
         assert state(made, "b") is HealthState.HEALTHY
-        lease = pick(made, "b", now)
+        open_pick = pick(made, "b", now)
         now += waited
-        lease.done(outcome, now)
+        open_pick.done(outcome, now)
     assert state(made, "b") is HealthState.EJECTED
 
 
@@ -174,14 +174,14 @@ def answered(made: Balancer, callers: int, took: dict[str, int], now: int, end: 
     ends = [(now, i, "", None) for i in range(callers)]
     came = []
     while ends and ends[0][0] < end:
-        now, caller, name, lease = heapq.heappop(ends)
-        if lease is not None:
-            lease.done(Outcome.SUCCESS, now)
+        now, caller, name, open_pick = heapq.heappop(ends)
+        if open_pick is not None:
+            open_pick.done(Outcome.SUCCESS, now)
             came.append(now)
-        lease = made.pick(now)
-        name = lease.endpoint.name
+        open_pick = made.pick(now)
+        name = open_pick.endpoint.name
         if name in took:
-            heapq.heappush(ends, (now + took[name], caller, name, lease))
+            heapq.heappush(ends, (now + took[name], caller, name, open_pick))
     return came
 
 
@@ -199,8 +199,8 @@ def test_no_endpoint_is_passed_over_where_answers_usually_take_long():
     """An endpoint that needs three seconds for each answer does not hang."""
     made = balancer("a", "b", "c")
     answered(made, 3, dict.fromkeys("abc", 3 * SECOND), 0, 30 * SECOND)
-    leases = [made.pick(40 * SECOND) for _ in range(3)]
-    assert {lease.endpoint.name for lease in leases} == set("abc")
+    open_picks = [made.pick(40 * SECOND) for _ in range(3)]
+    assert {open_pick.endpoint.name for open_pick in open_picks} == set("abc")
     assert {made.pick(42 * SECOND).endpoint.name for _ in range(3)} == set("abc")
 
 
@@ -223,10 +223,10 @@ def test_a_silent_endpoint_still_gets_a_request_now_and_then():
     pick(made, "b", SECOND)
     names = []
     for second in range(2, 20):
-        lease = made.pick(second * SECOND)
-        names.append(lease.endpoint.name)
-        if lease.endpoint.name == "a":
-            lease.done(Outcome.SUCCESS, second * SECOND)
+        open_pick = made.pick(second * SECOND)
+        names.append(open_pick.endpoint.name)
+        if open_pick.endpoint.name == "a":
+            open_pick.done(Outcome.SUCCESS, second * SECOND)
     assert 2 <= names.count("b") <= 4
 
 
@@ -269,9 +269,9 @@ def test_one_trial_at_a_time_and_success_restores():
     pick(made, "b").done(Outcome.REFUSED, 0)
     back = until(made, "b")
     assert set(served(made, back - 1)) == {"a"}
-    leases = [made.pick(back) for _ in range(20)]
-    trials = [lease for lease in leases if lease.endpoint.name == "b"]
-    assert [lease.reason for lease in trials] == ["trial"]
+    open_picks = [made.pick(back) for _ in range(20)]
+    trials = [open_pick for open_pick in open_picks if open_pick.endpoint.name == "b"]
+    assert [open_pick.reason for open_pick in trials] == ["trial"]
     trials[0].done(Outcome.SUCCESS, back + 1)
     assert state(made, "b") is HealthState.HEALTHY
     assert set(served(made, back + 2)) == {"a", "b"}
@@ -282,7 +282,7 @@ def test_after_a_cancelled_trial_the_next_request_is_a_trial():
     made = balancer("a", "b")
     pick(made, "b").done(Outcome.REFUSED, 0)
     back = until(made, "b")
-    trial = next(lease for lease in iter(lambda: made.pick(back), None) if lease.reason == "trial")
+    trial = next(open_pick for open_pick in iter(lambda: made.pick(back), None) if open_pick.reason == "trial")
     trial.done(Outcome.CANCELLED, back)
     assert "b" in {made.pick(back).endpoint.name for _ in range(2)}
 
@@ -292,9 +292,11 @@ def test_an_unanswered_trial_allows_another_after_five_seconds():
     made = balancer("a", "b")
     pick(made, "b").done(Outcome.REFUSED, 0)
     back = until(made, "b")
-    [hanging] = [lease for lease in (made.pick(back) for _ in range(4)) if lease.reason == "trial"]
+    [hanging] = [open_pick for open_pick in (made.pick(back) for _ in range(4)) if open_pick.reason == "trial"]
     assert set(served(made, back + 5 * SECOND - 1)) == {"a"}
-    [again] = [lease for lease in (made.pick(back + 5 * SECOND) for _ in range(4)) if lease.reason == "trial"]
+    [again] = [
+        open_pick for open_pick in (made.pick(back + 5 * SECOND) for _ in range(4)) if open_pick.reason == "trial"
+    ]
     assert set(served(made, back + 5 * SECOND)) == {"a"}
     again.done(Outcome.SUCCESS, back + 5 * SECOND)
     assert state(made, "b") is HealthState.HEALTHY
@@ -352,8 +354,8 @@ def test_the_requests_in_flight_at_a_crash_count_as_one_failure():
     """
     made = balancer("a", "b")
     stale = [pick(made, "b") for _ in range(32)]
-    for lease in stale[:20]:
-        lease.done(Outcome.BROKEN, 0)
+    for open_pick in stale[:20]:
+        open_pick.done(Outcome.BROKEN, 0)
     back = until(made, "b")
     assert back <= SECOND
     stale[20].done(Outcome.SUCCESS, 1)
@@ -362,8 +364,8 @@ def test_the_requests_in_flight_at_a_crash_count_as_one_failure():
     stale[21].done(Outcome.BROKEN, back)
     assert state(made, "b") is HealthState.ON_TRIAL
     trial.done(Outcome.SUCCESS, back + 1)
-    for lease in stale[22:]:
-        lease.done(Outcome.BROKEN, back + 2)
+    for open_pick in stale[22:]:
+        open_pick.done(Outcome.BROKEN, back + 2)
     assert state(made, "b") is HealthState.HEALTHY
     assert all(line.in_flight == 0 for line in made.statistics())
 
@@ -375,9 +377,9 @@ def test_panic_picks_say_so_and_can_restore_an_endpoint():
         pick(made, name).done(Outcome.REFUSED, 0)
     before = until(made, "b")
     assert made.pick(1).reason == "healthy"
-    lease = made.pick(1, tried={"a", "c"})
-    assert (lease.endpoint.name, lease.reason) == ("b", "panic")
-    lease.done(Outcome.REFUSED, 1)
+    open_pick = made.pick(1, tried={"a", "c"})
+    assert (open_pick.endpoint.name, open_pick.reason) == ("b", "panic")
+    open_pick.done(Outcome.REFUSED, 1)
     assert until(made, "b") == before  # a panic does not lengthen the backoff
     made.pick(2, tried={"a", "c"}).done(Outcome.SUCCESS, 2)
     assert state(made, "b") is HealthState.HEALTHY
@@ -389,14 +391,14 @@ def test_a_request_makes_at_most_one_trial():
     for name in "abc":
         pick(made, name).done(Outcome.REFUSED, 0)
     due = max(until(made, name) for name in "abc")
-    trial = next(lease for lease in (made.pick(due) for _ in range(4)) if lease.reason == "trial")
+    trial = next(open_pick for open_pick in (made.pick(due) for _ in range(4)) if open_pick.reason == "trial")
     trial.done(Outcome.REFUSED, due)
     again = made.pick(due, tried={trial.endpoint.name})
     assert (again.endpoint.name, again.reason) == ("d", "healthy")
     assert made.pick(due, tried={trial.endpoint.name, "d"}).reason == "trial"
 
 
-def test_a_lease_says_whether_other_endpoints_are_left():
+def test_a_pick_says_whether_other_endpoints_are_left():
     """The caller may wait longer if there are none. Ejected and draining endpoints count as well."""
     made = balancer("a", "b", "c")
     pick(made, "b").done(Outcome.REFUSED, 0)
@@ -411,9 +413,9 @@ def test_an_endpoint_that_hangs_gets_no_more_than_in_flight_max(policy):
     """Other endpoints get the requests while they have room. If all are full, the policy chooses as usual."""
     made = balancer("a", "b", "c", policy=policy, in_flight_max=4)
     for _ in range(50):
-        lease = made.pick(0, b"key")
-        if lease.endpoint.name != "a":
-            lease.done(Outcome.SUCCESS, 0)
+        open_pick = made.pick(0, b"key")
+        if open_pick.endpoint.name != "a":
+            open_pick.done(Outcome.SUCCESS, 0)
     assert {line.endpoint.name: line.in_flight for line in made.statistics()}["a"] <= 4
     for _ in range(20):
         made.pick(0, b"key")
@@ -433,10 +435,10 @@ def test_no_endpoint_says_whether_there_are_none_or_all_were_tried():
 def test_a_draining_endpoint_gets_no_requests_while_there_is_another():
     """Weight 0 means draining: requests in flight continue, and new ones come only if no other endpoint is left."""
     made = balancer("a", "b")
-    lease = pick(made, "a")
+    open_pick = pick(made, "a")
     made.update(View.of([Endpoint("a", "http://a", 0), Endpoint("b", "http://b")]))
     assert set(served(made, 0)) == {"b"}
-    lease.done(Outcome.SUCCESS, 0)
+    open_pick.done(Outcome.SUCCESS, 0)
     only = made.pick(0, tried={"b"})
     assert (only.endpoint.name, only.reason) == ("a", "panic")
 
@@ -452,13 +454,13 @@ def test_a_new_view_keeps_the_state_of_endpoints_with_the_same_address():
     assert state(made, "b") is HealthState.HEALTHY
 
 
-def test_a_lease_may_end_after_its_endpoint_left():
+def test_a_pick_may_end_after_its_endpoint_left():
     """When the view changes during a request, its end must not affect other endpoints."""
     made = balancer("a", "b", policy="weighted")
-    leases = [made.pick(0) for _ in range(6)]
+    open_picks = [made.pick(0) for _ in range(6)]
     made.update(View.of([Endpoint("a", "http://a")]))
-    for lease in leases:
-        lease.done(Outcome.TIMEOUT, 1, latency=5)
+    for open_pick in open_picks:
+        open_pick.done(Outcome.TIMEOUT, 1, latency=5)
     assert [line.in_flight for line in made.statistics()] == [0]
 
 
@@ -480,9 +482,9 @@ def test_heard_counts_before_the_body_ends():
 def test_a_body_that_breaks_after_a_good_start_counts():
     """A failure after `heard` still ejects the endpoint."""
     made = balancer("a", "b")
-    lease = pick(made, "b")
-    lease.heard(Outcome.SUCCESS, 0)
-    lease.done(Outcome.BROKEN, 1)
+    open_pick = pick(made, "b")
+    open_pick.heard(Outcome.SUCCESS, 0)
+    open_pick.done(Outcome.BROKEN, 1)
     assert state(made, "b") is HealthState.EJECTED
 
 
@@ -514,13 +516,13 @@ def test_an_endpoint_that_fails_fast_gets_no_more_than_its_share(policy, fails_f
     for number in range(13_000):
         now = number * 10_000
         while under_way and under_way[0][0] <= now:
-            end, _, lease, outcome = heapq.heappop(under_way)
-            lease.done(outcome, end, 50_000)
-        lease = made.pick(now, b"%d" % chance.randrange(1000))
-        is_broken = lease.endpoint.name in "ab" and now >= fails_from
+            end, _, open_pick, outcome = heapq.heappop(under_way)
+            open_pick.done(outcome, end, 50_000)
+        open_pick = made.pick(now, b"%d" % chance.randrange(1000))
+        is_broken = open_pick.endpoint.name in "ab" and now >= fails_from
         if now >= 100 * SECOND:
             asked += 1
             failed += is_broken
         end, outcome = (now + 1_000, Outcome.ERROR) if is_broken else (now + 50_000, Outcome.SUCCESS)
-        heapq.heappush(under_way, (end, number, lease, outcome))
+        heapq.heappush(under_way, (end, number, open_pick, outcome))
     assert failed <= asked * 0.4

@@ -39,8 +39,8 @@ def test_peak_ewma_sends_one_request_to_an_unmeasured_endpoint():
     """While that request is in flight, the measured endpoints get all others."""
     policy = balancer(PeakEwma(), a=1, b=1)
     feed(policy, "a", 0, latency=1_000)
-    leases = [policy.pick(1) for _ in range(30)]
-    assert Counter(lease.endpoint.name for lease in leases)["b"] == 1
+    open_picks = [policy.pick(1) for _ in range(30)]
+    assert Counter(open_pick.endpoint.name for open_pick in open_picks)["b"] == 1
 
 
 def test_fast_errors_do_not_lower_the_cost_of_an_endpoint():
@@ -57,12 +57,12 @@ def test_fast_errors_do_not_attract_requests():
     made = balancer("weighted", a=1, b=1, c=1)
     counts: Counter[str] = Counter()
     for now in range(0, 3_000 * MILLISECOND, MILLISECOND):
-        lease = made.pick(now)
-        counts[lease.endpoint.name] += 1
-        if lease.endpoint.name == "b" and counts["b"] % 4:  # never five in a row
-            lease.done(Outcome.ERROR, now + 1, latency=1)
+        open_pick = made.pick(now)
+        counts[open_pick.endpoint.name] += 1
+        if open_pick.endpoint.name == "b" and counts["b"] % 4:  # never five in a row
+            open_pick.done(Outcome.ERROR, now + 1, latency=1)
         else:
-            lease.done(Outcome.SUCCESS, now + 1_000, latency=1_000)
+            open_pick.done(Outcome.SUCCESS, now + 1_000, latency=1_000)
     assert counts["b"] <= 1.1 * 1_000
 
 
@@ -71,9 +71,9 @@ def test_weighted_starts_with_the_registered_weights():
     policy = balancer("weighted", a=300, b=100)
     counts = Counter()
     for _ in range(400):
-        lease = policy.pick(0)
-        lease.done(Outcome.CANCELLED, 0)
-        counts[lease.endpoint.name] += 1
+        open_pick = policy.pick(0)
+        open_pick.done(Outcome.CANCELLED, 0)
+        counts[open_pick.endpoint.name] += 1
     assert counts == {"a": 300, "b": 100}
 
 
@@ -84,9 +84,9 @@ def test_weighted_counts_what_is_in_flight_at_once():
     held = [policy.pick(0, tried={"b"}) for _ in range(9)]
     counts = Counter()
     for _ in range(110):
-        lease = policy.pick(0)
-        lease.done(Outcome.CANCELLED, 0)
-        counts[lease.endpoint.name] += 1
+        open_pick = policy.pick(0)
+        open_pick.done(Outcome.CANCELLED, 0)
+        counts[open_pick.endpoint.name] += 1
     assert counts == {"a": 10, "b": 100}
     assert len(held) == 9
 
@@ -114,9 +114,9 @@ def test_weighted_multiplies_load_reports_with_the_weights():
             feed(policy, name, now, latency=1_000, report=report)
     counts = Counter()
     for _ in range(300):
-        lease = policy.pick(12 * SECOND)
-        lease.done(Outcome.CANCELLED, 12 * SECOND)
-        counts[lease.endpoint.name] += 1
+        open_pick = policy.pick(12 * SECOND)
+        open_pick.done(Outcome.CANCELLED, 12 * SECOND)
+        counts[open_pick.endpoint.name] += 1
     assert counts["a"] == pytest.approx(150, abs=2)
 
 
@@ -166,14 +166,14 @@ class Service:
         latencies = []
         for number, now in enumerate(arrivals):
             while answers and answers[0][0] <= now:
-                at, started, lease = heapq.heappop(answers)
-                lease.done(Outcome.SUCCESS, at, at - arrivals[started])
-            lease = self.policy.pick(now)
-            free = self.busy[lease.endpoint.name]
+                at, started, open_pick = heapq.heappop(answers)
+                open_pick.done(Outcome.SUCCESS, at, at - arrivals[started])
+            open_pick = self.policy.pick(now)
+            free = self.busy[open_pick.endpoint.name]
             start = now if len(free) < self.workers else max(now, heapq.heappop(free))
-            end = start + service_time(lease.endpoint.name, now)
+            end = start + service_time(open_pick.endpoint.name, now)
             heapq.heappush(free, end)
-            heapq.heappush(answers, (end, number, lease))
+            heapq.heappush(answers, (end, number, open_pick))
             latencies.append(end - now)
         return latencies
 

@@ -45,9 +45,9 @@ def names(balancer: Balancer, count: int, **kwargs) -> list[str]:
     """Return the names of `count` sequential picks."""
     picked = []
     for now in range(count):
-        lease = balancer.pick(now, **kwargs)
-        lease.done(Outcome.SUCCESS, now)
-        picked.append(lease.endpoint.name)
+        open_pick = balancer.pick(now, **kwargs)
+        open_pick.done(Outcome.SUCCESS, now)
+        picked.append(open_pick.endpoint.name)
     return picked
 
 
@@ -70,12 +70,12 @@ def test_policies_are_created_by_name():
 def test_every_policy_uses_all_endpoints_and_counts_requests_in_flight(policy):
     """After all requests have ended, no endpoint has any in flight."""
     policy_ = balancer(policy, a=100, b=100, c=100)
-    leases = [policy_.pick(now, key=str(now).encode()) for now in range(300)]
-    assert {lease.endpoint.name for lease in leases} == {"a", "b", "c"}
+    open_picks = [policy_.pick(now, key=str(now).encode()) for now in range(300)]
+    assert {open_pick.endpoint.name for open_pick in open_picks} == {"a", "b", "c"}
     assert sum(line.in_flight for line in policy_.statistics()) == 300
-    for lease in leases:
-        lease.done(Outcome.SUCCESS, 1_000, latency=500)
-        lease.done(Outcome.SUCCESS, 1_000, latency=500)
+    for open_pick in open_picks:
+        open_pick.done(Outcome.SUCCESS, 1_000, latency=500)
+        open_pick.done(Outcome.SUCCESS, 1_000, latency=500)
     assert [line.in_flight for line in policy_.statistics()] == [0, 0, 0]
 
 
@@ -88,9 +88,9 @@ def test_same_seed_same_picks(policy):
         open_: list[Pick] = []
         picked = []
         for now in range(200):
-            lease = policy_.pick(now * 1_000, key=str(now % 17).encode())
-            picked.append(lease.endpoint.name)
-            open_.append(lease)
+            open_pick = policy_.pick(now * 1_000, key=str(now % 17).encode())
+            picked.append(open_pick.endpoint.name)
+            open_.append(open_pick)
             if len(open_) > 5:
                 open_.pop(0).done(Outcome.SUCCESS, now * 1_000, latency=700 + now % 13)
         return picked
@@ -210,9 +210,9 @@ def test_rendezvous_follows_weights_and_moves_only_the_keys_of_a_lost_endpoint()
     def homes(policy: Balancer) -> dict[bytes, str]:
         found = {}
         for key in keys:
-            lease = policy.pick(0, key=key)
-            lease.done(Outcome.SUCCESS, 0)
-            found[key] = lease.endpoint.name
+            open_pick = policy.pick(0, key=key)
+            open_pick.done(Outcome.SUCCESS, 0)
+            found[key] = open_pick.endpoint.name
         return found
 
     policy = balancer("rendezvous", a=100, b=100, c=200, d=200)
@@ -263,9 +263,9 @@ def test_weighted_rotation_stays_smooth_when_the_weights_shrink():
         policy.update(View.of(Endpoint(name, name, weight) for name in "abc"))
         picks = []
         for now in range(100):
-            lease = policy.pick(now)
-            lease.done(Outcome.SUCCESS, now)
-            picks.append(lease.endpoint.name)
+            open_pick = policy.pick(now)
+            open_pick.done(Outcome.SUCCESS, now)
+            picks.append(open_pick.endpoint.name)
         assert max(len(list(row)) for _, row in itertools.groupby(picks)) <= 2
 
 

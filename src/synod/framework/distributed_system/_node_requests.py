@@ -122,7 +122,7 @@ class NodeRequests:
                 # Its instances are not known, or no longer. The name of the service might be that of some host.
                 raise NotApplied(NOT_STARTED)
             with dispatcher.one() as attempt, state.for_attempt():
-                if (handler := system.nodes.handler(attempt.lease)) is None:
+                if (handler := system.nodes.handler(attempt.pick)) is None:
                     system.check_loop()
                     await attempt.send(system.servers.sender, request)
                 else:

@@ -51,7 +51,7 @@ def run_in_thread(
     dispatcher = Dispatcher(nodes, key, lock, deadline, is_write=check_request(request)[0])
     while True:
         with dispatcher.one() as attempt, state.for_attempt():
-            handler = nodes.handler(attempt.lease)
+            handler = nodes.handler(attempt.pick)
             if handler is None:
                 opened.loop.run(attempt.send(opened.connection.servers.sender, request))
             else:

@@ -15,7 +15,7 @@ from http import HTTPStatus
 from typing import Final
 
 from synod.framework._limits import ATTEMPTS_MAX
-from synod.framework.balance import Lease, Outcome
+from synod.framework.balance import Outcome, Pick
 
 CONNECT_S: Final = 3.0  # allows for two lost packets [RFC 6298: retransmitted after 1 s, and after 2 s more]
 
@@ -65,11 +65,11 @@ def outcome_of_status(status: int, *, is_chosen: bool = True) -> Outcome:
     return Outcome.ERROR if status >= 500 or is_shed else Outcome.SUCCESS
 
 
-def needs_short_connect_timeout(lease: Lease, *, has_failed: bool) -> bool:
+def needs_short_connect_timeout(pick: Pick, *, has_failed: bool) -> bool:
     """Whether `CONNECT_SOON_S` is the timeout of a connection, in place of `CONNECT_S`.
 
     Args:
-        lease: the pick of the instance.
+        pick: the balancer's choice of the instance.
         has_failed: whether the request has failed at another instance.
     """
-    return not lease.is_last and (has_failed or lease.reason != "healthy")
+    return not pick.is_last and (has_failed or pick.reason != "healthy")
