@@ -25,7 +25,7 @@ from ._system_connection import SystemConnection
 from .direct_writes import Turn
 from .locks import HeldLock, Refusal, not_acquired
 from .replicas import check_replaceable, state_key
-from .requests import Terms
+from .requests import WriteOptions
 
 
 class _EarlyRead:
@@ -112,7 +112,7 @@ class KeyExpired(NotApplied):
 async def save_keys(
     system: SystemConnection,
     states: Mapping[LockedKey, bytes | None],
-    terms: Terms,
+    write_options: WriteOptions,
     *,
     released: Sequence[LockedKey] = (),
 ) -> None:
@@ -126,9 +126,9 @@ async def save_keys(
     """
     if (cell := system.cell) is None or not system.backend.is_open:
         raise NotApplied("this system was closed during the call. Nothing was saved.")
-    outer = terms.fences.locks()
+    outer = write_options.fences.locks()
     try:
-        await _commit(system.store(), states, terms, released)
+        await _commit(system.store(), states, write_options, released)
     except (OutcomeUnknown, asyncio.CancelledError):
         for key in states:
             key.lock.note_abandoned_write()
@@ -141,24 +141,28 @@ async def save_keys(
     except NotApplied as error:
         own = [key.lock for key in states]
         await asyncio.gather(*(lock.is_lost(cell) for lock in (*own, *outer)))
-        for lock in (*own, *terms.fences.locks()):
+        for lock in (*own, *write_options.fences.locks()):
             lock.check()
         if not isinstance(error, Collision):
             raise
-        if outer == terms.fences.locks():
+        if outer == write_options.fences.locks():
             what = repr(error.key) if error.key else "a key"
             raise KeyExpired(f"{what} expired or was changed during the call. Nothing was saved. Try again.") from None
-        await save_keys(system, states, terms, released=released)  # a block has ended while its task was writing
+        # A block has ended while its task was writing.
+        await save_keys(system, states, write_options, released=released)
 
 
 async def _commit(
-    store: LocatedStore, states: Mapping[LockedKey, bytes | None], terms: Terms, released: Sequence[LockedKey]
+    store: LocatedStore,
+    states: Mapping[LockedKey, bytes | None],
+    write_options: WriteOptions,
+    released: Sequence[LockedKey],
 ) -> None:
-    paths = [*(key.lock.fence() for key in states), *terms.fences.paths()]
+    paths = [*(key.lock.fence() for key in states), *write_options.fences.paths()]
     commit = Commit(
         reads={key.name: key.versioned for key in states},
         writes={
-            key.name: Versioned(state, ttl_s=terms.ttl_s(key.name))
+            key.name: Versioned(state, ttl_s=write_options.ttl_s(key.name))
             for key, state in states.items()
             if state is not None
         },

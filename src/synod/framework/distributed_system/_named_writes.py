@@ -20,7 +20,7 @@ from .requests import (
     Dispatcher,
     RequestDeadline,
     RequestOutcome,
-    Terms,
+    WriteOptions,
     confirmed,
     fenced_off,
     loaded,
@@ -42,17 +42,19 @@ async def write_value(
     owner: object,
     lock_timeout: float,
     deadline: RequestDeadline,
-    terms: Terms,
+    write_options: WriteOptions,
 ) -> RequestOutcome:
     """Write a key that the caller has not locked: in one transaction if possible, and otherwise under its lock."""
     seconds = deadline.lock_wait(lock_timeout)
-    is_direct = _may_be_direct(seconds, terms) and system.nodes.can_pick
+    is_direct = _may_be_direct(seconds, write_options) and system.nodes.can_pick
     state, stored = _encoded(state_key(key), request) if is_direct else (None, {})
-    under_lock = partial(write_under, system, request=request, deadline=deadline, terms=terms, releases=True)
+    under_lock = partial(
+        write_under, system, request=request, deadline=deadline, write_options=write_options, releases=True
+    )
     try:
-        fences = terms.fences.paths()
+        fences = write_options.fences.paths()
     except LockLost:
-        return fenced_off(key, terms.fences)
+        return fenced_off(key, write_options.fences)
     result = await _write_in_turn(system, key, state, fences, owner, seconds, deadline, under_lock)
     if isinstance(result, RequestOutcome):
         return result
@@ -69,18 +71,22 @@ async def write_state(
     owner: object,
     lock_wait_s: float,
     deadline: RequestDeadline,
-    terms: Terms,
+    write_options: WriteOptions,
 ) -> None:
     """Do what `write_value` does, for an encoded value. A failure is raised and not logged, and no node is picked."""
-    direct = state if _may_be_direct(lock_wait_s, terms) else None
-    under_lock = partial(write_state_under, system, state=state, deadline=deadline, terms=terms, releases=True)
-    result = await _write_in_turn(system, key, direct, terms.fences.paths(), owner, lock_wait_s, deadline, under_lock)
+    direct = state if _may_be_direct(lock_wait_s, write_options) else None
+    under_lock = partial(
+        write_state_under, system, state=state, deadline=deadline, write_options=write_options, releases=True
+    )
+    result = await _write_in_turn(
+        system, key, direct, write_options.fences.paths(), owner, lock_wait_s, deadline, under_lock
+    )
     if isinstance(result, Refusal):
         raise not_changed(key, result.reason)
 
 
-def _may_be_direct(lock_wait_s: float, terms: Terms) -> bool:
-    return lock_wait_s >= _TIMEOUT_S_MIN and terms.lifetimes is None
+def _may_be_direct(lock_wait_s: float, write_options: WriteOptions) -> bool:
+    return lock_wait_s >= _TIMEOUT_S_MIN and write_options.lifetimes is None
 
 
 async def _write_in_turn(
@@ -123,7 +129,7 @@ async def write_under(
     key: LockedKey,
     request: object,
     deadline: RequestDeadline,
-    terms: Terms,
+    write_options: WriteOptions,
     *,
     releases: bool = False,
 ) -> RequestOutcome:
@@ -135,10 +141,10 @@ async def write_under(
         attempt.note_result(value_in(stored))
     assert dispatcher.outcome is not None
     try:
-        await confirmed(_replace(system, key, state, terms, releases=releases), deadline)
+        await confirmed(_replace(system, key, state, write_options, releases=releases), deadline)
     except LockLost:
-        if terms.fences.lost() not in (None, key.lock):
-            return fenced_off(key.lock.key, terms.fences)
+        if write_options.fences.lost() not in (None, key.lock):
+            return fenced_off(key.lock.key, write_options.fences)
         return with_loss_logged(lost_unsaved(dispatcher.outcome), key.lock)
     return dispatcher.outcome
 
@@ -148,23 +154,23 @@ async def write_state_under(
     key: LockedKey,
     state: bytes,
     deadline: RequestDeadline,
-    terms: Terms,
+    write_options: WriteOptions,
     *,
     releases: bool = False,
 ) -> None:
     """Do what `write_under` does, in the manner of `write_state`."""
     await loaded(key.load(), key.name, deadline)
-    await confirmed(_replace(system, key, state, terms, releases=releases), deadline)
+    await confirmed(_replace(system, key, state, write_options, releases=releases), deadline)
 
 
 async def _replace(
-    system: SystemConnection, key: LockedKey, state: bytes | None, terms: Terms, *, releases: bool
+    system: SystemConnection, key: LockedKey, state: bytes | None, write_options: WriteOptions, *, releases: bool
 ) -> None:
     """Save a state, or check only the locks for None. An equal state is saved only to set or remove the key's own lifetime."""
 
     async def save() -> None:
-        is_change = state != key.versioned.state or terms.lifetimes is not None or key.has_own_lifetime
-        await save_keys(system, {key: state if is_change else None}, terms, released=[key] if releases else [])
+        is_change = state != key.versioned.state or write_options.lifetimes is not None or key.has_own_lifetime
+        await save_keys(system, {key: state if is_change else None}, write_options, released=[key] if releases else [])
 
     try:
         await save()

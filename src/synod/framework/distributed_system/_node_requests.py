@@ -28,8 +28,8 @@ from .requests import (
     confirmed,
     loaded,
     lost_unsaved,
-    terms_of,
     with_loss_logged,
+    write_options_of,
 )
 
 
@@ -133,8 +133,8 @@ class NodeRequests:
 
     def new_state(self, request: object) -> RequestState:
         """Return the state of a new request, in its caller's task or thread."""
-        if (terms := terms_of(request)) is not None:
-            return RequestState(terms.fences)
+        if (write_options := write_options_of(request)) is not None:
+            return RequestState(write_options.fences)
         return RequestState(fences_of_caller(self._system.backend.locks, [check_request(request)[1]]))
 
     async def load(

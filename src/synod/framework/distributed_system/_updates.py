@@ -1,4 +1,4 @@
-"""`update` of one key: the callers of one system that wait for it with equal terms share one lock, one read and one write.
+"""`update` of one key: the callers of one system that wait for it with equal `WriteOptions` share one lock, one read and one write.
 
     guarantee                                  mechanism
     -----------------------------------------  -------------------------------------------------------------------
@@ -37,7 +37,7 @@ from ._loop_thread import SystemLoop
 from ._system_connection import SystemConnection
 from .locks import HeldLock, Refusal, not_acquired
 from .replicas import encode_value, state_key, value_in
-from .requests import RequestDeadline, Terms, confirmed, not_changed
+from .requests import RequestDeadline, WriteOptions, confirmed, not_changed
 
 _SHARE_S: Final = 0.1
 """Long enough for dozens of threads on a busy machine, and short beside the timeout of another process."""
@@ -79,9 +79,11 @@ class _KeyUpdates:
 
     name = "update"  # as the holder in `system.locks`
 
-    def __init__(self, system: SystemConnection, key: Key, terms: Terms, on_end: Callable[[_KeyUpdates], None]) -> None:
+    def __init__(
+        self, system: SystemConnection, key: Key, write_options: WriteOptions, on_end: Callable[[_KeyUpdates], None]
+    ) -> None:
         self.key = key
-        self._system, self._terms, self._on_end = system, terms, on_end
+        self._system, self._write_options, self._on_end = system, write_options, on_end
         self._clock = asyncio.get_running_loop().time
         self._waiting: OrderedDict[_Turn, None] = OrderedDict()
         self._unconfirmed: list[_Turn] = []  # those whose functions have ended
@@ -151,13 +153,13 @@ class _KeyUpdates:
             if new is not None and new != latest:
                 latest, is_changed = new, True
         if self._unconfirmed:
-            await save_keys(self._system, {key: latest if is_changed else None}, self._terms, released=[key])
+            await save_keys(self._system, {key: latest if is_changed else None}, self._write_options, released=[key])
 
     async def _save_early(self, key: LockedKey, state: bytes | None) -> SynodError | None:
         """Let the earlier callers return. An error is returned, because a running function still needs the lock."""
         failure = None
         try:
-            await save_keys(self._system, {key: state}, self._terms)
+            await save_keys(self._system, {key: state}, self._write_options)
         except SynodError as error:
             failure = error
         self._confirm(failure)
@@ -181,12 +183,12 @@ class Updates:
         self.system = system
         self._groups: dict[Hashable, _KeyUpdates] = {}
 
-    def of(self, key: Key, terms: Terms) -> tuple[_KeyUpdates, bool]:
+    def of(self, key: Key, write_options: WriteOptions) -> tuple[_KeyUpdates, bool]:
         """Return the updates of a key that have the same lifetime and fences, and whether the caller is the first."""
-        group = (key_bytes(key), terms.ttl_s(state_key(key)), *terms.fences.locks())
+        group = (key_bytes(key), write_options.ttl_s(state_key(key)), *write_options.fences.locks())
         is_first = group not in self._groups
         if is_first:
-            self._groups[group] = _KeyUpdates(self.system, key, terms, partial(self._forget, group))
+            self._groups[group] = _KeyUpdates(self.system, key, write_options, partial(self._forget, group))
         return self._groups[group], is_first
 
     def _forget(self, group: Hashable, ended: _KeyUpdates) -> None:
@@ -198,9 +200,9 @@ class Update:
     """One caller's side of a shared update."""
 
     def __init__(
-        self, updates: Updates, change: Change, owner: object, terms: Terms, deadline: RequestDeadline
+        self, updates: Updates, change: Change, owner: object, write_options: WriteOptions, deadline: RequestDeadline
     ) -> None:
-        self._updates, self._system, self._terms = updates, updates.system, terms
+        self._updates, self._system, self._write_options = updates, updates.system, write_options
         self._key, self._change, self._owner, self._deadline = change.keys[0], change, owner, deadline
         self._joined: tuple[_KeyUpdates, _Turn] | None = None
 
@@ -252,7 +254,7 @@ class Update:
         """Wait for the caller's turn, and return the shared lock and the key's value."""
         seconds, locks = self._deadline.lock_wait(lock_timeout), self._system.locks
         turn = _Turn(asyncio.get_running_loop().time() + seconds)
-        others, is_first = self._updates.of(self._key, self._terms)
+        others, is_first = self._updates.of(self._key, self._write_options)
         others.join(turn)
         self._joined = others, turn
         try:

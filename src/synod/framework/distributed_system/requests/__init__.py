@@ -12,12 +12,12 @@ from ._dispatch import (
     Request,
     RequestDeadline,
     RequestOutcome,
-    Terms,
+    WriteOptions,
     as_request,
     is_checked,
     max_age_of,
     read_request,
-    terms_of,
+    write_options_of,
 )
 from ._lifetimes import Lifetimes
 from ._outcomes import (
@@ -40,8 +40,8 @@ __all__ = [
     "Request",
     "RequestDeadline",
     "RequestOutcome",
-    "Terms",
     "UnsavedWrites",
+    "WriteOptions",
     "as_request",
     "confirmed",
     "fenced_off",
@@ -54,7 +54,7 @@ __all__ = [
     "not_locked",
     "read_request",
     "send_checked",
-    "terms_of",
     "value_of",
     "with_loss_logged",
+    "write_options_of",
 ]
