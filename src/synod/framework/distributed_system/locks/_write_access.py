@@ -24,7 +24,7 @@ class WriteAccess:
         self.loans = 0
         """How many writes were asked for, and have not ended. The release waits for those that have started."""
         self._ends_with_request = ends_with_request
-        self._is_lent = False
+        self._is_writing = False
         self._turns = asyncio.Lock()
 
     def is_of(self, caller: object) -> bool:
@@ -37,16 +37,16 @@ class WriteAccess:
 
     def runs_callers_write(self) -> bool:
         """Whether a write of the caller is running under the lock, so that a further write would be nested in it."""
-        return (self._ends_with_request or self._is_lent) and this_owner() is (self.borrower or self.owner)
+        return (self._ends_with_request or self._is_writing) and this_owner() is (self.borrower or self.owner)
 
     @contextlib.contextmanager
-    def lent(self) -> Iterator[None]:
+    def writing(self) -> Iterator[None]:
         """Run a write under the caller's own lock. A nested write to the key is refused, as under a request's lock."""
         try:
-            self._is_lent = True
+            self._is_writing = True
             yield
         finally:
-            self._is_lent = False
+            self._is_writing = False
 
     @contextlib.asynccontextmanager
     async def turn(self, borrower: object) -> AsyncIterator[None]:
