@@ -13,7 +13,7 @@ from synod.client import threads
 from synod.framework.distributed_system.locks import Fences, HeldLock, Refusal
 from synod.framework.key_locks import Key, key_bytes
 
-from ._dispatch import LOST_BEFORE, Request, RequestOutcome, WriteOptions, mark_checked
+from ._dispatch import LOST_BEFORE, Request, RequestOutcome, WriteOptions, mark_raises_if_it_fails
 
 _log = logging.getLogger("synod.service._system")
 
@@ -29,13 +29,13 @@ _OTHER_TASK: Final = (
 _OTHER_THREAD: Final = " To write under a lock, write in the thread that acquired it."
 
 
-def send_checked(
+def send_raising_request(
     process_request: Callable[..., T], request: Request, timeout: float | None, write_options: WriteOptions
 ) -> T:
     """Send a request whose outcome goes to `value_of`. The `process_request` of a subclass may have no `timeout`."""
     key: Any = request.key
     key_bytes(key)  # only `process_request` can read without a key
-    mark_checked(request, write_options)
+    mark_raises_if_it_fails(request, write_options)
     return process_request(request) if timeout is None else process_request(request, timeout=timeout)
 
 
