@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from types import BuiltinFunctionType, FunctionType, ModuleType
 
 from synod.base._internal import untrack_with
-from synod.system.platform import gc_untracker
+from synod.runtime.platform import gc_untracker
 
 _PROGRAM = (type, ModuleType, FunctionType, BuiltinFunctionType)
 """These lead to the whole process, and are never garbage."""

@@ -28,7 +28,7 @@ from _waiting import PATIENCE_S, wait_until
 from synod.base import SECOND, NoNode, SynodError
 from synod.client import Cell, connect
 from synod.client._threads import _Outcome
-from synod.system.listeners import finish_accepting
+from synod.runtime.listeners import finish_accepting
 
 SYSTEMS = (
     "local",

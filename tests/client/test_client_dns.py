@@ -23,7 +23,7 @@ async def test_a_client_reaches_a_replica_that_it_never_used_while_dns_fails(mon
             resolved.add(name)
         return real("127.0.0.1", *arguments, **options)
 
-    monkeypatch.setattr("synod.system.resolver._known", {})
+    monkeypatch.setattr("synod.runtime.resolver._known", {})
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
     servers = [await asyncio.start_server(lambda _, writer: connections.put_nowait(writer), "127.0.0.1") for _ in "ab"]
     ports = [server.sockets[0].getsockname()[1] for server in servers]

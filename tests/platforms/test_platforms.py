@@ -18,8 +18,8 @@ import httpx
 import pytest
 
 from _waiting import wait_for
+from synod.runtime import _posix, platform
 from synod.server import free_ports
-from synod.system import _posix, platform
 
 SYNOD = [sys.executable, "-m", "synod"]
 
@@ -114,10 +114,10 @@ def test_a_full_sync_falls_back_only_where_it_is_not_supported(monkeypatch, numb
 
 def test_only_two_places_ask_which_system_this_is():
     source = Path(platform.__file__).parents[1]
-    allowed = re.compile(r"processes/|system/(platform|kernel32|_posix|_windows)")
+    allowed = re.compile(r"processes/|runtime/(platform|kernel32|_posix|_windows)")
     check = re.compile(r"sys\.platform|os\.name [=!]=|IS_POSIX")
     asking = [str(path.relative_to(source)) for path in source.rglob("*.py") if check.search(path.read_text())]
-    assert "system/platform.py" in asking
+    assert "runtime/platform.py" in asking
     assert [name for name in asking if not allowed.match(name)] == []
 
 

@@ -68,7 +68,7 @@ def garbage():
     try:
         gc.collect()
         names = {f"{type(one).__module__}.{type(one).__name__}" for one in gc.garbage}
-        return {name for name in names if name.startswith(("synod.server", "synod.system", "synod.core"))}
+        return {name for name in names if name.startswith(("synod.server", "synod.runtime", "synod.core"))}
     finally:
         gc.set_debug(0)
         gc.garbage.clear()

@@ -26,8 +26,8 @@ from _waiting import PATIENCE_S, wait_for, wait_until
 from synod.base import BadArguments
 from synod.client import BlockingCell
 from synod.core.storage import Identity, MemoryFileSystem, format_directory
+from synod.runtime.platform import raise_open_files_limit
 from synod.server import Server, load_config
-from synod.system.platform import raise_open_files_limit
 from synod.wire import FrameSplitter
 
 FRAME_BYTES_MAX = 1_048_575

@@ -17,10 +17,10 @@ from starlette.requests import Request
 from _cells import SYNOD, config_document, synod, write_config
 from _waiting import PATIENCE_S, wait_for
 from synod.base import ConfigError, UserError
+from synod.runtime.resolver import Resolver
 from synod.server import Address, free_ports, listening_socket, load_config
 from synod.server._config import joining_config
 from synod.server.http import _operator
-from synod.system.resolver import Resolver
 
 SCRIPT = Path(__file__).with_name("three_hosts.py")
 TLS = 'tls = { ca = "ca.pem", cert = "replica.pem", key = "replica.key" }'
@@ -59,7 +59,7 @@ async def test_a_cell_survives_without_its_name_service(monkeypatch) -> None:
         return [(0, 0, 0, "", (address, 0)) for address in answers[name]]
 
     monkeypatch.setattr("socket.getaddrinfo", look_up)
-    monkeypatch.setattr("synod.system.resolver._known", {})
+    monkeypatch.setattr("synod.runtime.resolver._known", {})
     names = Resolver(logging.getLogger("synod.server"), patience_s=PATIENCE_S)
     assert await names.addresses("db2") == ["10.0.0.2", "fd00::2"]
     answers["db2"] = ["10.0.0.3"]

@@ -12,9 +12,9 @@ import sys
 
 import pytest
 
+from synod.runtime.resolver import Resolver
 from synod.server import _dialer, _peers
 from synod.server._warnings import UnreachablePeers
-from synod.system.resolver import Resolver
 
 pytestmark = pytest.mark.requires("pure")  # compiled connections accept only a real host
 

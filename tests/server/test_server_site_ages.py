@@ -16,11 +16,11 @@ from synod.admin.findings import Observations, diagnose
 from synod.base import SECOND, Address, Member, RemoteProtocolError, UserError
 from synod.core.replica import decode_message
 from synod.machine._view import Report
+from synod.runtime.version import __version__
 from synod.server._run import Server
 from synod.server._site_ages import SITE_AGE, SiteAges
 from synod.server._status import host_status
 from synod.server.http._admin import _Collector
-from synod.system.version import __version__
 from synod.tools.cli._doctor import report_of
 from synod.tools.cli._member import show_members
 from synod.tools.cli._operator import Deadline, find_member

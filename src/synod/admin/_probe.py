@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from synod.base import Address, is_ip_address
-from synod.system.platform import error_text, in_dialing_order
+from synod.runtime.platform import error_text, in_dialing_order
 
 from ._status import ReplicaStatus
 from ._validation import validated

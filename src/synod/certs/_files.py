@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from synod.system.files import read_stream
-from synod.system.platform import group_name, is_world_readable, owns, secret_as_file
+from synod.runtime.files import read_stream
+from synod.runtime.platform import group_name, is_world_readable, owns, secret_as_file
 
 from ._errors import CertError
 

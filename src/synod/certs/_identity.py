@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from synod.system.dates import utc_time
+from synod.runtime.dates import utc_time
 
 from ._errors import CertError
 from ._explain import EXPIRED, NOT_YET_VALID, RENEW_JOINED, UNKNOWN_CA, WRONG_NAME, WRONG_USAGE

@@ -8,7 +8,7 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any, Final
 
-from synod.system.dates import utc_time
+from synod.runtime.dates import utc_time
 
 from ._errors import CertError
 from ._explain import WRONG_USAGE

@@ -41,8 +41,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from synod.base import Address, ConfigError, is_loopback, parse_toml, shortened, text_of
-from synod.system.files import read_stream
-from synod.system.platform import is_world_readable
+from synod.runtime.files import read_stream
+from synod.runtime.platform import is_world_readable
 
 from ._hosts import is_local, parse_hosts, parse_one_host, split_chroot
 

@@ -16,7 +16,7 @@ import weakref
 from typing import Final, Protocol
 
 from synod.base import UserError
-from synod.system.platform import after_fork_in_child
+from synod.runtime.platform import after_fork_in_child
 
 
 class ForkGuard:

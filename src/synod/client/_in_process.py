@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from synod.base import UserError
-from synod.system.platform import after_fork_in_child
+from synod.runtime.platform import after_fork_in_child
 
 SESSION_TIMEOUT_MS: Final = (1 << 31) - 1
 """The session timeout that the cell grants: the maximum of the protocol, 24 days."""

@@ -23,7 +23,7 @@ from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any, Final, TypeVar
 
-from synod.system.libraries import unsupported
+from synod.runtime.libraries import unsupported
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 

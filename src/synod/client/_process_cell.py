@@ -12,7 +12,7 @@ from typing import Final
 
 from synod.base import SynodError, call_locked
 from synod.client import _in_process
-from synod.system.platform import after_fork_in_child
+from synod.runtime.platform import after_fork_in_child
 
 from ._blocking import BlockingCell
 

@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary, WeakSet
 
 from synod.base import NoAuth, NoNode, SynodError
 from synod.formats import FAILING_LOOP_PREFIX, WRONG_CLOCK_PREFIX, FailingLoop, WrongClock
-from synod.system.background import reported
+from synod.runtime.background import reported
 
 from ._agreed_time import agreed_time
 

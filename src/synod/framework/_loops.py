@@ -8,7 +8,7 @@ from concurrent.futures import CancelledError
 from typing import Any, TypeVar
 
 from synod.base import OutcomeUnknown, UserError
-from synod.system import platform
+from synod.runtime import platform
 
 T = TypeVar("T")
 

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Final
 
 from synod.admin import ReplicaStatus
-from synod.system.own_address import addresses_of, is_own_address
+from synod.runtime.own_address import addresses_of, is_own_address
 
 from ._directory import local_http
 from ._list import Entry

@@ -29,8 +29,8 @@ from synod.base import ConfigError, SynodError, UserError, parse_toml
 from synod.base._internal import MACHINE_VARIABLE
 from synod.certs import Keyring, is_superseded, write_file
 from synod.processes import ChildProcess, stop_all
-from synod.system import platform
-from synod.system.paths import path_exists
+from synod.runtime import platform
+from synod.runtime.paths import path_exists
 
 from ._clone import CloneCheck
 from ._directory import DATA_DIR, SYNOD, Directory, child_environment, local_http, port_obstacle

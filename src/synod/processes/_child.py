@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from synod.system.platform import signals
+from synod.runtime.platform import signals
 
 from ._native import start_child, wait_readable
 

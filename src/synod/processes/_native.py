@@ -6,7 +6,7 @@ import sys
 from typing import Final, TypeAlias
 
 from synod.base import UserError
-from synod.system.platform import IS_POSIX
+from synod.runtime.platform import IS_POSIX
 
 if sys.platform == "win32":
     from . import _windows as _native

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from synod.system.platform import parent_death_signal
+from synod.runtime.platform import parent_death_signal
 
 _PARENT: Final = "SYNOD_PARENT_PID"
 _POLL_S: Final = 0.2

@@ -30,8 +30,8 @@ from ctypes.wintypes import DWORD
 from pathlib import Path
 from typing import IO, Any, Final
 
-from synod.system import kernel32
-from synod.system.platform import SIGKILL, SIGQUIT
+from synod.runtime import kernel32
+from synod.runtime.platform import SIGKILL, SIGQUIT
 
 assert sys.platform == "win32"
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from synod.base import RemoteProtocolError
 from synod.base._internal import CLOCKS_APART_MS
-from synod.system.platform import boot_time_ns
+from synod.runtime.platform import boot_time_ns
 
 from ._time_vote import agree
 

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, Protocol, cast
 
-from synod.system.platform import unacknowledged_bytes
+from synod.runtime.platform import unacknowledged_bytes
 
 from ._config import Config
 from ._metrics import Measures

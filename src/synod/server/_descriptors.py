@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from synod.system.platform import open_files_limit
+from synod.runtime.platform import open_files_limit
 
 logger = logging.getLogger("synod.server")
 

@@ -20,8 +20,8 @@ from typing import Final
 
 from synod.base import MILLISECOND
 from synod.core.replica import Replica, proved
-from synod.system.platform import open_files_count, open_files_limit, user_name
-from synod.system.version import __version__
+from synod.runtime.platform import open_files_count, open_files_limit, user_name
+from synod.runtime.version import __version__
 
 from ._clients import ClientConnection
 from ._config import PATH_WORDS, Config

@@ -35,8 +35,8 @@ from zlib import crc32
 from synod.base import Ballot, Change, Entry, RemoteProtocolError
 from synod.core.replica import Hello, Ready, Recovered, Replica, decode_message, encode_message
 from synod.core.storage import give_away
-from synod.system import platform
-from synod.system.version import __version__
+from synod.runtime import platform
+from synod.runtime.version import __version__
 
 logger = logging.getLogger("synod.server")
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from synod.certs import CertError
-from synod.system.resolver import in_thread
+from synod.runtime.resolver import in_thread
 
 from ._config import DIGEST, Config
 from ._security import Security, contents

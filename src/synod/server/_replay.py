@@ -27,8 +27,8 @@ from synod.base import (
     UserError,
 )
 from synod.core.replica import PaxosOptions, Replica, ReplicaOptions, Tree
-from synod.system.files import MIB, read_stream
-from synod.system.version import __version__
+from synod.runtime.files import MIB, read_stream
+from synod.runtime.version import __version__
 
 from ._recorder import FORMAT, FRAME, INPUTS, MAGIC, OutputHash, entries_of, take
 

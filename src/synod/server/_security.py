@@ -30,7 +30,7 @@ from synod.certs import (
     site_in,
     subject_of,
 )
-from synod.system.files import read_file
+from synod.runtime.files import read_file
 
 from ._clients import GREETING_S, ClientConnection
 from ._config import Config, PlainKind

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 from synod.admin import AtSiteStatus, PeerStatus, SiteStatus
 from synod.base import MILLISECOND, SECOND, Member, Micros, RemoteProtocolError, printable
 from synod.base._internal import is_edge_address, site_name
-from synod.system.version import __version__
+from synod.runtime.version import __version__
 
 if TYPE_CHECKING:
     from ._host import Host

@@ -13,8 +13,8 @@ from typing import Final
 from synod.base import SECOND, Member, Micros
 from synod.certs import expires_soon
 from synod.core.replica import Replica
-from synod.system.paths import path_exists
-from synod.system.platform import error_text
+from synod.runtime.paths import path_exists
+from synod.runtime.platform import error_text
 
 from ._config import Config
 from ._security import Security

@@ -102,7 +102,7 @@ asyncio.run(main())
 def test_a_signal_that_races_with_its_handler_prints_nothing(user):
     source = """
         import asyncio, signal, threading
-        from synod.system.platform import add_signal_handler
+        from synod.runtime.platform import add_signal_handler
 
         def press(handled):
             for _ in range(1500):

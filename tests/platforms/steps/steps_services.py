@@ -11,8 +11,8 @@ from pathlib import Path
 import httpx
 from _terminals import WAIT_S, programs_of, wait_for_exit
 
+from synod.runtime.platform import raise_open_files_limit
 from synod.server import free_ports
-from synod.system.platform import raise_open_files_limit
 
 BANK = next(text for text in programs_of("README.md") if "# bank.py" in text)
 READY = r"instance (\d+) is ready"

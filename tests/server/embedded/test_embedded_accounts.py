@@ -16,9 +16,9 @@ import pytest
 import synod
 from _cells import clean_environment
 from _waiting import PATIENCE_S
+from synod.runtime import platform
+from synod.runtime.socket_owners import SocketOwners
 from synod.server.embedded import _account_filter
-from synod.system import platform
-from synod.system.socket_owners import SocketOwners
 
 pytestmark = pytest.mark.skipif(not platform.HAS_SOCKET_OWNERS, reason="only Linux tells who has connected")
 

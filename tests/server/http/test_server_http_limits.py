@@ -13,9 +13,9 @@ from bench.peers import format_replica
 from _cells import config_document, write_config
 from _tls import client_context, serving, user_files
 from server.tls_connections import answer_to, call, close
+from synod.runtime.http_protocol import HEAD_BYTES_MAX
 from synod.server import load_config
 from synod.server._run import Server
-from synod.system.http_protocol import HEAD_BYTES_MAX
 
 GET = b"GET /healthz HTTP/1.1\r\nHost: 127.0.0.1\r\n"
 POST = b"POST /operator/backup HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Type: application/json\r\n"
@@ -26,7 +26,7 @@ Port = tuple[int, ssl.SSLContext | None]
 
 @pytest.fixture(params=["plaintext", "tls"])
 async def port(request, tmp_path, monkeypatch) -> AsyncIterator[Port]:
-    monkeypatch.setattr("synod.system.http_protocol.LINGER_S", 600)
+    monkeypatch.setattr("synod.runtime.http_protocol.LINGER_S", 600)
     monkeypatch.setattr("synod.server.http._https.GREETING_S", 600)
     if request.param == "tls":
         async with serving(tmp_path, alone=True, auth={"operators": ["CN=admin,O=prod"]}) as server:
@@ -54,7 +54,7 @@ async def response_with(text: bytes, port: Port, request: bytes) -> bytes:
 
 
 async def test_slow_headers_are_refused(port: Port, monkeypatch) -> None:
-    monkeypatch.setattr("synod.system.http_protocol.HEAD_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("synod.runtime.http_protocol.HEAD_TIMEOUT_S", 0.5)
     assert await response_with(b"408", port, GET) == b"HTTP/1.1 408"
 
 
@@ -82,7 +82,7 @@ async def test_oversized_and_deeply_nested_bodies_are_refused(port: Port) -> Non
 
 async def test_endless_trailers_and_bodies_close_the_connection(port: Port, monkeypatch) -> None:
     """They would otherwise be parsed forever, even after the response."""
-    monkeypatch.setattr("synod.system.http_protocol.LINGER_S", 0)
+    monkeypatch.setattr("synod.runtime.http_protocol.LINGER_S", 0)
     for start, part in [(b"0\r\nx: ", b"a" * 60_000), (b"", b"1\r\na\r\n" * 10_000)]:
         _, writer = await call(*port)
         writer.write(GET + b"Transfer-Encoding: chunked\r\n\r\n" + start)
@@ -99,6 +99,6 @@ async def test_endless_trailers_and_bodies_close_the_connection(port: Port, monk
 
 async def test_pipelined_requests_are_limited(port: Port, monkeypatch) -> None:
     """The queued requests are answered, and then the connection is closed."""
-    monkeypatch.setattr("synod.system.http_protocol.PIPELINED_MAX", 5)
+    monkeypatch.setattr("synod.runtime.http_protocol.PIPELINED_MAX", 5)
     assert (await answer_to(*port, (GET + b"\r\n") * 5 + GET + END)).count(b"200 OK") == 6
     assert (await answer_to(*port, (GET + b"\r\n") * 20 + GET + END)).count(b"200 OK") == 6

@@ -28,7 +28,7 @@ from synod.admin import AdminClient, AdminResponse, ReplicaEndpoint
 from synod.base import OutcomeUnknown, UserError
 from synod.client import Unavailable
 from synod.core.tree import Tree
-from synod.system.compression import HEAD_BYTES
+from synod.runtime.compression import HEAD_BYTES
 from synod.tools.backup import _schedule
 from synod.tools.backup._file import Damaged, as_regular_file, open_backup
 from synod.tools.backup._schedule import repeat

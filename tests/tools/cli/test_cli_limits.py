@@ -18,7 +18,7 @@ from synod.base import BadArguments, NoNode, UserError, parse_toml
 from synod.client import connect
 from synod.framework.settings import Editor, Invalid, Typed, parse_file
 from synod.framework.state.admin import parse_lines
-from synod.system.files import MIB, FileTooLarge, read_file
+from synod.runtime.files import MIB, FileTooLarge, read_file
 from synod.tools.cli._crontab import read_crontab
 
 OFFERED_MIB = 32

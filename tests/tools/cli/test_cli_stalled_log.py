@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from _waiting import PATIENCE_S, wait_for
-from synod.system.log_writer import StderrHandler, write_in_thread
+from synod.runtime.log_writer import StderrHandler, write_in_thread
 
 REPLICA = "import logging, os; from synod.server import log_to_stderr; log_to_stderr('json', 1)\n"
 FLOOD = "for n in range(5_000): logging.warning('%d %s', n, 500 * '.')\n"
@@ -46,7 +46,7 @@ def test_a_process_with_a_full_log_can_exit():
 @pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 def test_the_last_line_before_a_crash_is_written_also_in_a_forked_child():
-    patient = "import synod.system.log_writer as writer; writer.WRITE_S = 60\n"  # this machine may be busy
+    patient = "import synod.runtime.log_writer as writer; writer.WRITE_S = 60\n"  # this machine may be busy
     program = f"{REPLICA}{patient}os.fork(); logging.error('last words'); os._exit(1)"
     assert (
         subprocess.run([sys.executable, "-c", program], capture_output=True, check=False).stderr.count(b'"last words"')

@@ -15,7 +15,7 @@ pytestmark = [
     pytest.mark.skipif(sys.platform == "win32", reason="Windows has the rules of a replica"),
 ]
 
-IMPORTS = "import ctypes, logging, os, threading; import synod.system.log_writer as writer\n"
+IMPORTS = "import ctypes, logging, os, threading; import synod.runtime.log_writer as writer\n"
 INSTANCE = "from synod.tools.runner._logging import configure_instance; configure_instance('info', access_log=True)\n"
 REPLICA = "from synod.server import log_to_stderr; log_to_stderr('json', 1)\n"
 HANGING_DISK = (

@@ -14,7 +14,7 @@ from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route, WebSocketRoute
 from websockets.asyncio.client import connect
 
-from synod.system import http_protocol
+from synod.runtime import http_protocol
 from synod.tools.runner._instance import config_for
 
 PUT = b"PUT /echo HTTP/1.1\r\nHost: shop\r\n"

@@ -10,7 +10,7 @@ import functools
 import typing
 from typing import Annotated, Any
 
-from synod.system.annotations import aliased_types
+from synod.runtime.annotations import aliased_types
 
 from ._dump import is_model
 from ._warnings import warn_once

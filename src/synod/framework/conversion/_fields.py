@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from synod.base import UserError
-from synod.system.annotations import aliased_types, annotated_names
+from synod.runtime.annotations import aliased_types, annotated_names
 
 
 class ClassField(NamedTuple):

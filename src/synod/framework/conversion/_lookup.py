@@ -8,7 +8,7 @@ import functools
 import typing
 from collections.abc import Iterator
 
-from synod.system.annotations import aliased_types
+from synod.runtime.annotations import aliased_types
 
 from ._warnings import warn_once
 

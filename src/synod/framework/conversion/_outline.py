@@ -17,7 +17,7 @@ import types
 import typing
 from typing import Any
 
-from synod.system.annotations import aliased_types
+from synod.runtime.annotations import aliased_types
 
 from ._fields import class_fields
 

@@ -29,7 +29,7 @@ from typing import Any, Final
 from synod.base import NotApplied, SynodError
 from synod.framework.key_locks import TRY_S, Key, key_bytes
 from synod.framework.state.models import decode
-from synod.system.background import reported
+from synod.runtime.background import reported
 
 from ._changes import Change
 from ._locked_keys import LockedKey, lock_for_update, save_keys

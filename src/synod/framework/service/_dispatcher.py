@@ -25,8 +25,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from urllib.parse import unquote
 
-from synod.system.callers import CALLER_IN_SCOPE
-from synod.system.listeners import has_backlog
+from synod.runtime.callers import CALLER_IN_SCOPE
+from synod.runtime.listeners import has_backlog
 
 from ._calls import Calls
 from ._service_keys import KEYLESS_WRITE, ServiceKeys

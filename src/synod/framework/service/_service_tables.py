@@ -14,7 +14,7 @@ from typing import Any
 from synod.base import UserError
 from synod.framework._loops import running_loop
 from synod.framework.tables import Catalog, Engine, Fields, Schema
-from synod.system import platform
+from synod.runtime import platform
 
 from ._calls import Calls
 from ._service_keys import ServiceKeys

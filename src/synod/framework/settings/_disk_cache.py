@@ -10,8 +10,8 @@ import tempfile
 from pathlib import Path
 
 from synod.formats.settings import Version
-from synod.system import platform
-from synod.system.files import MIB, read_file
+from synod.runtime import platform
+from synod.runtime.files import MIB, read_file
 
 _log = logging.getLogger("synod.settings._kept")
 

@@ -22,7 +22,7 @@ from synod.client import waiting
 from synod.client._internal import start_loop, start_task
 from synod.client.recipes import Cache
 from synod.formats.services import Instance, decode_suspects, encode_suspects
-from synod.system.background import reported
+from synod.runtime.background import reported
 
 from ._directory import Directory
 from ._failure_detector import TICK_S, FailureVerdict, ProbeHistory, ProbeResult, ring_of, watched_by

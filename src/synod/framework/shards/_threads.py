@@ -28,7 +28,7 @@ from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
 from typing import Any, Final
 
 from synod.base import LockLost
-from synod.system.libraries import unsupported
+from synod.runtime.libraries import unsupported
 
 from ._run import Run, run_if_any
 from ._shown_names import shown_key

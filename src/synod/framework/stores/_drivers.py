@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 
 from synod.base import UserError
 from synod.framework.stores import _sqlalchemy
-from synod.system.libraries import require
+from synod.runtime.libraries import require
 
 from ._django import Django
 from ._driver import NAME, Driver, Found, Rows, Values, percent

@@ -31,7 +31,7 @@ from synod.base import BadArguments, SynodError, UserError
 from synod.client import BlockingClaim, Cell, Claim, JobRecord, arguments, claims, job_path, process_cell
 from synod.client._internal import current_environment, is_at_edge
 from synod.framework.jobs import CheckedClock
-from synod.system.libraries import require_fields
+from synod.runtime.libraries import require_fields
 
 from ._client import SharedClient
 from ._manual_runs import ManualRuns

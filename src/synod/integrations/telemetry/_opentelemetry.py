@@ -18,7 +18,7 @@ from opentelemetry import metrics, propagate, trace
 from opentelemetry.context import Context
 
 from synod.base import Attributes, Span
-from synod.system.version import __version__
+from synod.runtime.version import __version__
 
 from ._metrics import METRICS
 

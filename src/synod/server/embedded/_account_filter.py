@@ -23,8 +23,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from synod.base import Address
-from synod.system import platform
-from synod.system.socket_owners import NO_PEER, SocketOwners, unmapped_uid
+from synod.runtime import platform
+from synod.runtime.socket_owners import NO_PEER, SocketOwners, unmapped_uid
 
 _log = logging.getLogger("synod.server.accounts")
 

@@ -23,6 +23,7 @@ from uvicorn import Config as UvicornConfig
 from uvicorn import Server
 
 from synod.admin.findings import Finding
+from synod.runtime.version import __version__
 from synod.server._metrics import FAMILIES, Histogram
 from synod.server._status import host_status, peer_status, status_document, why_not_ready
 from synod.server.page import (
@@ -39,7 +40,6 @@ from synod.server.page import (
     service_list,
     state_list,
 )
-from synod.system.version import __version__
 
 from ._callers import ask_callers
 from ._counters import read_counters

@@ -20,11 +20,11 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response
 from synod.certs import explain, names_of
 from synod.core.replica import BACKUP, METRICS, Proof, Rights, proved
 from synod.core.tree import SUPER, X509
+from synod.runtime.http_protocol import LimitedProtocol, StopParsing
 from synod.server._clients import GREETING_S
 from synod.server._status import host_status
 from synod.server._tls import HANDSHAKE, TlsConnection
 from synod.server.page import PAGE_PATHS, AuthorizedView
-from synod.system.http_protocol import LimitedProtocol, StopParsing
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send

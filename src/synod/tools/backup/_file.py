@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
 from synod.base import Corruption, NotApplied, UserError
-from synod.system import platform
-from synod.system.compression import HEAD_BYTES, packing_of, unpacked
+from synod.runtime import platform
+from synod.runtime.compression import HEAD_BYTES, packing_of, unpacked
 
 if TYPE_CHECKING:
     from synod.core.storage import BackupHeader, BackupReader

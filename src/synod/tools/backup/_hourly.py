@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from synod.base import UserError
-from synod.system.platform import lock_file, open_file
+from synod.runtime.platform import lock_file, open_file
 
 from ._output import Output, new_file
 from ._series import Series, series_directory

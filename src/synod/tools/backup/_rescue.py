@@ -20,7 +20,7 @@ from synod.base import Corruption, DataDirError, UserError, counted
 from synod.core.rescue import Survivor, replay
 from synod.core.storage import IDENTITY, BackupHeader, RealFileSystem, Stored, find_rescued, read_directory
 from synod.core.tree import Tree, UnknownCommand
-from synod.system.paths import is_directory
+from synod.runtime.paths import is_directory
 from synod.tools.common import replicas_in
 
 from ._file import Damaged, open_backup

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from synod.base import UserError
-from synod.system.paths import is_directory
+from synod.runtime.paths import is_directory
 from synod.tools.common import Report, raise_on_signals
 
 from ._file import STREAM

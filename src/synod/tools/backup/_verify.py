@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from synod.base import UserError, counted, read_json
-from synod.system.files import read_file
-from synod.system.paths import is_directory, path_exists
+from synod.runtime.files import read_file
+from synod.runtime.paths import is_directory, path_exists
 from synod.tools.common import nodes_in, replica_in, replicas_in
 
 from ._file import STREAM, Damaged, facts_of, name_of, open_backup, taken_at

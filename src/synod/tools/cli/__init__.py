@@ -20,7 +20,7 @@ from __future__ import annotations
 import sys
 
 from synod.processes import watch_parent
-from synod.system.journal import add_default_priorities
+from synod.runtime.journal import add_default_priorities
 
 from ._output import clean_exit, report_errors
 from ._serve import plain, serve

@@ -25,7 +25,7 @@ import click
 
 from synod.base import BadArguments, UserError
 from synod.framework.jobs import NeverDue, cron_schedule, is_utc
-from synod.system.files import FileTooLarge, read_file
+from synod.runtime.files import FileTooLarge, read_file
 from synod.tools.guarded import Entry, time_limit_of
 
 from ._crontab_checks import check_command, check_variable

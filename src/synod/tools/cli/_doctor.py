@@ -26,7 +26,7 @@ from synod.admin.findings import CHECKS, IDS, LEVELS, CellView, Diagnosis, Findi
 from synod.base import SynodError, UserError, counted, parse_address, printable
 from synod.client import find_credentials
 from synod.client._internal import split_chroot
-from synod.system.platform import REFUSAL_S
+from synod.runtime.platform import REFUSAL_S
 from synod.tools.common import DONE, REFUSED, UNAVAILABLE
 
 from ._dashboard import fetch_page_from

@@ -43,8 +43,8 @@ from synod.certs import (
     unpacked,
     write_file,
 )
-from synod.system.files import read_file
-from synod.system.paths import is_directory, path_exists
+from synod.runtime.files import read_file
+from synod.runtime.paths import is_directory, path_exists
 from synod.tools.common import raise_on_signals
 
 from ._certs import MANUAL_INSTALL_HINT

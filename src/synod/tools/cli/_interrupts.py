@@ -8,7 +8,7 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
-from synod.system.platform import add_signal_handler, signals
+from synod.runtime.platform import add_signal_handler, signals
 from synod.tools.common import not_ignored
 
 T = TypeVar("T")

@@ -7,7 +7,7 @@ import sys
 from typing import TYPE_CHECKING, Final
 
 from synod.client._internal import split_chroot
-from synod.system.files import read_file
+from synod.runtime.files import read_file
 
 from ._output import print_error
 

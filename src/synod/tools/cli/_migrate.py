@@ -7,7 +7,7 @@ import traceback
 
 import click
 
-from synod.system.journal import write_stderr
+from synod.runtime.journal import write_stderr
 from synod.tools.common import REFUSED
 
 from ._options import Command, Seconds, cell_or_local_option, option

@@ -9,7 +9,7 @@ from typing import Final
 import click
 
 from synod.base import UserError
-from synod.system.log_writer import write_in_thread
+from synod.runtime.log_writer import write_in_thread
 from synod.tools.guarded import name_of, run_once, time_limit_of
 
 from ._connect import explain_delay

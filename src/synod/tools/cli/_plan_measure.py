@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from synod.base import UserError
-from synod.system.paths import is_directory
+from synod.runtime.paths import is_directory
 
 MEASURE_S: Final = 5.0
 

@@ -7,7 +7,7 @@ from functools import partial
 
 import click
 
-from synod.system.journal import write_stderr
+from synod.runtime.journal import write_stderr
 from synod.tools.runner import request_reload
 
 from ._options import Command, Seconds, argument, option

@@ -15,7 +15,7 @@ from synod.admin import RefusedByCell, read_response
 from synod.base import UserError, counted
 from synod.certs import SHARED, Bundle
 from synod.client import parse_hosts, split_chroot
-from synod.system import platform
+from synod.runtime import platform
 from synod.tools.backup import (
     GAP_MAX,
     as_backup_file,

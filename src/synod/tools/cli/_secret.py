@@ -17,7 +17,7 @@ import click
 
 from synod.base import UserError
 from synod.certs import NEW_CELL_WITHIN_S, Secret, require_keyring
-from synod.system.platform import is_world_readable
+from synod.runtime.platform import is_world_readable
 
 from ._options import Command, Seconds, flag, option
 

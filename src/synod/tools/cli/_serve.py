@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NoReturn
 
-from synod.system.paths import is_directory
+from synod.runtime.paths import is_directory
 
 
 def plain(words: Sequence[str]) -> tuple[str, list[str], bool] | None:

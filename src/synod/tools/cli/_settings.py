@@ -13,7 +13,7 @@ import click
 
 from synod.base import UserError, printable
 from synod.formats.settings import paths
-from synod.system.files import MIB, read_file, read_stream
+from synod.runtime.files import MIB, read_file, read_stream
 
 from ._operator_name import operator_name
 from ._options import Command, Group, argument, cell_options, flag, option

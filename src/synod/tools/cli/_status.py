@@ -27,7 +27,7 @@ import click
 
 from synod.admin import Election, Probe, SiteStatus, silent_members, site_age, site_state, sites_of
 from synod.client import find_credentials
-from synod.system.dates import utc_time
+from synod.runtime.dates import utc_time
 from synod.tools.common import DONE, UNAVAILABLE, format_duration
 
 from ._options import Command, cell_options, flag

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from synod.base import UserError
-from synod.system.paths import is_regular_file, path_exists
+from synod.runtime.paths import is_regular_file, path_exists
 
 _DATA: Final = (".", "data", "replica/data", "replica-*/data")
 """Where a replica's own directory is: in that of `synod serve`, next to its config, with `--join`, and with `synod up`."""

@@ -9,7 +9,7 @@ import threading
 from collections.abc import Iterator
 from typing import Final
 
-from synod.system import platform
+from synod.runtime import platform
 
 
 def not_ignored(*numbers: signal.Signals) -> list[signal.Signals]:

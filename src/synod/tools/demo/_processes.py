@@ -18,7 +18,7 @@ from urllib.request import ProxyHandler, build_opener
 from synod.admin import REQUEST_ERRORS, AdminClient, ReplicaStatus
 from synod.base import SynodError
 from synod.processes import ChildProcess
-from synod.system import platform
+from synod.runtime import platform
 
 REPLICAS: Final = 3
 START_S: Final = 60.0

@@ -18,7 +18,7 @@ from synod.client import Cell, connect
 from synod.formats.state import Layout
 from synod.framework.service.transport import http_module
 from synod.framework.state.cell import Quotas
-from synod.system import platform
+from synod.runtime import platform
 
 from ._app import SERVICE
 from ._history import History

@@ -26,7 +26,7 @@ KILL_S = 10.0
 """Maximum time for which the guard kills: a process of another user never ends by it."""
 
 _BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""The same clock as that of `synod.system.platform.boot_time_ns`, which this script cannot import."""
+"""The same clock as that of `synod.runtime.platform.boot_time_ns`, which this script cannot import."""
 
 
 class ProcessTree:

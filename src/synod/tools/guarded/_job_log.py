@@ -7,7 +7,7 @@ import logging
 import traceback
 from collections.abc import Iterator
 
-from synod.system import background
+from synod.runtime import background
 from synod.tools.common import Message, Report
 
 from ._job_names import shown

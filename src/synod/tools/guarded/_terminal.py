@@ -14,7 +14,7 @@ import os
 import signal
 from typing import Final
 
-from synod.system.platform import stop_signal
+from synod.runtime.platform import stop_signal
 
 WANTS_TERMINAL: Final = (signal.SIGTTIN, signal.SIGTTOU)
 """Signals that stop a background group when it reads from the terminal or changes its settings."""

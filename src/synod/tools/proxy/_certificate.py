@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from synod.base import UserError
-from synod.system.files import read_file
+from synod.runtime.files import read_file
 
 _KEY: Final = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----(?:(?!-----).)*?-----END \1-----", re.DOTALL)
 """An attempt ends at the next marker. Otherwise, a file with many beginnings would take quadratic time."""

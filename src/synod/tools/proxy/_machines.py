@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from synod.formats.services import Instance, process_of
-from synod.system.own_address import is_own_address
+from synod.runtime.own_address import is_own_address
 
 WEIGHT_MAX: Final = 256
 """HAProxy's largest weight. Its `random` rule is most even with large weights."""

@@ -23,10 +23,10 @@ from typing import Final
 from synod.base import SHARDS_PATH, SynodError, UserError
 from synod.client import Cell, Unavailable
 from synod.client.recipes import Cache
-from synod.system.background import reported
-from synod.system.own_address import addresses_of
-from synod.system.platform import add_signal_handler
-from synod.system.resolver import in_thread
+from synod.runtime.background import reported
+from synod.runtime.own_address import addresses_of
+from synod.runtime.platform import add_signal_handler
+from synod.runtime.resolver import in_thread
 from synod.tools.common import not_ignored
 
 from ._backend import ServerStatus

@@ -10,8 +10,8 @@ import secrets
 from pathlib import Path
 
 from synod.formats.services import APPLICATION_VARIABLE, ApplicationPhase, ApplicationState
-from synod.system import platform
-from synod.system.paths import path_exists
+from synod.runtime import platform
+from synod.runtime.paths import path_exists
 
 from ._logging import log
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import ConfigError, parse_address
-from synod.system.own_address import LOOPBACK
+from synod.runtime.own_address import LOOPBACK
 
 from ._joined import Joined, check_settings
 from ._logging import log

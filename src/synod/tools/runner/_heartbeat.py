@@ -34,7 +34,7 @@ from synod.processes import (
     read_channel,
     write_channel,
 )
-from synod.system import platform
+from synod.runtime import platform
 
 PIPE: Final = "SYNOD_HEARTBEAT_PIPE"
 """The environment variable with the file descriptor to which the instance writes."""

@@ -11,7 +11,7 @@ from typing import Any
 
 import httptools
 
-from synod.system.http_protocol import LimitedProtocol
+from synod.runtime.http_protocol import LimitedProtocol
 
 
 class PublicProtocol(LimitedProtocol):

@@ -14,8 +14,8 @@ from typing import Final
 from synod.base import SynodError
 from synod.client import connect
 from synod.formats.services import REFUSALS_PATH, Refusal
-from synod.system.background import reported
-from synod.system.log_writer import log_stalled_s
+from synod.runtime.background import reported
+from synod.runtime.log_writer import log_stalled_s
 
 from ._logging import log
 

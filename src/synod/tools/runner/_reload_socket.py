@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Final
 
 from synod.base import UserError
-from synod.system import platform
+from synod.runtime import platform
 
 from ._logging import log
 

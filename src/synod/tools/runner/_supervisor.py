@@ -47,7 +47,7 @@ from synod.base import Address, UserError, counted
 from synod.client._internal import split_chroot
 from synod.formats.services import ApplicationPhase
 from synod.framework.service._internal import HAS_REPLICA, PORT_SERVED
-from synod.system import platform
+from synod.runtime import platform
 from synod.tools.common import Report
 
 from ._application_file import ApplicationFile

@@ -7,7 +7,7 @@ import math
 from typing import Final
 
 from synod.processes import remember_terminal
-from synod.system import platform
+from synod.runtime import platform
 
 from ._heartbeat import BEAT_S, DUMP_STACKS
 from ._instance_process import InstanceProcess

@@ -22,7 +22,7 @@ from synod.admin import REQUEST_ERRORS, AsyncAdminClient, MemberEntry, ReplicaSt
 from synod.base import InlineTable, SynodError, format_toml, host_of
 from synod.client import credentials_in
 from synod.processes import ChildProcess, stop_all
-from synod.system.platform import stop_signal
+from synod.runtime.platform import stop_signal
 from synod.tools.torment import _clocks, _launch, _power_cut
 
 from ._certificates import SUBJECT, Certificates

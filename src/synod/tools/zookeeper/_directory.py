@@ -34,7 +34,7 @@ from pathlib import Path
 from typing import Final
 
 from synod.base import Corruption, UserError
-from synod.system.paths import is_directory, is_regular_file
+from synod.runtime.paths import is_directory, is_regular_file
 
 from ._database import DIGEST_VERSION, ROOT, Database, parent_of
 from ._fields import damaged, shown

@@ -23,7 +23,7 @@ from synod.framework.service.admission._step_times import StepTimer
 from synod.framework.service.asgi import Problem
 from synod.framework.service.hosting import WsgiAdapter
 from synod.framework.service.routes._asgi_routes import routes_of
-from synod.system.callers import CALLER_IN_SCOPE, Caller
+from synod.runtime.callers import CALLER_IN_SCOPE, Caller
 
 
 def admission_of(app=None):

@@ -190,7 +190,7 @@ async def test_a_connection_without_a_request_is_closed(sent, monkeypatch):
 async def test_headers_that_trickle_get_the_farewell(monkeypatch):
     """Each part renews the wait for the next one, but not the limit for all of them."""
     monkeypatch.setattr(_internal_port, "REQUEST_S", 600)
-    monkeypatch.setattr("synod.system.http_protocol.HEAD_TIMEOUT_S", 0.05)
+    monkeypatch.setattr("synod.runtime.http_protocol.HEAD_TIMEOUT_S", 0.05)
     async with port_of(echo) as port, asyncio.timeout(20):
         reader, writer = await connected(port)
         with contextlib.closing(writer):

@@ -159,7 +159,7 @@ async def test_a_port_that_cannot_wait_cancels_them():
 
 
 async def test_a_link_outlasts_the_time_limit_for_headers(monkeypatch):
-    monkeypatch.setattr("synod.system.http_protocol.HEAD_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("synod.runtime.http_protocol.HEAD_TIMEOUT_S", 0.5)
 
     async def app(_scope, _receive, send):
         host, _, number = port.peer.address.rpartition(":")

@@ -17,7 +17,7 @@ from framework.service.peers.link_world import OWNER, Caller, Sender
 from framework.service.peers.peer_world import body_of, port_of
 from synod.framework.service.kinds import LEND_PATH
 from synod.framework.service.peers import Broken, _client, _link_sender
-from synod.system.platform import discard_unsent
+from synod.runtime.platform import discard_unsent
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("namespaces")]
 

@@ -30,7 +30,7 @@ from typing import Final
 from synod.base import OutcomeUnknown, SynodError
 from synod.framework.state.cell import CellStore
 from synod.framework.state.location import LocatedStore
-from synod.system.background import log_failure
+from synod.runtime.background import log_failure
 
 from ._direct_commits import OUTCOME_S, UNCONFIRMED, DirectCommits, Plan, Rejected, Value
 from ._recent import Recent

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from synod.system.platform import after_fork_in_child, claim_name
+from synod.runtime.platform import after_fork_in_child, claim_name
 
 _log = logging.getLogger("synod.service._system")
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 from synod.base import UserError
 from synod.framework.service.asgi import Scope
 from synod.framework.service.routes import ADMISSION_IN_SCOPE
-from synod.system.libraries import require_fields
+from synod.runtime.libraries import require_fields
 
 from ._bypass import mark_asgi
 from ._patch import NEEDED, Patch

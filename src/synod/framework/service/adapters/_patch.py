@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final, Literal, NamedTuple
 
-from synod.system.libraries import unsupported
+from synod.runtime.libraries import unsupported
 
 Need = Literal["keys", "state", "deferring", "atomic", "errors", "causes", "views", "tables", "tests"]
 

@@ -25,7 +25,7 @@ from synod.formats.services import RouteOverload
 from synod.framework.service.asgi import LEFT, App, Message, Problem, Receive, Scope, Send, writes_by_method
 from synod.framework.service.hosting import THREAD_WAIT_S, WsgiAdapter
 from synod.framework.service.routes import Concurrency, limits_below
-from synod.system.callers import CALLER_IN_SCOPE, Caller
+from synod.runtime.callers import CALLER_IN_SCOPE, Caller
 
 from ._dropped_writes import DroppedWrites
 from ._overloads import Overloads

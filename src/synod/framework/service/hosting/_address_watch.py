@@ -19,7 +19,7 @@ from typing import Final
 
 from synod.base import is_loopback
 from synod.framework.shards import Directory, Instance
-from synod.system.own_address import LOOPBACK, is_own_address
+from synod.runtime.own_address import LOOPBACK, is_own_address
 
 from ._supervisor import supervisor
 

@@ -18,7 +18,7 @@ import os
 import traceback
 from typing import Final
 
-from synod.system.platform import claim_name
+from synod.runtime.platform import claim_name
 
 _log = logging.getLogger("synod.service._workers")
 

@@ -45,7 +45,7 @@ from synod.framework.service.asgi import (
     with_disk_check,
 )
 from synod.framework.service.transactions import Restart
-from synod.system.libraries import unsupported
+from synod.runtime.libraries import unsupported
 
 from ._exits import exit_as_error
 from ._wsgi_files import FileWrapper, RawInput

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final
 
 from synod.client import threads
-from synod.system.platform import after_fork_in_child
+from synod.runtime.platform import after_fork_in_child
 
 from ._instance import LocalInstance
 from ._lifecycle import InstanceLifecycle

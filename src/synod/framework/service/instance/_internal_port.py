@@ -47,10 +47,10 @@ from synod.framework.service.peers import (
     keep_alive,
     restore_caller,
 )
-from synod.system.http_protocol import HEAD_BYTES_MAX, LimitedProtocol
-from synod.system.listeners import finish_accepting
-from synod.system.platform import is_port_taken, reuse_address
-from synod.system.uvicorn_internals import ServerState
+from synod.runtime.http_protocol import HEAD_BYTES_MAX, LimitedProtocol
+from synod.runtime.listeners import finish_accepting
+from synod.runtime.platform import is_port_taken, reuse_address
+from synod.runtime.uvicorn_internals import ServerState
 
 from ._instance_options import ports_text
 

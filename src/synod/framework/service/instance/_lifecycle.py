@@ -23,7 +23,7 @@ from synod.base import NotApplied, SynodError, UserError
 from synod.client._internal import keep_in_process_cell
 from synod.framework.service.asgi import Problem, Send
 from synod.framework.service.hosting import supervisor
-from synod.system.background import reported
+from synod.runtime.background import reported
 
 from ._instance import LocalInstance, start_instance
 

@@ -26,7 +26,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from synod.base import BadArguments, is_loopback, split_address
 from synod.framework.shards import Instance
-from synod.system.platform import detect_dead_peer
+from synod.runtime.platform import detect_dead_peer
 
 from ._connection import Broken, Connection, NotSent, PeerResponse
 

@@ -19,7 +19,7 @@ from collections.abc import AsyncIterable, AsyncIterator
 from types import TracebackType
 from typing import Final, Self
 
-from synod.system.platform import discard_unsent
+from synod.runtime.platform import discard_unsent
 
 from ._parser import Headers, Malformed, ResponseParser
 

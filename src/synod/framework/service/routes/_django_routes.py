@@ -16,7 +16,7 @@ from typing import Annotated, Any, Final
 
 from synod.base import UserError
 from synod.framework.service.routes import _paths as paths
-from synod.system.libraries import require, unsupported
+from synod.runtime.libraries import require, unsupported
 
 from ._canonical import ParameterParser, converter, of_type
 from ._decorators import mark_of, options_of

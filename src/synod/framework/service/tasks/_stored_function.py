@@ -25,7 +25,7 @@ from synod.framework.service.transactions import send_call
 from synod.framework.shards import CREATION_KEY
 from synod.framework.state.location import TTL_S_MAX
 from synod.framework.tables import Catalog, watching_sent_call
-from synod.system.annotations import signature_of
+from synod.runtime.annotations import signature_of
 
 from ._call_codec import CallCodec
 from ._function_body import FunctionBody

@@ -27,8 +27,8 @@ from synod.framework.state.bulk import Progress, Row
 from synod.framework.state.commit import CALL_BYTES_MAX, NEVER_MS
 from synod.framework.state.location import TTL_S_MAX
 from synod.framework.state.models import EMPTY, encode, encode_and_copy, to_text
-from synod.system.compression import packing_of
-from synod.system.dates import utc_time
+from synod.runtime.compression import packing_of
+from synod.runtime.dates import utc_time
 
 _KEY_BYTES_MAX: Final = 65_536
 """Far above the keys of a service; a longer key might not fit into a transaction."""

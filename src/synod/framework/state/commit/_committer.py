@@ -41,7 +41,7 @@ from synod.base import LockLost, NotApplied, OutcomeUnknown, SynodError, state_z
 from synod.client import Unavailable
 from synod.formats.state import StoredCall
 from synod.framework.state import Conflict, TooLarge, unsaved
-from synod.system.background import log_failure
+from synod.runtime.background import log_failure
 
 from ._plan import Backend, Fence, Plan, Versioned, guard_of, is_same_state
 from ._proofs import QueriesChanged, Search

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from contextvars import Context
 from typing import Any, Final
 
-from synod.system.background import reported
+from synod.runtime.background import reported
 
 SPARE_S: Final = 5.0
 """How long an unused connection stays open, unless it is the last."""

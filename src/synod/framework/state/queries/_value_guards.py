@@ -16,7 +16,7 @@ import xxhash
 
 from synod.framework.state.commit import GUARDS, VALUE_GUARDS, Search, guard_of
 from synod.framework.state.models import EMPTY, decode
-from synod.system.version import __version__
+from synod.runtime.version import __version__
 
 from ._columns import column_value
 from ._table_spec import TableSpec

@@ -18,8 +18,8 @@ import uvicorn
 
 from synod.base import UserError
 from synod.client._internal import split_chroot
-from synod.system import platform
-from synod.system.http_protocol import LimitedProtocol
+from synod.runtime import platform
+from synod.runtime.http_protocol import LimitedProtocol
 from synod.tools.cli._options import Command, cell_options, flag, option
 from synod.tools.cli._output import print_json
 

@@ -14,7 +14,7 @@ from synod.framework.service.routes import Spelling
 from synod.framework.state.admin import StateAdmin, import_live, is_live, parse_lines
 from synod.framework.state.bulk import Progress, Row
 from synod.framework.state.location import TTL_S_MAX, pattern_of
-from synod.system.files import MIB, FileTooLarge, read_file, read_stream
+from synod.runtime.files import MIB, FileTooLarge, read_file, read_stream
 from synod.tools.cli._operator_name import operator_name
 from synod.tools.cli._output import print_error
 

@@ -36,7 +36,7 @@ from synod.framework.conversion import DETAILS_SUFFIX
 from synod.framework.state.admin import line_of, line_of_call
 from synod.framework.state.location import pattern_of
 from synod.framework.state.models import decode
-from synod.system.platform import result_of
+from synod.runtime.platform import result_of
 from synod.tools.cli._output import print_error
 from synod.tools.cli._text import format_table
 from synod.tools.common import raise_on_signals
