@@ -77,6 +77,7 @@ def test_killed_instances_are_replaced_and_ctrl_c_stops_all(user):
     instances = bank.instances(6)
     assert bank.transfer() == 120
     bank.command.press_ctrl_c().finish()
+    # Wine 8 may never close the sockets of a process that is killed inside `select`, so the port can outlive every process.
     wait_for_exit(*instances)
 
 
