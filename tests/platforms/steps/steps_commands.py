@@ -46,12 +46,14 @@ def test_a_cell_survives_a_kill_and_its_replicas_end_with_it(user):
     port = free_ports(3).start
     up, replicas = user.up(port=port)
     assert "in use" in user.synod("up", "--client-port", port, "--data-dir", "second").finish(2)
-    os.kill(replicas[0], 9)
     user.synod("create", "/note", "kept").finish()
     up.press_ctrl_c().finish()
     wait_for_exit(*replicas)
 
+    # The kill comes after the restart, because Wine 8 may never free the port of a killed process.
     up, replicas = user.up(port=port)
+    os.kill(replicas[0], 9)
+    user.synod("create", "/after", "the kill").finish()
     assert "kept" in user.synod("get", "/note").finish()
     up.process.kill()
     wait_for_exit(*replicas)
