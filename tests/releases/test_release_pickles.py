@@ -52,8 +52,10 @@ for path in sorted(pathlib.Path().glob("*.pickle")):
         thorough(NEW, "0.7.0"),
         thorough("0.8.0", NEW),
         thorough(NEW, "0.8.0"),
-        ("0.9.0", NEW),
-        (NEW, "0.9.0"),
+        thorough("0.9.0", NEW),
+        thorough(NEW, "0.9.0"),
+        ("0.10.0", NEW),
+        (NEW, "0.10.0"),
     ],
 )
 def test_a_pickle_loads_in_the_other_release(writer, reader, tmp_path):
@@ -86,8 +88,10 @@ for number, value in enumerate(values):
         (NEW, "0.7.0"),
         thorough("0.8.0", NEW),
         thorough(NEW, "0.8.0"),
-        ("0.9.0", NEW),
-        (NEW, "0.9.0"),
+        thorough("0.9.0", NEW),
+        thorough(NEW, "0.9.0"),
+        ("0.10.0", NEW),
+        (NEW, "0.10.0"),
     ],
 )
 def test_a_pickle_of_a_service_loads_in_the_other_release(writer, reader, tmp_path):

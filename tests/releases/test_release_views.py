@@ -41,7 +41,16 @@ asyncio.run(main())
 
 @pytest.mark.parametrize(
     "old",
-    [thorough("0.3.0"), "0.4.0", "0.5.0", thorough("0.6.0"), thorough("0.7.0"), thorough("0.8.0"), thorough("0.9.0")],
+    [
+        thorough("0.3.0"),
+        "0.4.0",
+        "0.5.0",
+        thorough("0.6.0"),
+        thorough("0.7.0"),
+        thorough("0.8.0"),
+        thorough("0.9.0"),
+        thorough("0.10.0"),
+    ],
 )
 def test_a_view_lists_the_writes_before_an_upgrade_and_during_a_rollback(synod_cell, url, tmp_path, old):
     site = Site(tmp_path, SYNOD_CELL=synod_cell.hosts, DATABASE=url)
