@@ -77,18 +77,12 @@ def without_variation(output: str) -> list[str]:
     """The sorted lines that the README's first program prints, without its numbers and its leader, which vary between runs.
 
     Its voters vary too: a slow node can learn of the commit before it has voted, and two votes can arrive together.
+    Any node can count first, so the nodes of the first three counts follow the lines, sorted.
     """
     output = output.replace("3 of 3 votes", "2 of 3 votes: a majority is enough, so it waits for no more")
-    lines = re.sub(
-        r"(?<=slot )\d+|(?<=token )\d+|^node\d(?=  (proposes|votes|commits))", "N", output, flags=re.MULTILINE
-    )
-    turns = re.sub(
-        r"(?<=turns: )(node\d node\d node\d) \1$",
-        lambda found: str(sorted(found[1].split())),
-        lines,
-        flags=re.MULTILINE,
-    )
-    return sorted(set(turns.splitlines()))
+    varying = r"(?<=slot )\d+|(?<=token )\d+|^node\d(?=  (proposes|votes|commits)| counts)"
+    turns = sorted(re.findall(r"^node\d(?= counts [123]$)", output, flags=re.MULTILINE))
+    return sorted(set(re.sub(varying, "N", output, flags=re.MULTILINE).splitlines())) + turns
 
 
 def printed(code: str) -> list[str]:

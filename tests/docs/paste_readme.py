@@ -1,4 +1,4 @@
-"""Paste the README's commands in order, from a new virtual environment to a deployment that loses a machine.
+"""Paste the README's commands in order, from a new virtual environment to two deployments that each lose a machine.
 
 `make readme` runs this. It is a script and not a test, because pip needs the package index, and because it enters network
 namespaces, as root. Each machine has a temporary home directory, and all share one virtual environment.
@@ -8,17 +8,30 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import shutil
 import subprocess
 import tempfile
 from pathlib import Path
 
-from bench._join_machines import LAPTOP, Machine, cluster_of, until
+from bench._join_machines import LAPTOP, Cluster, Machine, cluster_of, until
 
 from _docs import README, ROOT, blocks, example, without_variation
 from synod.tools.torment import why_no_namespaces
 
-STEPS = ("install", "nodes", "serve", "call", "secret", "deploy", "proxy", "call-proxy", "call-after-kill")
+STEPS = (
+    "install",
+    "nodes",
+    "nodes-secret",
+    "nodes-deploy",
+    "serve",
+    "call",
+    "secret",
+    "deploy",
+    "proxy",
+    "call-proxy",
+    "call-after-kill",
+)
 """The names of the README's blocks that this script runs. It fails unless it has taken all of them, in this order."""
 
 BASH = ("bash", "-e", "-c")
@@ -65,6 +78,30 @@ class Terminal:
         return output
 
 
+def counted(machine: Machine) -> list[tuple[str, int]]:
+    """The worker and the result of each request that `nodes.py` has printed on this machine."""
+    lines = re.findall(r"^(\S+) counts (\d+)\n", machine.log.read_text(), flags=re.MULTILINE)
+    return [(worker, int(visits)) for worker, visits in lines]
+
+
+async def check_counting(cluster: Cluster) -> None:
+    """Each machine's requests reach all three workers. After `a` is killed, they reach the other two, and no count repeats."""
+    a, b, c = (cluster[name] for name in "abc")
+
+    async def served(caller: Machine, workers: str, *, skip: int = 0) -> None:
+        what = f"responses to {caller.name} from the workers {workers}"
+        await until(lambda: {worker for worker, _ in counted(caller)[skip:]} == set(workers), what, every_s=0.5)
+
+    for caller in (a, b, c):
+        await served(caller, "abc")
+    with cluster.cable_cut("a"):  # a machine without power closes no connections
+        a.kill()
+        for caller in (b, c):
+            await served(caller, "bc", skip=len(counted(caller)) + 1)  # one response may precede the kill
+    counts = [visits for caller in (a, b, c) for _, visits in counted(caller)]
+    assert len(counts) == len(set(counts)), sorted(counts)
+
+
 async def main(home: Path) -> None:
     terminal = Terminal(home)
     terminal.paste(step("install"))
@@ -72,14 +109,15 @@ async def main(home: Path) -> None:
     for program in blocks("python"):
         (terminal.directory / program.splitlines()[0].removeprefix("# ")).write_text(program)
     assert without_variation(terminal.paste(step("nodes"))) == without_variation(example(README, "nodes-output"))
-    variables = {"PATH": terminal.variables["PATH"], "PYTHONPATH": "", "no_proxy": "*"}
+    variables = {"PATH": terminal.variables["PATH"], "PYTHONPATH": "", "PYTHONUNBUFFERED": "1", "no_proxy": "*"}
 
     def start(machine: Machine, commands: str) -> None:
         machine.process = machine.launch([commands], variables, machine.log, program=BASH)
 
     async with cluster_of(home, "abc") as cluster:
         for machine in cluster.machines.values():
-            shutil.copy(terminal.directory / "bank.py", machine.directory)
+            for program in ("nodes.py", "bank.py"):
+                shutil.copy(terminal.directory / program, machine.directory)
         laptop = cluster[LAPTOP]
 
         async def on_laptop(commands: str) -> str | None:
@@ -98,16 +136,24 @@ async def main(home: Path) -> None:
             output = await on_laptop(step(name))
             assert output == promised(name), output
 
+        async def deploy(secret_step: str, secret_file: str, deploy_step: str) -> None:
+            assert await on_laptop(step(secret_step)) == ""
+            commands = step(deploy_step)
+            for name in "abc":
+                shutil.copy(laptop.directory / secret_file, cluster[name].directory)
+                start(cluster[name], commands)
+
+        await deploy("nodes-secret", "nodes-secret", "nodes-deploy")
+        await check_counting(cluster)
+        for name in "bc":
+            cluster[name].kill()
+
         start(laptop, step("serve"))
         await ready("127.0.0.1")
         await call("call")
         laptop.kill()
 
-        assert await on_laptop(step("secret")) == ""
-        deploy = step("deploy")
-        for name in "abc":
-            shutil.copy(laptop.directory / "synod-secret", cluster[name].directory)
-            start(cluster[name], deploy)
+        await deploy("secret", "synod-secret", "deploy")
         for name in "abc":
             await ready(name)
         start(laptop, step("proxy"))
@@ -118,7 +164,7 @@ async def main(home: Path) -> None:
             cluster["a"].kill()
             await call("call-after-kill")
     assert tuple(taken) == STEPS
-    print("The README's commands work, and the balances have survived the loss of a machine.")
+    print("The README's commands work, and the count and the balances have survived the loss of a machine.")
 
 
 if __name__ == "__main__":

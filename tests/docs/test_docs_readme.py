@@ -85,8 +85,9 @@ def test_ci_runs_every_command_of_the_readme() -> None:
         assert re.search(rf"python {name}\.py|synod run {name}:", "".join(shown)), name
 
     prose = re.sub("<!--.*?-->", "", fence.sub("", README))
-    first, proxy, others, pip = [span for span in re.findall("`([^`]+)`", prose) if len(span.split()) > 1]
+    first, proxy, activate, others, pip = [span for span in re.findall("`([^`]+)`", prose) if len(span.split()) > 1]
     assert proxy in example(README, "proxy")
+    assert activate in example(README, "install")
     assert pip in example(README, "install")
     for apt, group in ((first, "first"), (others, "others")):
         [installed] = re.findall(rf"^{group}=\((.*)\)", ci, re.MULTILINE)
