@@ -30,6 +30,9 @@ _IN_THE_MANUAL: Final = frozenset(
         "single calls",
         "reads",
         "increments",
+        "cost of handlers",
+        "handlers under load",
+        "conditions of handlers",
         "conditions",
     }
 )

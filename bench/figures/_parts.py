@@ -18,11 +18,13 @@ from bench import round_trips, tables
 from bench._edge_costs import edge_costs
 from bench._proc import disk
 from bench._report import machine
+from bench.handlers._scenarios import COST_S
 
 from . import (
     _balancing,
     _cell,
     _failures,
+    _handlers,
     _increments,
     _lists,
     _overload,
@@ -59,13 +61,14 @@ PARTS: Final = {
     "single": (_single_calls.compare, Effort(turns=11, turn_s=0.7, jvm_warm_s=30)),
     "reads": (_reads.compare, Effort(turns=7, turn_s=0.7, jvm_warm_s=30, size=1_000)),
     "increments": (_increments.compare, Effort(turns=7, turn_s=0.8, jvm_warm_s=30)),
+    "handlers": (_handlers.compare, Effort(turns=3, turn_s=COST_S)),
     "balancing": (_balancing.compare, Effort(turns=5, turn_s=1.2)),
     "overload": (_overload.compare, Effort(turns=1, turn_s=10)),
     "edge": (_edge, Effort(turns=9, turn_s=20)),
     "join": (_services.joining, Effort(turns=1, size=10_000)),
     "memory": (_cell.memory, Effort(turns=1, size=100_000)),
 }
-ANY_BUILD: Final = {"transfers", "lists", "edge", "roundtrips"}
+ANY_BUILD: Final = {"transfers", "lists", "edge", "roundtrips", "handlers"}
 """The parts whose table names the build, or does not depend on it. The others are published only for the compiled build."""
 PART_S_MAX: Final = 1_500
 

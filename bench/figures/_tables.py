@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from statistics import median
 from typing import Final
@@ -10,6 +11,8 @@ from bench import round_trips
 from bench import tables as records
 from bench._state_report import CELL
 from bench._timers_cost import ROUTES
+from bench.handlers._scenarios import COSTS
+from bench.handlers._subjects import OURS, PEERS, SUBJECTS
 
 from . import _cell, _increments, _lists, _reads, _requests, _single_calls, _transfers
 from ._results import Part
@@ -47,10 +50,11 @@ def tables(parts: Mapping[str, Part]) -> dict[str, Table]:
         "single calls": _one_thread(parts["single"]),
         "reads": _reads_and_bulk_calls(parts["reads"]),
         **_one_counter(parts["increments"]),
+        **_handlers(parts.get("handlers")),
         "balancing": _relative(parts["balancing"], "Policy", {"mean_ms": "Mean latency, ms", "p95_ms": "p95, ms"}),
         "edge": _edge(parts["edge"]),
         "join": _join(parts["join"]),
-        "conditions": _conditions(parts),
+        "conditions": _conditions({name: part for name, part in parts.items() if name != "handlers"}),
     }
 
 
@@ -329,6 +333,44 @@ def _one_counter(part: Part) -> dict[str, Table]:
     }
 
 
+def _handlers(part: Part | None) -> dict[str, Table]:
+    if part is None:
+        names = ("cost of handlers", "handlers under load", "conditions of handlers")
+        return {name: [[_NOT_MEASURED]] for name in names}
+
+    def medians(scenario: str, figure: str) -> list[float]:
+        return [part.median(f"{scenario}: {subject}", figure) for subject in SUBJECTS]
+
+    def cost(title: str) -> list[str | float]:
+        best = min(PEERS, key=lambda peer: part.median(f"{title}: {peer}", "cpu_ms"))
+        return [title, *medians(title, "cpu_ms"), part.ratio(f"{title}: {best}", f"{title}: {OURS}", "cpu_ms")]
+
+    machine = part.conditions["machine"]
+    p95s = ["timeout" if math.isinf(seconds) else seconds for seconds in medians("unequal", "p95_s")]
+    return {
+        "cost of handlers": [
+            ["CPU time of a call, ms", *SUBJECTS, "Best peer, relative to synod"],
+            *map(cost, COSTS),
+        ],
+        "handlers under load": [
+            ["Under load", *SUBJECTS],
+            ["Unequal workers: p95, s", *p95s],
+            ["Overload: share of the capacity served in time", *medians("overload", "share")],
+            ["Killed coordinator: failed calls", *map(_count, medians("killed", "failed"))],
+        ],
+        "conditions of handlers": [
+            ["Condition", "Value"],
+            ["Date", Verbatim(machine["date"])],
+            ["Processor", Verbatim(machine["cpu"])],
+            ["Cores", _count(machine["cores"])],
+            ["Small disk sync, µs", machine["sync_us"]],
+            ["Python", Verbatim(machine["python"])],
+            ["Build of synod", "Compiled" if part.conditions["is_compiled"] else "Pure Python"],
+            ["Versions", _listed(" ".join(version) for version in part.conditions["versions"].items())],
+        ],
+    }
+
+
 def _join(join: Part) -> Table:
     rows = [
         [title, (_count if title.startswith("Failed") else float)(join.median(title, "value"))] for title in join.cases
@@ -355,20 +397,20 @@ def _conditions(parts: Mapping[str, Part]) -> Table:
     """List every value that occurs, so that a part from another day or machine shows."""
     conditions = [part.conditions for part in parts.values()]
     machines = [found["machine"] for found in conditions]
-
-    def listed(texts: Iterable[str]) -> Verbatim:
-        return Verbatim(", ".join(sorted(set(texts), key=str.lower)))
-
     return [
         ["Condition", "Value"],
-        ["Date", listed(machine["date"] for machine in machines)],
-        ["Processor", listed(machine["cpu"] for machine in machines)],
-        ["Cores", listed(str(machine["cores"]) for machine in machines)],
+        ["Date", _listed(machine["date"] for machine in machines)],
+        ["Processor", _listed(machine["cpu"] for machine in machines)],
+        ["Cores", _listed(str(machine["cores"]) for machine in machines)],
         ["Small disk sync, µs", parts["cell"].conditions["machine"]["sync_us"]],
-        ["Python", listed(machine["python"] for machine in machines)],
-        ["Versions", listed(" ".join(version) for found in conditions for version in found["versions"].items())],
+        ["Python", _listed(machine["python"] for machine in machines)],
+        ["Versions", _listed(" ".join(version) for found in conditions for version in found["versions"].items())],
         ["Failed HTTP writes under load", _count(sum(found["failed_writes"] for found in conditions))],
     ]
+
+
+def _listed(texts: Iterable[str]) -> Verbatim:
+    return Verbatim(", ".join(sorted(set(texts), key=str.lower)))
 
 
 def _count(value: float) -> Verbatim:

@@ -1,0 +1,31 @@
+"""Measures one subject, as the first process of its namespaces. `_isolation.run_isolated` starts this program."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import traceback
+from pathlib import Path
+
+from ._isolation import RESULT, require_isolation
+from ._scenarios import measure
+from ._subjects import SUBJECTS
+
+
+def main(name: str, scale: str) -> None:
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    subject = SUBJECTS[name]()
+    Path(RESULT).write_text(json.dumps({"versions": subject.versions, "figures": measure(subject, float(scale))}))
+
+
+if __name__ == "__main__":
+    require_isolation()
+    # A normal exit would wait for calls that hang. The kernel ends all other processes of the namespace.
+    try:
+        main(*sys.argv[1:])
+    except BaseException:  # noqa: BLE001
+        traceback.print_exc()
+        os._exit(1)
+    os._exit(0)

@@ -1,0 +1,76 @@
+"""Callers that wait for each response (a closed loop), and calls that arrive whatever the subject does (an open loop)."""
+
+from __future__ import annotations
+
+import math
+import random
+import sys
+import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
+from typing import Final, NamedTuple
+
+from ._job import NODES, Job
+from ._processes import total_cpu_s
+from ._subjects import Subject
+
+PATIENT_S: Final = 30
+_CALLERS_MAX: Final = 400
+
+
+class Call(NamedTuple):
+    """A call of an open loop, with times since the loop's start. A call that failed or was late has no node, and never ends."""
+
+    due_s: float
+    ended_s: float = math.inf
+    node: str | None = None
+
+
+def closed_loop(subject: Subject, job: Job, *, threads: int, is_locked: bool, seconds: float) -> dict[str, float]:
+    """Return the rate, and the CPU time of a call. Each thread locks a key of its own."""
+
+    def repeat(thread: int) -> int:
+        count, key = 0, f"key{thread}" if is_locked else None
+        while time.monotonic() < began + seconds:
+            count += subject.call(job, key, PATIENT_S) in NODES
+        return count
+
+    with ThreadPoolExecutor(threads) as pool:
+        began, cpu_s = time.monotonic(), total_cpu_s()
+        count = sum(pool.map(repeat, range(threads)))
+        return {"rate": count / (time.monotonic() - began), "cpu_ms": 1_000 * (total_cpu_s() - cpu_s) / count}
+
+
+def random_arrivals(*, rate: float, seconds: float) -> list[float]:
+    """Return the same times for every subject."""
+    rng = random.Random(1)
+    return sorted(rng.uniform(0, seconds) for _ in range(int(rate * seconds)))
+
+
+def regular_arrivals(*, rate: float, seconds: float) -> list[float]:
+    return [number / rate for number in range(int(rate * seconds))]
+
+
+def open_loop(
+    subject: Subject, job: Job, arrivals_s: Sequence[float], *, timeout_s: float, locks_half: bool = False
+) -> list[Call]:
+    """Start a call at each arrival. With `locks_half`, every other call locks a new key."""
+
+    def call(number: int, due_s: float) -> None:
+        try:
+            node = subject.call(job, f"new{began}-{number}" if locks_half and number % 2 else None, timeout_s)
+        except Exception as error:  # noqa: BLE001 -- each subject has its own errors
+            print("failed:", repr(error)[:200], file=sys.stderr)
+            return
+        ended_s = time.monotonic() - began
+        if node in NODES and ended_s <= due_s + timeout_s:
+            calls[number] = Call(due_s, ended_s, node)
+
+    calls, pool, futures = [Call(due_s) for due_s in arrivals_s], ThreadPoolExecutor(_CALLERS_MAX), []
+    began = time.monotonic()
+    for number, due_s in enumerate(arrivals_s):
+        time.sleep(max(0, began + due_s - time.monotonic()))
+        futures.append(pool.submit(call, number, due_s))
+    wait(futures, timeout_s)
+    pool.shutdown(wait=False)  # some peers hang beyond their timeout
+    return calls
