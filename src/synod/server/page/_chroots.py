@@ -21,6 +21,7 @@ from ._authorized_view import AuthorizedView, Document, text
 from ._jobs import JOBS, jobs
 from ._services import SERVICES, SHARDS, services
 from ._settings import SETTINGS, settings
+from ._state import STATE
 from ._time_slice import TimeSlice
 
 if TYPE_CHECKING:
@@ -59,16 +60,19 @@ class Chroots(NamedTuple):
 
     Args:
         by_list: the znodes that may be chroots, by the name of the list to which they would add.
+        with_state: the znodes that may be chroots with state, and so with workers.
         is_complete: False if the search has left out some directories.
     """
 
     by_list: dict[str, set[bytes]]
+    with_state: set[bytes]
     is_complete: bool
 
 
 async def find_chroots(tree: Tree, start: bytes, time_slice: TimeSlice) -> Chroots:
     """Search for chroots below a znode; `start` is empty for the root."""
     found: dict[str, set[bytes]] = {name: set() for name in LISTS}
+    with_state: set[bytes] = set()
     waiting, left = [(0, start)], ZNODES_MAX
     while waiting:
         _, path = heapq.heappop(waiting)
@@ -77,15 +81,17 @@ async def find_chroots(tree: Tree, start: bytes, time_slice: TimeSlice) -> Chroo
         if len(children) > left and _LOCKS.fullmatch(path):
             continue
         if (left := left - len(children)) < 0:
-            return Chroots(found, is_complete=False)
+            return Chroots(found, with_state, is_complete=False)
         may_be_chroot = path != start and not path.endswith(_DIRECTORIES)  # a service can be named `jobs`
         for child in children:
             if may_be_chroot and (name := _LIST_OF.get(child[len(path) :])):
                 found[name].add(path)
+            if may_be_chroot and child == path + STATE:
+                with_state.add(path)
             if (below := tree.nodes[child].children) and not _NO_CHROOTS.fullmatch(child):
                 heapq.heappush(waiting, (len(below), child))
         await time_slice.checkpoint()
-    return Chroots(found, is_complete=True)
+    return Chroots(found, with_state, is_complete=True)
 
 
 async def nested(name: str, view: AuthorizedView, chroots: Chroots, time_slice: TimeSlice) -> list[Document]:

@@ -13,6 +13,7 @@ All paths but `/page/tree` accept `?chroot=/PATH`. `is_partial` is true if the v
 - `/page/now?after=MS` includes the graphs' samples after that Unix time as `history`, and each service's `traffic`.
 - `/page/state` lists each service's usage and limits, and state in PostgreSQL as `databases`. With
   `?path=/state/NAME&key=KEY`, `found` is that key's state, or null if it has none or the viewer may not read it.
+- `/page/services` also lists the workers of all chroots, as `namespaces`.
 - `/page/calls` counts each service's stored calls, and lists the first of them.
 """
 
@@ -54,6 +55,7 @@ from ._state import databases, models_of, state_of, state_usage
 from ._state_keys import FoundKeys, KeyLister, KeyQuery, page_of
 from ._summary import summarize, traffic_rows
 from ._time_slice import TimeSlice
+from ._workers import namespaces
 
 DIRECTORY: Final = Path(__file__).parent / "files"
 MEDIA_TYPES: Final = {".html": "text/html", ".js": "text/javascript", ".css": "text/css"}
@@ -265,6 +267,8 @@ async def _list(name: str, view: AuthorizedView, shared: DashboardState) -> Enco
         document: Document = {name: await MAKERS[name](noting.inside() if name in LISTS else noting, time_slice)}
         if name in LISTS:
             document["nested"] = await nested(name, noting, chroots, time_slice)
+        if name == "services":
+            document["namespaces"] = await namespaces(noting, chroots.with_state, time_slice)
         return _write(document | {"is_partial": bool(noting.denied)})
 
     return await shared.results.get((name, *view.key), make)
@@ -333,7 +337,7 @@ async def latest_findings(view: AuthorizedView, shared: DashboardState) -> list[
 
 async def _chroots(view: AuthorizedView, shared: DashboardState) -> Chroots:
     if not view.may_enter_chroot:
-        return Chroots({name: set() for name in LISTS}, is_complete=True)
+        return Chroots({name: set() for name in LISTS}, set(), is_complete=True)
     return await shared.results.get(("chroots", view.chroot), partial(find_chroots, view.tree, view.chroot))
 
 
@@ -416,6 +420,8 @@ async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> 
     if noting.denied and "services" not in denied:
         denied.append("services")
     services, jobs = (_all_rows(name, lists[name]) for name in ("services", "jobs"))
+    with_workers = lists["services"]["namespaces"]
+    nested_rows = [*with_workers, *(row for one in lists.values() for row in one.get("nested", ()))]
     found = diagnose(
         Observations(
             view.wall_ms,
@@ -424,6 +430,7 @@ async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> 
             deadlocks=[*deadlocks(view, visible)],
             waits=[*long_waits(view, visible)],
             services=services,
+            namespaces=with_workers,
             refusals=refusing,
             failing_loops=failing_loops(view, chroots.by_list["services"]),
             wrong_clocks=wrong_clocks(view, [*chroots.by_list["services"], *chroots.by_list["jobs"]]),
@@ -445,13 +452,13 @@ async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> 
         "readable": status["readable"],
         "may_act": view.may_act,
         "denied": denied,
-        "chroots": sorted({row["chroot"] for one in lists.values() for row in one.get("nested", ())}),
+        "chroots": sorted({row["chroot"] for row in nested_rows if row["chroot"]}),
         "has_all_chroots": has_all_chroots,
         "troubles": [one.document() for one in findings if one.level != "note"],
         "notes": [one.document() for one in findings if one.level == "note"],
         "replicas": replica_rows(found.cell, status),
         "sites": site_rows(found.cell),
-        "summary": summarize(services=services, jobs=jobs),
+        "summary": summarize(services=services, jobs=jobs, namespaces=with_workers),
         "clients": status["connections"],
         "znodes": status["znodes"],
         "certificate_ms": tls["expires_ms"] if tls else None,

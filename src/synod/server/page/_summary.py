@@ -1,7 +1,8 @@
-"""The Overview's summary of services and jobs: a few rows of each list, those with problems first."""
+"""The Overview's summary of services, workers and jobs: a few rows of each list, those with problems first."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from synod.base._internal import natural_order
@@ -13,9 +14,13 @@ ROWS_MAX: Final = 5
 _JOB_FIELDS: Final = ("app", "title", "chroot", "state", "condition", "began_ms")
 
 
-def summarize(*, services: list[Document], jobs: list[Document]) -> Document:
+def summarize(*, services: list[Document], jobs: list[Document], namespaces: Sequence[Document] = ()) -> Document:
     """Return the summary, given the rows of the Services tab and of the Jobs tab."""
-    return {"services": _first([*map(_service, services)]), "jobs": _first([*map(_job, jobs)])}
+    return {
+        "services": _first([*map(_service, services)]),
+        "namespaces": _first([_namespace(namespace) for namespace in namespaces if namespace["workers"]]),
+        "jobs": _first([*map(_job, jobs)]),
+    }
 
 
 def traffic_rows(services: list[Document]) -> list[Document]:
@@ -38,6 +43,18 @@ def _service(service: Document) -> Document:
         "is_down": service["is_down"],
         "versions": sorted({instance["version"] for instance in instances if instance["version"]}, key=natural_order),
         "is_healthy": 0 < serving == len(instances) and not service["free"],
+    }
+
+
+def _namespace(namespace: Document) -> Document:
+    workers = namespace["workers"]
+    serving = sum(worker["health"] == "serving" for worker in workers)
+    return {
+        "name": namespace["name"],
+        "chroot": namespace["chroot"],
+        "workers": len(workers),
+        "serving": serving,
+        "is_healthy": serving == len(workers),
     }
 
 

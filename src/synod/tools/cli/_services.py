@@ -1,4 +1,4 @@
-"""`synod services`: show the dashboard's services and instances in a terminal, or drain an instance."""
+"""`synod services`: show the dashboard's services, instances and workers in a terminal, or drain an instance."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import click
 from synod.admin import RefusedByCell
 from synod.base import SynodError, UserError, counted, printable
 from synod.client._internal import split_chroot
+from synod.formats import readable_state_name
 from synod.formats.services import Load
 
 from ._dashboard import check_readable, escaped_table, fetch_page, show
@@ -31,6 +32,10 @@ _TITLES: Final = (
 )
 """A column that is empty in all rows is left out."""
 
+_WORKER_TITLES: Final = (
+    *("namespace", "worker", "address", "handler", "synod", "age", "running", "handled", "failed", "state"),
+)
+
 _ROUTE_TITLES: Final = (
     *("service", "route", "requests/s", "errors/s", "restarts/s", "p50 ms", "p99 ms"),
     *("requests", "errors", "restarts"),
@@ -38,7 +43,7 @@ _ROUTE_TITLES: Final = (
 
 
 @click.command(cls=Command)
-@argument("name", "NAME", "show only this service", required=False)
+@argument("name", "NAME", "show only this service, or the workers of system:NAMESPACE", required=False)
 @option(
     "--drain",
     metavar="INSTANCE",
@@ -64,10 +69,11 @@ def services(
     as_json: bool,
     timeout: float,
 ) -> None:
-    """Show service instances, or drain one.
+    """Show service instances and workers, or drain an instance.
 
     Shows each instance's version and health, its share of the keys (shards) and of the requests, the rate, errors,
-    latency and restarts of each route, the most contended keys, and the oldest requests in flight.
+    latency and restarts of each route, the most contended keys, and the oldest requests in flight. For each worker of a
+    DistributedSystem, shows its running handlers, and how many have ended and failed since its start.
 
     Example: synod services inventory
     """
@@ -85,8 +91,9 @@ def services(
     def named() -> dict[str, Any]:
         found = fetch_page(cell, "services", timeout)
         shown = [one for one in found["services"] if name in (None, one["name"])]
-        check_readable(found, "services", is_empty=not shown)
-        return {**found, "services": shown}
+        namespaces = [one for one in found.get("namespaces", ()) if name is None or _is_named(one, name)]
+        check_readable(found, "services", is_empty=not shown and not namespaces)
+        return {**found, "services": shown, "namespaces": namespaces}
 
     until = time.monotonic() + REPORTS_S
 
@@ -101,6 +108,13 @@ def services(
         as_json=as_json,
         watch=watch,
     )
+
+
+def _is_named(namespace: dict[str, Any], name: str) -> bool:
+    """Whether a name is that of a namespace, with or without `system:`."""
+    from ._system_keys import SYSTEM, stored_state_name
+
+    return namespace["name"] in (stored_state_name(name), stored_state_name(SYSTEM + name))
 
 
 def _lacks_reports(found: dict[str, Any]) -> bool:
@@ -151,6 +165,62 @@ def _choices(page: dict[str, Any], name: str, *, undo: bool) -> str:
 
 
 def services_text(found: dict[str, Any], name: str) -> str:
+    """Return the tables of the services, and then that of the workers."""
+    if not found.get("namespaces"):
+        return _instances_text(found, name)
+    workers = _workers_text(found["namespaces"], found.get("now_ms", 0))
+    return f"{_instances_text(found, name)}\n\n{workers}" if found["services"] else workers
+
+
+def _workers_text(namespaces: list[dict[str, Any]], now_ms: int) -> str:
+    """Return the table of workers, and below it what their callers report."""
+    rows, notes = [], []
+    for namespace in namespaces:
+        title = readable_state_name(namespace["name"])
+        for worker in namespace["workers"]:
+            rows.append(_worker_row(title, worker, now_ms))
+            notes += [
+                printable(f"{report['caller']} cannot reach {worker['label']}: {report['reason']}")
+                for report in worker["reports"]
+            ]
+        if not namespace["workers"]:
+            state = "no worker is running" if namespace["is_down"] else "no worker is visible to you"
+            rows.append({"namespace": title, "state": state})
+    if notes:
+        notes.append(
+            "unreachable: open the worker's port in the firewall; SYNOD_INTERNAL_PORTS selects the ports, and SYNOD_HOST "
+            "the address"
+        )
+    return "\n".join([*_table(_WORKER_TITLES, rows), *notes])
+
+
+def _worker_row(namespace: str, worker: dict[str, Any], now_ms: int) -> dict[str, str]:
+    """Return the cells of a worker. Its load appears a moment after its entry."""
+    load = {name: "-" if worker[name] is None else str(worker[name]) for name in ("running", "handled", "failed")}
+    state = worker["health"]
+    if state == "unreachable":
+        state = f"unreachable from {counted(worker['unreachable_from'], 'caller')}"
+    return {
+        "namespace": namespace,
+        "worker": worker["label"],
+        "address": worker["address"],
+        "handler": worker["handler"],
+        "synod": worker["synod"],
+        "age": _age(now_ms - worker["started_ms"]) if worker["started_ms"] else "",
+        "running": f"{load['running']}/{worker['concurrency']}",
+        "handled": load["handled"],
+        "failed": load["failed"],
+        "state": state,
+    }
+
+
+def _table(titles: tuple[str, ...], rows: list[dict[str, str]]) -> list[str]:
+    """Return the lines of a table, without the columns that are empty in all rows."""
+    titles = tuple(title for title in titles if any(row.get(title) for row in rows))
+    return escaped_table([titles, *(tuple(row.get(title, "") for title in titles) for row in rows)])
+
+
+def _instances_text(found: dict[str, Any], name: str) -> str:
     """Return the tables of instances, routes, contended keys, and the oldest requests in flight."""
     shown, now_ms = [one for one in found["services"] if name in ("", one["name"])], found.get("now_ms", 0)
     if not shown:
@@ -161,8 +231,7 @@ def services_text(found: dict[str, Any], name: str) -> str:
         if not service["instances"] and not service.get("loading"):
             state = "no instance is running" if service.get("is_down", True) else "no instance is visible to you"
             rows.append({"service": service["name"], "state": state})
-    titles = tuple(title for title in _TITLES if any(row.get(title) for row in rows))
-    lines = escaped_table([titles, *(tuple(row.get(title, "") for title in titles) for row in rows)])
+    lines = _table(_TITLES, rows)
     if any(row["state"].startswith("unreachable") for row in rows):
         lines.append(
             "unreachable: if this lasts, open the instance's port in the firewall; `synod run --internal-ports` selects "

@@ -7,6 +7,7 @@ import { sampleTraffic } from "./graphs.js";
 import { t } from "./language.js";
 import { button, chrootLabel, chrootOf, columns, heading, matches, nothing, search, serviceId, withNested } from "./parts.js";
 import { traffic } from "./traffic.js";
+import { showWorkers } from "./workers.js";
 
 const labelOf = (i) => i.process || i.address || i.name;
 
@@ -222,6 +223,7 @@ export const servicesTab = {
   name: "Services",
   draw(main) {
     const all = h(".stack"),
+      workers = h(".stack"),
       note = h("p.none");
     main.append(
       heading(
@@ -230,6 +232,7 @@ export const servicesTab = {
         search("Service, host or version"),
       ),
       all,
+      workers,
       note,
     );
     return (d) => {
@@ -239,8 +242,10 @@ export const servicesTab = {
       const found = new Map(
         services.filter((s) => matches(s.name, s.chroot, ...s.instances.flatMap(texts))).map((s) => [serviceId(s), s]),
       );
-      note.hidden = found.size > 0;
-      note.textContent = nothing(d, t(services.length ? "No service matches." : "No services are running."));
+      const namespaces = d.namespaces ?? []; // after a failover to an older replica
+      all.hidden = !found.size;
+      note.hidden = found.size + showWorkers(workers, namespaces) > 0;
+      note.textContent = nothing(d, t(services.length + namespaces.length ? "No service matches." : "No services are running."));
       keep(all, [...found.keys()], String, (id) => frame(found.get(id)));
       [...found.values()].forEach((s, n) => fill(all.children[n], s));
     };

@@ -2,6 +2,7 @@
 import { h, keep } from "./dom.js";
 import { counted, since } from "./format.js";
 import { t } from "./language.js";
+import { readableStateName } from "./names.js";
 import { chrootLabel, nothing } from "./parts.js";
 
 const row = (item, name, detail, status) =>
@@ -21,13 +22,17 @@ const serviceRow = (s) =>
     s.instances ? t("{0} of {1} serving", s.serving, s.instances) : s.is_down ? t("no instances") : "–",
   );
 
+const namespaceRow = (n) => row(n, readableStateName(n.name), "", t("{0} of {1} serving", n.serving, n.workers));
+
 const jobRow = (job) =>
   row(job, job.app + "/" + job.title, job.began_ms > 0 && t("{0} ago", since(job.began_ms, true)), t(job.condition || job.state));
 
 const list = (tab, title, empty, build) => {
   const [rows, note, link] = [h("div"), h("p.row.quiet"), h("a", { href: "#" + tab })];
   const update = (cell) => {
-    const { count, rows: items } = cell.summary[tab];
+    const parts = [cell.summary[tab], tab === "services" && cell.summary.namespaces].filter(Boolean);
+    const count = parts.reduce((sum, part) => sum + part.count, 0),
+      items = parts.flatMap((part) => part.rows);
     link.textContent = t("Show all ({0})", counted(count));
     note.textContent = nothing({ is_partial: cell.denied.includes(tab) }, empty);
     link.hidden = rows.hidden = !count;
@@ -40,7 +45,7 @@ const list = (tab, title, empty, build) => {
 /** Returns the element, and the function that fills it. */
 export const summary = () => {
   const lists = [
-    list("services", t("Services"), t("No services are running."), serviceRow),
+    list("services", t("Services"), t("No services are running."), (one) => (one.workers ? namespaceRow(one) : serviceRow(one))),
     list("jobs", t("Jobs"), t("There are no jobs."), jobRow),
   ];
   const both = h(".briefs", {}, lists.map(({ section }) => section));

@@ -1,0 +1,163 @@
+"""The dashboard, `synod services` and `synod doctor` show each worker, as far as the viewer may see it."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import socket
+from types import SimpleNamespace
+
+import pytest
+from page_world import replica
+
+import synod
+from _cells import STEADY, RealCell, listening
+from _cells import synod as typed
+from _waiting import PATIENCE_S
+from synod.admin.findings import diagnose
+from synod.client import ACL, PERM_ALL
+from synod.core.replica import Rights
+from synod.formats.state import UnreachableWorkers, WorkerEntry, WorkerLoad
+from synod.server._status import host_status
+from synod.server.page import AuthorizedView, DashboardState, LogEvents, _result_cache, _routes
+from synod.service import AsyncDistributedSystem
+from synod.tools.cli import _doctor
+
+PICS = "/state/system:pics/workers"
+ENTRY = WorkerEntry("127.0.0.1:7200", "confidential", "confidential", "confidential", concurrency=8, handler="shrink")
+REGISTRY = {
+    "instances/a@1": ENTRY.encode(),
+    "instances/b%2F7@2": ENTRY.encode(),
+    "instances/c@3": ENTRY._replace(is_draining=True).encode(),
+    "instances/damaged@4": b"not JSON",
+    "loads/a@1": WorkerLoad(running=3, handled=120, failed=2).encode(),
+    "loads/c@3": b"[]",
+    "unreachable/1": UnreachableWorkers("web1/7", {"b%2F7@2": "timeout\x1b[2J", "a@0": "an earlier start"}).encode(),
+    "unreachable/2": b"not JSON",
+}
+
+
+@pytest.fixture(autouse=True)
+def _without_delays(monkeypatch):
+    for module, name in ((_result_cache, "REST"), (_routes, "KEPT_S"), (_doctor, "SETTLE_S")):
+        monkeypatch.setattr(module, name, 0)
+
+
+async def register(cell, znodes=REGISTRY, path=PICS):
+    for name, value in znodes.items():
+        await cell.create(f"{path}/{name}", value, makepath=True)
+
+
+async def services(hosts, *words):
+    done = await asyncio.to_thread(typed, "services", *words, cell=hosts)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+async def doctor(hosts):
+    found = diagnose(await asyncio.to_thread(_doctor.observe, hosts, PATIENCE_S))
+    return [f"{one.level} {one.key}" for one in found.by_check["services"]]
+
+
+async def test_each_worker_is_listed_with_its_load_and_without_its_secrets(tmp_path):
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        await register(cell)
+        assert "confidential" not in str([await running.page("services"), await running.page("now")])
+        _, a, b, c, report, cure = (await services(running.hosts)).splitlines()
+        assert a.split() == ["system:pics", "a", "127.0.0.1:7200", "shrink", "3/8", "120", "2", "serving"]
+        assert (b.split()[1], b.endswith("unreachable from 1 caller")) == ("b/7", True)
+        assert c.split()[-4:] == ["-/8", "-", "-", "draining"]
+        assert (report.startswith("web1/7 cannot reach b/7: timeout"), "\x1b" in report) == (True, False)
+        assert "firewall" in cure
+        assert await doctor(running.hosts) == ["warning service-worker-unreachable:system:pics"]
+
+
+async def test_a_named_namespace_stays_listed_without_workers_and_is_no_problem(tmp_path):
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        for name in ("system:default", "system:%E5%9B%BE", "system:pics", "shop"):
+            await cell.create(f"/state/{name}/workers/instances", makepath=True)
+        assert [line.split()[0] for line in (await services(running.hosts)).splitlines()[1:]] == [
+            "system:图",
+            "system:pics",
+        ]
+        for name in ("图", "system:图"):
+            assert (await services(running.hosts, name)).splitlines()[1:] == ["system:图  no worker is running"]
+        assert await doctor(running.hosts) == []
+
+
+async def test_workers_in_a_chroot_are_shown_only_to_those_who_may_read_them(tmp_path):
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        for chroot in ("/app", "/app/hidden/inner", "/other"):
+            await register(cell, path=chroot + PICS)
+        found = json.loads(await services(running.hosts, "--json"))
+        assert (found["namespaces"], found["chroots"]) == ([], ["/app", "/app/hidden/inner", "/other"])
+        assert "3/8" in await services(f"{running.hosts}/other")
+        assert "warning service-worker-unreachable:/other/system:pics" in await doctor(running.hosts)
+
+        await cell.set_acl("/app/hidden", [ACL(PERM_ALL, "ip", "127.0.0.1")])  # grants nothing on the dashboard
+        host = running.server.host
+        view = AuthorizedView(host.replica.tree, [], host_status(host), 0, rights=Rights("read", ("/app",)))
+        shared = DashboardState(LogEvents(), lambda _: asyncio.sleep(0), None)
+        found = (await _routes._answer("services", SimpleNamespace(query_params={}), view, shared)).document
+        assert ([one["chroot"] for one in found["namespaces"]], found["is_partial"]) == (["/app"], True)
+
+
+async def test_the_doctor_tries_the_ports_itself_when_no_caller_reports(tmp_path, monkeypatch):
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        with listening() as open_port, socket.socket() as closed:
+            closed.bind(("127.0.0.1", 0))
+            ports = {"a": open_port, "b": closed.getsockname()[1], "invalid": 0}
+            entries = {f"instances/{name}@1": WorkerEntry(f"127.0.0.1:{port}").encode() for name, port in ports.items()}
+            await register(cell, entries)
+            assert await doctor(running.hosts) == [], "a loopback address may belong to another machine"
+            monkeypatch.setattr(_doctor, "is_loopback", lambda _: False)
+            assert await doctor(running.hosts) == ["warning service-worker-port-blocked:system:pics"]
+
+
+@pytest.mark.slow
+async def test_a_real_worker_shows_its_load_and_adds_no_record(tmp_path):
+    finish = asyncio.Event()
+
+    async def shrink(request, system):
+        if request.key == "bad":
+            raise ValueError
+        await system.write(request.key, 1)
+        await finish.wait()
+
+    def loads(found):
+        workers = (worker for namespace in found["namespaces"] for worker in namespace["workers"])
+        return [(one["running"], one["concurrency"], one["handled"], one["failed"]) for one in workers]
+
+    options = {"namespace": "pics", "handler": shrink, "concurrency": 3, "session_timeout_ms": 60_000}
+    async with replica(tmp_path) as running, AsyncDistributedSystem(["a"], running.hosts, **options) as system:
+        with pytest.raises(synod.HandlerFailed):
+            await system.process_request(synod.Request("read", "bad"))
+        call = asyncio.create_task(system.process_request(synod.Request("write", "cat")))
+        try:
+            await running.until("services", lambda found: loads(found) == [(1, 3, 1, 1)])
+        finally:
+            finish.set()
+            await call
+        assert "shrink" in await services(running.hosts)
+        state = await running.page("state?path=/state/system:pics&prefix=")
+        assert [one["keys"]["count"] for one in state["state"]] == [1]
+        assert [row["key"] for row in state["page"]["keys"]] == ["cat"]
+
+
+@pytest.mark.slow
+@pytest.mark.requires("chromium")
+def test_a_browser_follows_the_load(browser, tmp_path):
+    with RealCell(tmp_path, settings=STEADY) as cell, synod.BlockingCell(cell.hosts) as client:
+        for name, value in REGISTRY.items():
+            client.create(f"{PICS}/{name}", value, makepath=True)
+        page = browser(f"http://127.0.0.1:{cell.http_ports[0]}/")
+        page.get_by_text("Callers cannot reach a worker of").wait_for()
+        page.get_by_text("1 of 3 serving").wait_for()
+        page.get_by_role("link", name="Services").first.click()
+        page.locator(".row.worker", has_text="b/7").get_by_text("no response to web1/7").wait_for()
+        page.get_by_text("3 / 8").wait_for()
+        client.set(f"{PICS}/loads/a@1", WorkerLoad(running=8).encode())
+        page.get_by_text("8 / 8").wait_for()
+        page.get_by_role("searchbox").fill("nothing like this")
+        page.get_by_text("No service matches.").wait_for()
+        page.close()
