@@ -46,6 +46,12 @@ class Sink(Protocol):
         """Open the span of a request to another process."""
         ...
 
+    def server_span(
+        self, name: str, attributes: Attributes, headers: Mapping[str, str]
+    ) -> AbstractContextManager[Span]:
+        """Open the span that serves a request, as a child of the span whose `trace_headers` these are."""
+        ...
+
     def trace_headers(self) -> Mapping[str, str]:
         """Return the HTTP headers that make the current span the parent of the spans in another process."""
         ...

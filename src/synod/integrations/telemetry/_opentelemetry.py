@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final
 
-from opentelemetry import metrics, propagate, trace
+from opentelemetry import context, metrics, propagate, trace
 from opentelemetry.context import Context
 
 from synod.base import Attributes, Span
@@ -90,6 +90,16 @@ class OpenTelemetry:
         kind = trace.SpanKind.CLIENT
         with self._tracer.start_as_current_span(name, kind=kind, attributes=_prefixed(attributes)) as span:
             yield _Span(span)
+
+    @contextmanager
+    def server_span(self, name: str, attributes: Attributes, headers: Mapping[str, str]) -> Iterator[Span]:
+        """Open a span of the kind SERVER that is the current one within the block. The caller's baggage applies too."""
+        kind, attached = trace.SpanKind.SERVER, context.attach(propagate.extract(headers))
+        try:
+            with self._tracer.start_as_current_span(name, kind=kind, attributes=_prefixed(attributes)) as span:
+                yield _Span(span)
+        finally:
+            context.detach(attached)
 
     def trace_headers(self) -> Mapping[str, str]:
         """Return the headers of the program's propagators, by default `traceparent`, `tracestate` and `baggage`."""
