@@ -13,7 +13,7 @@ A, B = "192.0.2.1:7200", "192.0.2.2:7200"
 
 
 def pics(*addresses: str, health: str = "serving", chroot: str = "") -> list[dict[str, Any]]:
-    reports = [{"caller": "web1/7", "reason": "timeout"}]
+    reports = [{"caller": "web1/7", "reason": "is silent"}]
     workers = [{"label": "a", "address": address, "health": health, "reports": reports} for address in addresses]
     return [{"name": "system:pics", "chroot": chroot, "workers": workers}]
 

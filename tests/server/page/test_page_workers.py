@@ -24,7 +24,7 @@ from synod.service import AsyncDistributedSystem
 from synod.tools.cli import _doctor
 
 PICS = "/state/system:pics/workers"
-ENTRY = WorkerEntry("127.0.0.1:7200", "confidential", "confidential", "confidential", concurrency=8, handler="shrink")
+ENTRY = WorkerEntry("127.0.0.1:7200", "confidential", "confidential", concurrency=8, handler="shrink")
 REGISTRY = {
     "instances/a@1": ENTRY.encode(),
     "instances/b%2F7@2": ENTRY.encode(),
@@ -32,7 +32,7 @@ REGISTRY = {
     "instances/damaged@4": b"not JSON",
     "loads/a@1": WorkerLoad(running=3, handled=120, failed=2).encode(),
     "loads/c@3": b"[]",
-    "unreachable/1": UnreachableWorkers("web1/7", {"b%2F7@2": "timeout\x1b[2J", "a@0": "an earlier start"}).encode(),
+    "unreachable/1": UnreachableWorkers("web1/7", {"b%2F7@2": "is silent\x1b[2J", "a@0": "an earlier start"}).encode(),
     "unreachable/2": b"not JSON",
 }
 
@@ -67,7 +67,7 @@ async def test_each_worker_is_listed_with_its_load_and_without_its_secrets(tmp_p
         assert a.split() == ["system:pics", "a", "127.0.0.1:7200", "shrink", "3/8", "120", "2", "serving"]
         assert (b.split()[1], b.endswith("unreachable from 1 caller")) == ("b/7", True)
         assert c.split()[-4:] == ["-/8", "-", "-", "draining"]
-        assert (report.startswith("web1/7 cannot reach b/7: timeout"), "\x1b" in report) == (True, False)
+        assert (report.startswith("web1/7 reports that b/7 is silent"), "\x1b" in report) == (True, False)
         assert "firewall" in cure
         assert await doctor(running.hosts) == ["warning service-worker-unreachable:system:pics"]
 

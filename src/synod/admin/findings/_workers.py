@@ -52,7 +52,7 @@ def _unreachable(name: str, workers: Sequence[Document]) -> Finding:
     for worker in workers[:NAMES_MAX]:
         report = worker["reports"][0]
         caller, reason = printable(report["caller"]), printable(report["reason"].rstrip("."))
-        details.append(["{0} cannot reach {1}: {2}.", caller, _title(worker), reason])
+        details.append(["{0} reports that {1} {2}.", caller, _title(worker), reason])
     return Finding(
         "warning",
         "service-worker-unreachable",

@@ -180,7 +180,7 @@ def _workers_text(namespaces: list[dict[str, Any]], now_ms: int) -> str:
         for worker in namespace["workers"]:
             rows.append(_worker_row(title, worker, now_ms))
             notes += [
-                printable(f"{report['caller']} cannot reach {worker['label']}: {report['reason']}")
+                printable(f"{report['caller']} reports that {worker['label']} {report['reason']}")
                 for report in worker["reports"]
             ]
         if not namespace["workers"]:
