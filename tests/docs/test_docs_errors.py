@@ -21,7 +21,8 @@ def errors_below(kind: type[Exception]) -> Iterator[type[Exception]]:
     """The subclasses that a user's program may meet; the commands and the simulator have some of their own."""
     for error in kind.__subclasses__():
         if re.match(
-            r"synod\.(base|client|formats|framework\.(balance|jobs|keys|service|settings|stores))\b", error.__module__
+            r"synod\.(base|client|formats|framework\.(balance|distributed_system|jobs|keys|service|settings|stores))\b",
+            error.__module__,
         ):
             yield error
             yield from errors_below(error)
@@ -32,8 +33,8 @@ def test_every_error_is_explained() -> None:
     unknown = tables.errors().partition("## The outcome is unknown")[2].partition("##")[0]
     name = re.compile(r"^- `[\w.]+\.(\w+)`: \w", flags=re.MULTILINE)
     known = {error.__name__: error for error in errors_below(synod.SynodError) if error.__name__[0] != "_"}
-    # A service handles these, or callers catch their base class.
-    internal = {"UnreadableTable", "LenderLost", "OwnKey", "BadKeyArgument", "OwnerUnreachable"}
+    # synod handles these, or callers catch their base class.
+    internal = {"UnreadableTable", "LenderLost", "OwnKey", "BadKeyArgument", "OwnerUnreachable", "KeyExpired"}
     assert set(known) - set(name.findall(tables.errors())) == internal
     assert set(name.findall(unknown)) == {
         key for key, error in known.items() if issubclass(error, synod.OutcomeUnknown)
