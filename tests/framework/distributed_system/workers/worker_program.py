@@ -1,0 +1,107 @@
+"""A worker, as a user writes one: `worker_program.py DIRECTORY blocking|asyncio OPTIONS`, with the system's options in JSON.
+
+A request's `method` names the operation, and its `path` names the request. Each run appends a line to `DIRECTORY/events`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import json
+import os
+import signal
+import sys
+import time
+from pathlib import Path
+
+import synod
+
+DIRECTORY = Path(sys.argv[1])
+
+
+class QuotaError(ValueError):
+    """A caller can neither import this class, nor create an instance from its `args`."""
+
+    def __init__(self, user, *, limit):
+        super().__init__(f"{user} has used all {limit} requests")
+
+
+class UnprintableError(Exception):
+    def __str__(self):
+        raise RuntimeError
+
+
+class BoobyTrapError(Exception):
+    """Unpickling this error would create a file."""
+
+    def __reduce__(self):
+        return Path.touch, (DIRECTORY / "unpickled",)
+
+
+ERRORS = {
+    "arguments": QuotaError("ada", limit=5),
+    "unprintable": UnprintableError(),
+    "pickle": BoobyTrapError(),
+    "surrogate": OSError("no file \udcff"),
+    "huge": KeyError("x" * (1 << 20)),
+    "exit": SystemExit(3),
+    "interrupt": KeyboardInterrupt(),
+    "cancel": asyncio.CancelledError(),
+}
+
+
+def note(event, name):
+    with (DIRECTORY / "events").open("a") as events:
+        events.write(json.dumps([event, name, os.getpid()]) + "\n")
+
+
+def work(request):
+    """Yield each time that the handler must wait for the file that its test will create."""
+    note("start", request.path)
+    match request.method:
+        case "crash":
+            os.kill(os.getpid(), signal.SIGKILL)
+        case "solve":
+            ctypes.PyDLL(None).sleep(request.value)  # keeps the interpreter's lock
+        case "raise":
+            raise ERRORS[request.value]
+        case "hold":
+            while not (DIRECTORY / request.path).exists():
+                yield
+
+
+def handle(request, system):
+    names = system.read(request.key, default=[]) if request.type == "write" else None
+    for _ in work(request):
+        time.sleep(0.02)
+    if names is not None:
+        system.write(request.key, [*names, request.path])
+    return os.getpid()
+
+
+async def handle_async(request, system):
+    names = await system.read(request.key, default=[]) if request.type == "write" else None
+    for _ in work(request):
+        await asyncio.sleep(0.02)
+    if names is not None:
+        await system.write(request.key, [*names, request.path])
+    return os.getpid()
+
+
+async def serve_async(options):
+    async with synod.AsyncDistributedSystem(handler=handle_async, **options) as system:
+        note("open", None)
+        await system.serve_forever()
+
+
+def serve(options):
+    with synod.DistributedSystem(handler=handle, **options) as system:
+        note("open", None)
+        system.serve_forever()
+
+
+if __name__ == "__main__":
+    if sys.argv[2] == "asyncio":
+        asyncio.run(serve_async(json.loads(sys.argv[3])))
+    else:
+        serve(json.loads(sys.argv[3]))
