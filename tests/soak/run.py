@@ -1,4 +1,4 @@
-"""Repeat the events of a month against real processes, and fail if memory, descriptors, threads, znodes, watches or disk keep growing.
+"""Repeat the events of a month against real processes, and fail if memory, descriptors, threads, tasks, znodes, watches or disk keep growing.
 
 It needs Linux and HAProxy. The exit code is 0 if nothing grows, 1 if something grows or a process has ended, and 2 if the test
 could not run. To test a release, put its source in PYTHONPATH.

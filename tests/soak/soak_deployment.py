@@ -1,7 +1,8 @@
 """The processes of the soak test, and what each of them uses.
 
 A cell of three machines with TLS serves a service, its proxy, a worker and a reader. A second service exists only to be
-reloaded, so that the instance of the first one can age.
+reloaded, so that the instance of the first one can age. Two more workers run a handler for a caller, and a third one joins
+them for each round.
 """
 
 from __future__ import annotations
@@ -27,6 +28,12 @@ SYNOD = Path(sys.executable).with_name("synod")
 
 LOG_BYTES = 2 << 20
 """Growth of the log after which a replica takes a snapshot. With the default, the disk would need hours to level off."""
+
+LARGE_VALUES = {"MALLOC_MMAP_THRESHOLD_": str(128 << 10)}
+"""Makes glibc return each large buffer when it is freed. By default, it keeps some, and memory moves in steps of their size."""
+
+COUNT_TASKS = ("handler1", "handler2", "caller")
+"""The processes that report their asyncio tasks."""
 
 
 def retry(action, patience_s=90):
@@ -96,12 +103,25 @@ class Deployment:
         self._spawn("reloaded", [SYNOD, "run", "shop:app", "--port", self._reloaded_port], SHOP_NAME="other")
         for name in ("worker", "reader"):
             self._spawn(name, [sys.executable, PROGRAMS / f"{name}.py", self.hosts], has_pipes=True)
+        self.start_handler("handler1", "threads")
+        self.start_handler("handler2", "asyncio")
+        self._spawn("caller", [sys.executable, PROGRAMS / "caller.py", self.hosts], has_pipes=True, **LARGE_VALUES)
         retry(lambda: [fetch(port, "/.synod/ready") for port in (self._shop_port, self._reloaded_port)])
         self._spawn("proxy", [SYNOD, "proxy", "shop", "--port", self.proxy_port])
         retry(lambda: fetch(self.proxy_port, "/buy/first", method="POST"))
         self.pids = {f"replica{number}": self._last_child(f"machine{number}") for number in (1, 2, 3)}
         self.pids["instance"] = self._last_child("supervisor")
         self.pids |= {name: process.pid for name, process in self.started.items()}
+
+    def start_handler(self, name: str, kind: str) -> subprocess.Popen[bytes]:
+        """Start a worker of programs/handler.py, and wait until it serves."""
+        self._spawn(name, [sys.executable, PROGRAMS / "handler.py", self.hosts, kind], has_pipes=True, **LARGE_VALUES)
+        self._count_tasks(name)
+        return self.started[name]
+
+    def _count_tasks(self, name):
+        self.started[name].stdin.write(b"tasks\n")
+        return int(self.started[name].stdout.readline())
 
     def _spawn(self, name, command, *, has_pipes=False, **variables):
         with (self.directory / f"{name}.log").open("w") as log:
@@ -149,6 +169,8 @@ class Deployment:
                 "descriptors": len(list(Path(f"/proc/{pid}/fd").iterdir())),
                 "threads": int(status["Threads"]),
             }
+        for name in COUNT_TASKS:
+            figures[name]["tasks"] = self._count_tasks(name)
         figures["cell"] = {"watches": 0}
         for number, (_, _, http_port) in enumerate(self.machines, 1):
             status = json.loads(fetch(http_port, "/status", tls=self.tls, headers=self.login))

@@ -26,11 +26,13 @@ PAGES = [f"/page/{name}" for name in ("now", "locks", "tree", "services", "jobs"
 
 
 def run_round(number: int, deployment: Deployment, cell: synod.BlockingCell) -> None:
-    """Let each event happen. Rounds alternate between a change of the leader, and reloads."""
+    """Let each event happen. Rounds alternate between a killed worker with a change of the leader, and a drain with reloads."""
     began = time.monotonic()
     worker, reader = deployment.started["worker"], deployment.started["reader"]
-    worker.stdin.write(b"go\n")
-    reader.stdin.write(b"go\n")
+    caller, stop = deployment.started["caller"], signal.SIGKILL if number % 2 else signal.SIGTERM
+    passing = deployment.start_handler("passing", stop.name)
+    for program in (worker, reader, caller):
+        program.stdin.write(b"go\n")
     turn_over_the_log(cell)
     call_the_service(deployment.proxy_port)
     open_and_close_sessions(deployment.hosts)
@@ -42,6 +44,9 @@ def run_round(number: int, deployment: Deployment, cell: synod.BlockingCell) -> 
         retry(lambda: subprocess.run([sys.executable, PROGRAMS / "crash.py", deployment.hosts], check=True, timeout=60))
         assert int(worker.stdout.readline()), "the worker has finished nothing"
         assert reader.stdout.readline(), "the reader has failed"
+        assert caller.stdout.readline(), "the caller has failed"
+        passing.communicate(timeout=60)
+        assert passing.returncode == (-stop if stop == signal.SIGKILL else 0), "the passing worker has failed"
         if number % 2:
             retry(lambda: deployment.command("transfer-leader"))
         else:

@@ -10,10 +10,21 @@ from collections.abc import Sequence
 
 # Each allowance is at least twice the largest repeated rise in the run of docs/internals/evidence.md, or in any beginning of that run.
 # The watches vary by at most twice theirs: each of the reader's two connections keeps between 512 and 1,024 abandoned watches.
-ALLOWANCES = {"memory KiB": 256, "descriptors": 2, "threads": 0, "znodes": 1, "watches": 512, "disk KiB": 4096}
+ALLOWANCES = {
+    "memory KiB": 256,
+    "descriptors": 2,
+    "threads": 0,
+    "tasks": 2,
+    "znodes": 1,
+    "watches": 512,
+    "disk KiB": 4096,
+}
 
-MEMORY_KIB_ALLOWANCES = {"replica": 1024, "instance": 512, "worker": 640, "reader": 1024}
+MEMORY_KIB_ALLOWANCES = {"replica": 1024, "instance": 512, "worker": 640, "reader": 1024, "handler": 640, "caller": 640}
 """The heaps of these processes settle late."""
+
+CONNECTION_ALLOWANCES = {"handler": 5, "caller": 8}
+"""For descriptors and tasks. A caller keeps idle connections to its workers for 15 s, so their number depends on the round's length."""
 
 
 def floors(values: Sequence[int]) -> tuple[int, int, int]:
@@ -25,8 +36,11 @@ def floors(values: Sequence[int]) -> tuple[int, int, int]:
 
 def allowance(figure: str, *, process: str) -> int:
     """Return by how much the floor of a figure may rise twice. Numbered processes share one allowance."""
+    kind = process.rstrip("0123456789")
     if figure == "memory KiB":
-        return MEMORY_KIB_ALLOWANCES.get(process.rstrip("0123456789"), ALLOWANCES[figure])
+        return MEMORY_KIB_ALLOWANCES.get(kind, ALLOWANCES[figure])
+    if figure in ("descriptors", "tasks"):
+        return CONNECTION_ALLOWANCES.get(kind, ALLOWANCES[figure])
     return ALLOWANCES[figure]
 
 

@@ -10,7 +10,7 @@ FIFTH = ROUNDS // 5
 
 
 @pytest.mark.parametrize("figure", ALLOWANCES)
-@pytest.mark.parametrize("process", ["replica1", "proxy"])
+@pytest.mark.parametrize("process", ["replica1", "proxy", "handler1"])
 def test_a_steady_leak_is_found_beneath_larger_peaks(figure, process):
     step = allowance(figure, process=process) + 1
     values = [step * (number // FIFTH) + 10 * step * (number % 3) for number in range(ROUNDS)]
