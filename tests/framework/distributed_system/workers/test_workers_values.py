@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import collections
 import dataclasses
 import datetime as dt
 import enum
+import gc
 import os
 import types
 import uuid
+import weakref
 
 import pydantic
 import pytest
@@ -16,6 +19,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import synod
+from _waiting import wait_until
 from framework.distributed_system.system_twins import NODES
 from synod import Request
 from synod.framework.distributed_system.workers._values import decode_value, encode_value
@@ -123,6 +127,23 @@ def test_an_invalid_result_is_the_handlers_failure(system, method, complaint):
     """`UserError` would promise that no handler ran."""
     with pytest.raises(synod.HandlerFailed, match=f"the handler's result .*{complaint}"):
         system.process_request(Request("write", "k", method=method, path="bad"))
+
+
+async def test_a_result_is_freed_without_the_garbage_collector():
+    """A full collection is rare, so a cycle through the handler's task would keep gigabytes of results."""
+    tasks = weakref.WeakSet()
+
+    async def handler(_request, _system):
+        tasks.add(asyncio.current_task())
+        return len(tasks)
+
+    gc.disable()
+    try:
+        async with synod.AsyncDistributedSystem(["node1"], join=False, handler=handler) as system:
+            assert (await system.process_request(Request("write", "k"))).value == 1
+            await wait_until(lambda: not tasks)
+    finally:
+        gc.enable()
 
 
 @pytest.mark.parametrize("key", ["a/b\n", "猫\udc80", b"\xff", -17, uuid.uuid4(), ""])
