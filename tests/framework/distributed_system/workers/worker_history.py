@@ -42,6 +42,12 @@ EXPECTED = {
     *("repeated write", "refused commit", "nested write"),
 }
 """The faults continue until all of this has happened."""
+ROUNDS_MAX = 12
+
+PLAN = replace(
+    Plan.calm(), crashes=True, pauses=True, partitions=True, resets=True, blackouts=True, fault_every=3_000_000
+)
+PLAN_S = 25
 
 
 def copy_of(key):
@@ -74,6 +80,7 @@ class Run:
     worker: tuple[int, int]
     token: int | None
     has_returned: bool = False
+    was_refused: bool = False
     saved: Counter = field(default_factory=Counter)
     """The acknowledged commits, by key."""
     in_doubt: Counter = field(default_factory=Counter)
@@ -127,6 +134,10 @@ class Application:
         self.faults_are_over = False
         self._starts = itertools.count()
         self._current = {}
+
+    @property
+    def missing(self):
+        return EXPECTED - set(+self.seen)
 
     def system(self, handler, **options):
         return synod.AsyncDistributedSystem(
@@ -207,7 +218,10 @@ class Application:
             await system.write(key, [*numbers, number])
         except synod.LockLost:
             self.seen["refused commit"] += 1
+            run.was_refused = True
         else:
+            if run.was_refused:
+                self.world.violated(f"a handler has committed to {key!r} after it had lost its lock: {run}")
             run.saved[key] += 1
         run.in_doubt[key] -= 1
 
@@ -280,11 +294,9 @@ class Saboteur:
     async def run(self):
         faults = [self._kill, self._pause, self._cut, self._isolate, self._delay, self._restart, self._cut_all]
         faults += [self._kill_caller, self._pause_caller]
-        for done, fault in enumerate(itertools.cycle(self._rng.sample(faults, len(faults)))):
-            missing = EXPECTED - set(+self._app.seen)
-            if done >= len(faults) and not missing and self._app.world.now > PLAN_S + 1:
+        for done, fault in enumerate(self._rng.sample(faults, len(faults)) * ROUNDS_MAX):
+            if done >= len(faults) and not self._app.missing and self._app.world.now > PLAN_S + 1:
                 break
-            assert done < 12 * len(faults), f"the faults never caused {missing}"
             fault(self._rng.choice(await wait_until(self._writing_workers, "a running write", every_s=0.05)))
             await asyncio.sleep(self._rng.uniform(0.5, 5))
         self._app.faults_are_over = True
@@ -326,12 +338,6 @@ class Saboteur:
         self._rng.choice(self._callers).pause(self._length_s())
 
 
-PLAN = replace(
-    Plan.calm(), crashes=True, pauses=True, partitions=True, resets=True, blackouts=True, fault_every=3_000_000
-)
-PLAN_S = 25
-
-
 def scenario(world):
     app = Application(world)
     workers = [world.process(app.worker, number, forever=True) for number in range(len(CONCURRENCY))]
@@ -341,6 +347,7 @@ def scenario(world):
     def audit():
         assert len(app.history.stored) == 2 * len(KEYS)
         app.history.audit()
+        assert not app.missing, f"the faults never caused {app.missing}"
 
     world.at_end(audit)
 

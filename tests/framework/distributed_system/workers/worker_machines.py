@@ -1,6 +1,7 @@
 """Scenarios for workers with `join=True` on three machines: a script, because it enters network namespaces.
 
-Its arguments are an empty directory and a key of `SCENARIOS`. This process is the caller, on a fourth host.
+Its arguments are an empty directory, a key of `SCENARIOS`, and the workers' PYTHONPATH, which a run of mutants sets.
+This process is the caller, on a fourth host.
 """
 
 from __future__ import annotations
@@ -33,9 +34,10 @@ async def load_from(entry, tls):
     return b""
 
 
-async def check_tls(_supervisor, system):
+async def check_tls(supervisor, system):
     """Each port shows the certificate of its entry, and serves nothing in plain text."""
     entries = WorkerRegistry(Layout(f"system:{NAMESPACE}").workers).entries
+    await system.cell.sync()
     names = await system.cell.children(entries)
     assert len(names) == len(NAMES)
     for name in names:
@@ -47,27 +49,28 @@ async def check_tls(_supervisor, system):
         tls = ssl.create_default_context(cadata=entry.certificate)
         tls.check_hostname = False
         assert (await load_from(entry, tls)).startswith(b"HTTP/1.1 200")
+    await supervisor.all_serve(system)
 
 
 SCENARIOS = {"tls": check_tls, "sigterm": restart_in_turn, "poison": send_poison}
 """The poisonous read kills two of the three replicas, so the cell is down until the supervisor has restarted them."""
 
 
-def launch(machine, secret, command):
-    machine.process = machine.launch(command, {"SYNOD_SECRET": secret}, machine.log, program=[])
+def launch(machine, variables, command):
+    machine.process = machine.launch(command, variables, machine.log, program=[])
     return machine.process
 
 
-async def main(directory, scenario):
+async def main(directory, scenario, python_path):
     async with cluster_of(directory, NAMES) as cluster, Supervisor(directory) as supervisor:
         addresses = [cluster[name].address for name in NAMES]
         options = {"nodes": addresses, "namespace": NAMESPACE, "lock_timeout": 60}
+        variables = {"SYNOD_SECRET": cluster.secret, "PYTHONPATH": python_path}
         for name, kind in zip(NAMES, ("blocking", "asyncio", "blocking"), strict=True):
-            supervisor.add(kind, options | {"join": True}, partial(launch, cluster[name], cluster.secret))
+            supervisor.add(kind, options | {"join": True}, partial(launch, cluster[name], variables))
         await until(lambda: len(supervisor.events("open")) == len(NAMES), "the start of the machines")
         os.environ["SYNOD_SECRET"] = cluster.secret
         async with synod.AsyncDistributedSystem(cell=",".join(addresses), handler="remote", **options) as system:
-            await supervisor.all_serve(system)
             await SCENARIOS[scenario](supervisor, system)
         for name in NAMES:
             assert "Traceback" not in (log := cluster[name].log.read_text()), log
@@ -75,4 +78,4 @@ async def main(directory, scenario):
 
 
 if __name__ == "__main__":
-    asyncio.run(main(Path(sys.argv[1]), sys.argv[2]))
+    asyncio.run(main(Path(sys.argv[1]), *sys.argv[2:]))

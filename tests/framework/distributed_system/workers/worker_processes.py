@@ -131,6 +131,7 @@ async def restart_in_turn(supervisor, system):
     async def is_draining():
         return any(node.state != "up" for node in await system.nodes)
 
+    await supervisor.all_registered(system)
     async with load(supervisor, system):
         for process in list(supervisor.processes):
             while (held := await supervisor.hold(system, "write", "held"))[2] != process.pid:
@@ -151,6 +152,7 @@ async def restart_in_turn(supervisor, system):
 
 async def send_poison(supervisor, system):
     """A read kills two workers, and a write kills one. The caller learns of it, and the restarted workers serve."""
+    await supervisor.all_registered(system)
     for kind, crashes in (("read", 2), ("write", 1)):
         try:
             result = await system.process_request(Request(kind, "poison", method="crash", path=f"poison-{kind}"))
