@@ -8,6 +8,7 @@ import logging
 import os
 import shutil
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from dataclasses import replace
@@ -343,3 +344,23 @@ def test_a_stop_says_once_that_it_waits(cell: Cell, tmp_path: Path, caplog, answ
     cell.is_stoppable = lambda _: next(left)
     machine._wait_until_stoppable()
     assert caplog.text.count("waiting up to 10 s until the cell has a majority without this replica") == lines
+
+
+FORKING_HOLDER = """
+import os, pathlib, sys
+from synod.machine._directory import lock_directory
+
+lock_directory(pathlib.Path(sys.argv[1]), "")
+if os.fork() == 0:
+    print("forked", flush=True)
+    sys.stdin.read()
+"""
+
+
+def test_a_forked_child_does_not_keep_the_directory_locked(tmp_path: Path) -> None:
+    """The children of a process pool outlive a program that is killed."""
+    command = [sys.executable, "-c", FORKING_HOLDER, tmp_path]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+        assert holder.stdout.readline() == b"forked\n"
+        assert holder.wait() == 0
+        _directory.unlock_directory(_directory.lock_directory(tmp_path, ""))

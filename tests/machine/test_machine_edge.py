@@ -209,7 +209,7 @@ def test_a_taken_port_or_directory_is_refused(path: Path) -> None:
     lock = _edge.lock_directory(path.parent, "")
     with pytest.raises(UserError, match="needs its own site"):
         EdgeMachine(path, listen=LISTEN, data_dir=path.parent).start()
-    os.close(lock)
+    _edge.unlock_directory(lock)
 
 
 def test_a_broken_installation_is_no_removal(path: Path, monkeypatch: pytest.MonkeyPatch, caplog) -> None:

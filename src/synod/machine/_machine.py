@@ -33,7 +33,7 @@ from synod.runtime import platform
 from synod.runtime.paths import path_exists
 
 from ._clone import CloneCheck
-from ._directory import DATA_DIR, SYNOD, Directory, child_environment, local_http, port_obstacle
+from ._directory import DATA_DIR, SYNOD, Directory, child_environment, local_http, port_obstacle, unlock_directory
 from ._list import Entry, find_self, parse_list
 from ._one_cell import Lookout, rival_warning, rivals, short_list_warning
 from ._steps import CLOCK_BEHIND, choose_step
@@ -198,7 +198,7 @@ class Machine:
             self._wait_until_stoppable()
         finally:
             self._stop_replica()
-            os.close(lock)
+            unlock_directory(lock)
 
     def _round(self) -> Step:
         """Look, and take one step."""
