@@ -122,7 +122,7 @@ def test_a_locked_key_does_not_advise_bypassing_the_handler(caplog):
         running = asyncio.create_task(first.process_request(work("write", "k", 5, "first")))
         await deployment.started("first")
         outcome = await second.process_request(work("write", "k", 0))
-        assert re.fullmatch(r"the lock on the key was not acquired within 1 s: a handler .* holds it", outcome.reason)
+        assert outcome.reason == "the lock on the key was not acquired within 1 s: another handler or client holds it"
         assert await running
 
     simulate(test)
