@@ -17,6 +17,7 @@ from synod.base import NoAuth
 from synod.client import ACL, OPEN_ACL, PERM_ALL, PERM_READ
 from synod.formats.state import Layout, WorkerEntry, WorkerRegistry
 from synod.framework.distributed_system.workers._frames import PROTOCOL_VERSION, Head, Hello, Kind
+from synod.framework.distributed_system.workers._run import _current
 from synod.framework.distributed_system.workers._values import encode_value
 from synod.framework.service.peers import hash_of_proof
 
@@ -29,10 +30,13 @@ PREFIX = struct.Struct(">BI")
 async def shop(hosts, unique):
     """A namespace that only one user may write, and its worker. `paths` has the path of each request that has run."""
     layout, paths = Layout(f"system:{unique}"), []
-    registry = WorkerRegistry(layout.workers)
+    registry, lending = WorkerRegistry(layout.workers), asyncio.Queue()
 
     async def handler(request, _system):
         paths.append(request.path)
+        if request.path == "lender":
+            await lending.put(_current.get().id)
+            await lending.join()
 
     async with client_of(hosts, auth=[("digest", "owner:secret")]) as writer, client_of(hosts) as reader:
         await writer.ensure_path(layout.root)
@@ -48,6 +52,7 @@ async def shop(hosts, unique):
                 registry=registry,
                 entry=entry,
                 paths=paths,
+                lending=lending,
             )
 
 
@@ -61,9 +66,10 @@ async def connection(entry, *, secret, proof):
     host, _, port = entry.address.rpartition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
 
-    async def call(path, first=Kind.CLAIM):
+    async def call(path, lender_id=None):
         head = Head("read", "k", None, path, 0, [], 0, {})
-        writer.write(frame(first) + frame(Kind.HEAD, head.encode()) + frame(Kind.VALUE, *encode_value(None, "")))
+        first = frame(Kind.CLAIM) if lender_id is None else frame(Kind.BORROW, lender_id)
+        writer.write(first + frame(Kind.HEAD, head.encode()) + frame(Kind.VALUE, *encode_value(None, "")))
         kind = Kind.GRANT
         async with asyncio.timeout(PATIENCE_S):
             while kind is Kind.GRANT:
@@ -102,23 +108,27 @@ async def test_a_system_whose_user_has_become_a_reader_cannot_call(shop, unique)
 async def test_a_worker_declines_a_reader_that_knows_its_secret(shop):
     """The reader also knows the hash of a writer's proof, and cannot publish its own."""
 
-    async def call(path, *, proof, secret=shop.entry.secret, first=Kind.CLAIM):
+    async def call(path, *, proof, secret=shop.entry.secret, lender_id=None):
         async with connection(shop.entry, secret=secret, proof=proof) as send:
-            return await send(path, first)
+            return await send(path, lender_id)
 
     await publish(shop, "genuine")
     with pytest.raises(NoAuth):
         await shop.reader.create(f"{shop.registry.path}/caller-{hash_of_proof(b'invented')}", ephemeral=True)
+    lender = asyncio.create_task(shop.system.process_request(Request("read", "k", path="lender")))
+    lender_id = await shop.lending.get()
     refusals = await asyncio.gather(
         call("invented proof", proof="invented"),
         call("no proof", proof=""),
         call("the hash as proof", proof=hash_of_proof(b"genuine")),
-        call("borrowed slot", proof="invented", first=Kind.BORROW),
+        call("borrowed slot", proof="invented", lender_id=lender_id),
         call("wrong secret", proof="genuine", secret="of an earlier worker"),
     )
-    assert set(refusals) == {Kind.DECLINED}
-    assert await call("writer", proof="genuine") is Kind.RESULT
-    assert shop.paths == ["writer"]
+    accepted = [await call("writer", proof="genuine"), await call("borrower", proof="genuine", lender_id=lender_id)]
+    shop.lending.task_done()
+    assert await lender
+    assert (set(refusals), set(accepted)) == ({Kind.DECLINED}, {Kind.RESULT})
+    assert shop.paths == ["lender", "writer", "borrower"]
 
 
 async def test_an_open_connection_serves_no_longer_than_its_proof_lasts(shop):

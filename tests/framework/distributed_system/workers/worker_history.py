@@ -72,7 +72,7 @@ class Call:
         return 2 if may_repeat else 1
 
 
-@dataclass
+@dataclass(eq=False)
 class Run:
     """One call of the handler. `worker` differs in each start of a worker."""
 
@@ -178,16 +178,16 @@ class Application:
             try:
                 await self._handle(request, system, number, run)
             finally:
-                self.running[start] = [other for other in self.running[start] if other is not run]
+                self.running[start].remove(run)
             run.has_returned = True
             return number
 
         return handler
 
     def _check_concurrency(self, start):
-        """A nested request at its parent's worker may have borrowed the parent's slot."""
+        """A nested request beside its running parent may share the parent's slot."""
         parents = [self.history.calls[run.call].parent for run in self.running[start]]
-        if sum(parent is None or parent.worker != start for parent in parents) > CONCURRENCY[start[0]]:
+        if sum(parent not in self.running[start] for parent in parents) > CONCURRENCY[start[0]]:
             self.world.violated(f"a worker has exceeded its concurrency: {self.running[start]}")
 
     async def _handle(self, request, system, number, run):
