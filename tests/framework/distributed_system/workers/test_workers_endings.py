@@ -17,6 +17,8 @@ from _cells import clean_environment
 from _waiting import PATIENCE_S, wait_for
 from framework.distributed_system.system_twins import NODES
 from synod import Request
+from synod.framework.distributed_system.workers import _worker
+from synod.framework.distributed_system.workers._channel import Channel
 from synod.service import NodeLost
 
 
@@ -142,3 +144,28 @@ def test_a_child_of_a_handler_keeps_neither_the_workers_sockets_nor_its_sigterm(
             orphan = psutil.Process(int(worker.stdout.readline()))
             cleanup.callback(orphan.kill)
         wait_for(lambda: not orphan.net_connections("tcp"))
+
+
+@pytest.mark.slow
+async def test_a_stopping_worker_waits_for_a_slow_download(local_hosts, unique, monkeypatch):
+    """The caller reads 8 MB per second, so its download takes longer than the limit for silence."""
+    monkeypatch.setattr(_worker, "_LARGE_FAREWELL_S", 1.5)
+    receive, loop, started = Channel.data_received, asyncio.get_running_loop(), asyncio.Event()
+
+    def receive_slowly(channel, data):
+        receive(channel, data)
+        if len(data) > 10_000 and channel.is_open:
+            channel.transport.pause_reading()
+            loop.call_later(len(data) / 8e6, channel.transport.resume_reading)
+
+    async def large(*_):
+        started.set()
+        return bytes(32 << 20)
+
+    monkeypatch.setattr(Channel, "data_received", receive_slowly)
+    options = {"nodes": NODES, "cell": local_hosts, "namespace": unique}
+    async with synod.AsyncDistributedSystem(**options, handler="remote") as caller:
+        async with synod.AsyncDistributedSystem(**options, handler=large):
+            call = asyncio.create_task(caller.process_request(Request("write", "k")))
+            await started.wait()
+        assert len((await call).value) == 32 << 20

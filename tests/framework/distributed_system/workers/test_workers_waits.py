@@ -6,6 +6,8 @@ import asyncio
 import contextlib
 import gc
 
+import pytest
+
 import synod
 from framework.distributed_system.workers.simulated_workers import result_of, simulate, work
 from synod.framework.distributed_system.workers._channel import Channel
@@ -87,5 +89,46 @@ def test_a_nested_request_that_times_out_keeps_its_parents_slot():
         assert await caller.process_request(work("read", "k", 0, "next"))
         [child], [following] = deployment.runs_of("child"), deployment.runs_of("next")
         assert child.ended <= following.began
+
+    simulate(test)
+
+
+@pytest.mark.parametrize("how", ["update", "nested"])
+def test_writes_without_a_slot_do_not_keep_their_key_from_the_handler_in_the_slot(how):
+    """Each of the waiting writes gets the lock in turn, but the only slot belongs to a handler that waits behind them."""
+
+    async def transfer(request, system):
+        if request.path == "transfer" and how == "update":
+            await system.update("ann", lambda _: "moved")
+        elif request.path == "transfer":
+            assert await system.process_request(work("write", "ann", 0, "credit"))
+
+    async def test(deployment):
+        await deployment.add_workers(1, handler=transfer)
+        callers = [await deployment.caller(lock_timeout=60) for _ in range(6)]
+        async with callers[0].lock("ann"):
+            deposits = asyncio.gather(*(each.process_request(work("write", "ann", 0)) for each in callers[1:]))
+            await asyncio.sleep(6)
+            moving = asyncio.create_task(callers[1].process_request(work("write", "transfers/1", 0, "transfer")))
+            await deployment.started("transfer")
+        assert await moving
+        assert all(await deposits)
+
+    simulate(test)
+
+
+def test_a_nested_write_that_waits_for_its_key_does_not_stall_its_siblings():
+    async def fan_out(request, system):
+        if request.path == "parent":
+            blocked = asyncio.create_task(system.process_request(work("write", "locked", 0), 10))
+            await asyncio.sleep(1)
+            assert await system.process_request(work("read", "k", 0), 1)
+            assert not await blocked
+
+    async def test(deployment):
+        await deployment.add_workers(1, handler=fan_out)
+        caller = await deployment.caller()
+        assert await caller.get_lock("locked")
+        assert await caller.process_request(work("read", "k", 0, "parent"))
 
     simulate(test)
