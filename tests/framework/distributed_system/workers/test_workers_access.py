@@ -67,7 +67,7 @@ async def connection(entry, *, secret, proof):
     reader, writer = await asyncio.open_connection(host, int(port))
 
     async def call(path, lender_id=None):
-        head = Head("read", "k", None, path, 0, [], 0, {})
+        head = Head("read", "k", None, path, 0, 0, [], 0, {})
         first = frame(Kind.CLAIM) if lender_id is None else frame(Kind.BORROW, lender_id)
         writer.write(first + frame(Kind.HEAD, head.encode()) + frame(Kind.VALUE, *encode_value(None, "")))
         kind = Kind.GRANT

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
+import itertools
+from collections import Counter
 
 import pytest
 
@@ -130,5 +132,32 @@ def test_a_nested_write_that_waits_for_its_key_does_not_stall_its_siblings():
         caller = await deployment.caller()
         assert await caller.get_lock("locked")
         assert await caller.process_request(work("read", "k", 0, "parent"))
+
+    simulate(test)
+
+
+def test_writes_keyed_by_an_account_get_their_share_beside_transfers_that_fill_the_workers():
+    async def bank(request, system):
+        async def add_one(balance):
+            await asyncio.sleep(0.01)
+            return balance + 1
+
+        await system.update("ann", add_one, default=0)
+
+    async def test(deployment):
+        await deployment.add_workers(3, handler=bank)
+        callers, world, counts = [await deployment.caller() for _ in range(3)], deployment.world, Counter()
+        began, ids = world.now, itertools.count()
+
+        async def send_in_loop(caller, kind):
+            while world.now < began + 10:
+                key = "ann" if kind == "deposit" else f"transfers/{next(ids)}"
+                assert await caller.process_request(work("write", key, 0))
+                counts[kind] += 1
+
+        await asyncio.gather(*(send_in_loop(each, kind) for each in callers for kind in ["deposit", *3 * ["transfer"]]))
+        assert await callers[0].read("ann") == counts.total()
+        assert counts["deposit"] > counts.total() / 10
+        assert counts.total() > 250, counts  # of about 600 that the account allows
 
     simulate(test)
