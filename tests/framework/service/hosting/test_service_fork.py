@@ -82,6 +82,7 @@ SYSTEM_CALLS = {
     "lock": 'enter(system.lock("k"))',
     "copies": 'system.copies("k")',
     "isolate": 'enter(system.isolate("a"))',
+    "serve_forever": "system.serve_forever()",
 }
 
 
@@ -143,6 +144,30 @@ def test_a_blocking_system_connects_to_its_configured_cell_in_each_child(local_h
         in_child(without_the_cell)
         in_child(closing)
         assert system.read("n") == 5 and list(system.locks) == ["held"] and lock.release()
+    """
+    run(local_hosts, unique, script)
+
+
+def test_a_child_becomes_a_worker_when_it_calls_serve_forever(local_hosts, unique):
+    """The child then drains at SIGTERM, and the parent's own worker keeps serving."""
+    script = """
+        import signal, warnings
+        warnings.simplefilter("ignore", DeprecationWarning)  # of a fork in a process with threads
+        system = DistributedSystem(["a"], HOSTS, namespace=NAME, handler=lambda *_: os.getpid())
+
+        def served_by():
+            return system.process_request(Request("read")).value
+
+        assert served_by() == os.getpid()
+        if (child := os.fork()) == 0:
+            system.serve_forever()
+            os._exit(0)
+        while served_by() != child:
+            pass
+        os.kill(child, signal.SIGTERM)
+        assert os.waitpid(child, 0)[1] == 0
+        assert served_by() == served_by() == os.getpid()
+        system.close()
     """
     run(local_hosts, unique, script)
 
