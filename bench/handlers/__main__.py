@@ -25,7 +25,7 @@ if __name__ == "__main__":
     # A normal exit would wait for calls that hang. The kernel ends all other processes of the namespace.
     try:
         main(*sys.argv[1:])
-    except BaseException:  # noqa: BLE001
+    except BaseException:  # noqa: BLE001 -- printed here, because the process must then exit at once
         traceback.print_exc()
         os._exit(1)
     os._exit(0)
