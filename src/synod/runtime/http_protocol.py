@@ -82,7 +82,7 @@ class LimitedProtocol(HttpToolsProtocol):
         """Whether the caller has yet to send its first request, or the rest of a request's headers."""
         return self._phase in (_Phase.FIRST_BYTE, _Phase.REST_OF_HEAD)
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         """Parse the data, and limit the size and the time of headers that have not ended."""
         if self.is_deaf:
             return

@@ -33,8 +33,8 @@ async def test_a_popular_record_in_postgresql_makes_progress_with_and_without_th
         running = stack.enter_context(contextlib.ExitStack())
         hosts = running.enter_context(local_cell()).hosts
         libraries = [Library(state=url, cell=hosts, drain_s=0) for _ in range(3)]
-        for library in libraries:
-            await stack.enter_async_context(library.app)
+        for instance in libraries:
+            await stack.enter_async_context(instance.app)
         await libraries[0].put(Member(name="ann"))
         for _ in range(2):
             await asyncio.gather(*map(keep_adding, libraries * CALLERS))

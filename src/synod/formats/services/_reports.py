@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from synod.formats import TEXT_CHARS_MAX, compact_json, number_of, objects_of, read_object, text_of
 
@@ -139,7 +139,7 @@ class InstanceReport(NamedTuple):
 
     def encode(self) -> bytes:
         """Return the value of the znode."""
-        fields = self._asdict() | {"requests": [request._asdict() for request in self.requests]}
+        fields: dict[str, Any] = self._asdict() | {"requests": [request._asdict() for request in self.requests]}
         for request in fields["requests"]:
             if not request["path"]:
                 del request["path"]

@@ -317,8 +317,8 @@ async def test_a_root_path_of_fastapi_is_no_part_of_the_key(local_hosts, unique)
         return run.key
 
     async with served(synod.Service(unique, app, key="/items/{sku}", cell=local_hosts)) as http:
-        for path in ("/items/5", "/api/items/5"):
-            assert (await http.post(path)).json() == "/items/5"
+        for url in ("/items/5", "/api/items/5"):
+            assert (await http.post(url)).json() == "/items/5"
     async with served(synod.Service(f"{unique}-2", app, key="/api/items/{sku}", cell=local_hosts)) as http:
         assert (await http.post("/api/items/5")).json() == "/api/items/5"
 

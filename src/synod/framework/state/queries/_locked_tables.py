@@ -76,7 +76,8 @@ class LockedTables:
         return rows
 
     async def _in_thread(self, function: Callable[..., T], *arguments: object) -> T:
-        work = self._work = asyncio.wrap_future(self._thread.submit(function, *arguments))
+        work = asyncio.wrap_future(self._thread.submit(function, *arguments))
+        self._work = work
         return await asyncio.shield(work)
 
 
