@@ -7,6 +7,7 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterator
 
+from synod.base import UserError
 from synod.framework._job_context import LIFESPAN_JOBS, StopJobs
 
 from .asgi import App, Receive, Scope, Send
@@ -68,18 +69,34 @@ class ServiceLifespan:
     @contextlib.contextmanager
     def skipped(self, app: App) -> Iterator[None]:
         """Surround a start that does not run the lifespan of `app`, and warn if it has one."""
-        if self._lifecycle.instance is None and not LIFESPAN_JOBS.get() and has_lifespan(app):
-            self.is_skipped = True
-            _log.warning(
-                "%s: `async with app` does not run the application's lifespan, but this process takes keys and serves "
-                "their requests whenever no regular instance is running. In a script, a command or a worker, use "
-                "`async with app.connect():` instead.",
-                self._service,
-            )
+        if self._lifecycle.instance is None and not LIFESPAN_JOBS.get():
+            self.is_skipped = self._warn_of_startup_code(app)
         try:
             yield
         finally:
             self.is_skipped = False
+
+    def _warn_of_startup_code(self, app: App) -> bool:
+        """Warn if the application has startup code, or may have some. Return whether that is so."""
+        try:
+            if not has_lifespan(app):
+                return False
+        except UserError as unknown:
+            _log.warning(
+                "%s: synod cannot tell whether the application has startup code, which `async with app` would skip. So "
+                "this instance starts no tasks or timers. If there is no such code, call `await app.start()` and "
+                "`await app.close()` instead. %s",
+                self._service,
+                unknown,
+            )
+        else:
+            _log.warning(
+                "%s: `async with app` does not run the application's lifespan, but this process takes keys and serves "
+                "their requests whenever no regular instance is running. It starts no tasks or timers. In a script, a "
+                "command or a worker, use `async with app.connect():` instead.",
+                self._service,
+            )
+        return True
 
     async def stop_jobs(self) -> None:
         """Stop the jobs of the latest lifespan before it ends."""

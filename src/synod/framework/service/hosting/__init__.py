@@ -9,12 +9,13 @@ from ._exits import contain_exits, exit_as_error, is_in_request, unkeyed_request
 from ._expected_errors import expected
 from ._finalizer import FINALIZER_IN_SCOPE, ResponseFinalizer, served_directly, with_true_end
 from ._generator_hook import FirstIterationHook, close_streams, install_generator_hook
-from ._lifespan import Lifespan, StartupGate, has_lifespan
+from ._lifespan import Lifespan, StartupGate
 from ._log_escaping import escape_logged_errors, escape_request_logs
 from ._middleware_deadline import DEADLINE_IN_SCOPE, MiddlewareDeadline
 from ._probe import READY_PATH, probe, unreachable
 from ._request_watches import RequestWatches, release_with_request
 from ._site_calls import RETRY_AFTER_S, SiteCalls
+from ._startup_code import has_lifespan
 from ._supervisor import HAS_REPLICA, PIPE, PORT_SERVED, supervisor
 from ._workers import report_sibling_workers, server_of_worker
 from ._wsgi import THREAD_WAIT_S, WsgiAdapter, as_asgi

@@ -26,14 +26,13 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
-import inspect
 import logging
 import traceback
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Final
 
 from synod.base import UserError
-from synod.framework.service.asgi import App, Message, Receive, Scope, Send, layer_with
+from synod.framework.service.asgi import App, Message, Receive, Scope, Send
 
 _log = logging.getLogger("synod.service._lifespan")
 
@@ -135,33 +134,6 @@ class Lifespan:
             await self._send({"type": "lifespan.startup.failed", "message": str(failure)})
             raise
         await self._send(complete)
-
-
-def has_lifespan(app: App) -> bool:
-    """Return whether an application of Starlette, FastAPI or Litestar has startup code. Other frameworks do not tell."""
-    # Litestar has no public attribute for its `lifespan` argument. If the private one is gone, yes is the safe answer.
-    if (litestar := layer_with(app, "asgi_router")) is not None and getattr(litestar, "_lifespan_managers", True):
-        return True
-    if getattr(layer_with(app, "on_startup"), "on_startup", None):
-        return True
-    router = getattr(layer_with(app, "router"), "router", None)
-    return bool(getattr(router, "on_startup", None)) or _is_custom(getattr(router, "lifespan_context", None))
-
-
-def _is_custom(lifespan: Any) -> bool:  # noqa: ANN401 -- any callable
-    # FastAPI merges the lifespans of included routers in closures. Anything unfamiliar counts as startup code.
-    if inspect.isfunction(lifespan) and lifespan.__module__.startswith("fastapi."):
-        merged = inspect.getclosurevars(inspect.unwrap(lifespan)).nonlocals.values()
-        return not merged or any(map(_is_custom, merged))
-    if inspect.ismethod(lifespan) and lifespan.__name__ == "_lifespan_dependencies":
-        roots = getattr(lifespan.__self__, "_iter_dependency_roots", None)
-        return roots is None or any(map(_needs_lifespan, roots()))
-    return lifespan is not None and type(lifespan).__name__ != "_DefaultLifespan"
-
-
-def _needs_lifespan(dependant: Any) -> bool:  # noqa: ANN401 -- FastAPI's `Dependant`
-    """Return whether a handler or dependency uses `Depends(scope="lifespan")`, directly or not."""
-    return dependant.scope == "lifespan" or any(map(_needs_lifespan, dependant.dependencies))
 
 
 def _rejects_lifespan(error: Exception) -> bool:

@@ -20,9 +20,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from functools import partial
+from functools import cached_property, partial
 from typing import Final
 
 from synod.base import UserError
@@ -37,6 +38,8 @@ from synod.framework.shards import WAIT_S
 from ._background import Background, test_fixtures
 from ._instance import LocalInstance, start_instance
 from ._lifecycle import InstanceLifecycle
+
+_log = logging.getLogger("synod.service")
 
 OWNER_WAIT_S: Final = WAIT_S
 """How long a client's call waits for a service without instances, which may be restarting."""
@@ -159,8 +162,20 @@ class ServiceAccess:
             may_own = job.is_once
         else:  # the jobs surround the server, or this is a script
             is_needed = connection.has_seen_instance or (job.is_once and self._block is None)
-            may_own = is_needed and not has_lifespan(self._app)
+            may_own = is_needed and not self._may_have_startup_code
         return await on_loop(connection.loop, connection.caller(may_own=may_own))
+
+    @cached_property
+    def _may_have_startup_code(self) -> bool:
+        try:
+            return has_lifespan(self._app)
+        except UserError as unknown:
+            _log.warning(
+                "synod cannot tell whether the application has startup code, which this job has not run. So the job's "
+                "call needs a running instance of the service. %s",
+                unknown,
+            )
+            return True
 
     async def _connection(self) -> _Connection | None:
         """Return the connection of the current job or block. Other code waits for an instance that is starting."""
