@@ -71,8 +71,8 @@ def _of_libraries(nodes: list[ast.AST]) -> Iterator[str]:
                 modules += [f"{module}.{alias.name}" if PRIVATE.match(alias.name) else module for alias in names]
                 imported |= {alias.asname or alias.name: f"{module}.{alias.name}" for alias in names}
             case ast.Call(loader, [ast.Constant(str(module)), *_]) | ast.Subscript(loader, ast.Constant(str(module))):
-                if ast.unparse(loader).endswith(("import_module", "sys.modules", "sys.modules.get")):
-                    modules.append(module)
+                if ast.unparse(loader).endswith(("import_module", "part_of", "sys.modules", "sys.modules.get")):
+                    modules.append(module.partition(":")[0])
     for module in modules:
         if ("." in module and _is_third_party(module)) or (
             PRIVATE.search(module) and not module.startswith(("synod", "."))

@@ -24,6 +24,16 @@ def test_every_use_has_tests_that_exist():
         assert re.search(rf"def {name or 'test_.*'}\(", (ROOT / file).read_text()), test
 
 
+@pytest.mark.parametrize("use", LISTED["use"], ids=lambda use: use["what"][:40])
+def test_a_use_keeps_working_or_has_a_test_of_its_message(use):
+    outcome, _, _ = use["if_gone"].partition(": ")
+    assert outcome in ("works", "warns", "refuses")
+    assert outcome == "works" or use["tests_if_gone"]
+    source = Path(__file__).with_name("test_dependencies_missing.py").read_text()
+    for test in use.get("tests_if_gone", ()):
+        assert f"def {test}(" in source
+
+
 @pytest.mark.parametrize(
     ("source", "name"),
     [
@@ -33,6 +43,7 @@ def test_every_use_has_tests_that_exist():
         ("import _asyncio", "_asyncio"),
         ("from uvicorn.lifespan.on import LifespanOn", "uvicorn.lifespan.on"),
         ("sys.modules.get('flask.ctx')", "flask.ctx"),
+        ("part_of('flask.ctx:AppContext')", "flask.ctx"),
         ("from flask import Flask\nclass App(Flask): ...", "flask.Flask"),
         ("import flask\nflask.Flask.run = None", "flask.Flask.run"),
         ("Patch('flask.app:Flask._find')", "flask.app:Flask._find"),

@@ -16,6 +16,8 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import Any, Protocol
 
+from synod.runtime.libraries import PYTHON, require
+
 
 class _Greenlet(Protocol):
     parent: _Greenlet | None
@@ -36,6 +38,7 @@ def own_asyncio_state() -> Iterator[None]:
     if greenlet is None or greenlet.getcurrent().parent is None:
         yield
         return
+    require(PYTHON, asyncio, "_get_running_loop", "_set_running_loop", "_enter_task", "_leave_task")
     tracer = greenlet.gettrace()
     if not isinstance(tracer, _Tracer):
         tracer = _Tracer(earlier=tracer)

@@ -20,6 +20,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, NamedTuple
 
 from synod.base import LockLost
+from synod.runtime.libraries import PYTHON, warn_unsupported
 
 if TYPE_CHECKING:
     from ._lease import Lease
@@ -121,6 +122,11 @@ def _has_cancellation_pending(task: asyncio.Future[object]) -> bool:
     A second request merges with a pending one into a single `CancelledError`, and may replace its message. asyncio has
     no public API for this check; anyio also reads `_must_cancel` and `_fut_waiter`.
     """
+    if isinstance(task, asyncio.Task) and not (hasattr(task, "_must_cancel") and hasattr(task, "_fut_waiter")):
+        effect = (
+            "If a task is canceled at the moment when it loses a lock, it may get LockLost instead of CancelledError."
+        )
+        warn_unsupported(PYTHON, "Task._must_cancel and Task._fut_waiter", effect=effect)
     if task.cancelled() or getattr(task, "_must_cancel", False) or getattr(task, "_cancel_requested", False):
         return True
     waiter = getattr(task, "_fut_waiter", None)

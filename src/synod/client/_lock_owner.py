@@ -23,7 +23,7 @@ from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any, Final, TypeVar
 
-from synod.runtime.libraries import unsupported
+from synod.runtime.libraries import PYTHON, unsupported
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -114,7 +114,7 @@ def _job_of_pool() -> object:
         elif _is_thread_of(module):
             package = module.partition(".")[0]
             error = unsupported(
-                "Python" if package in sys.stdlib_module_names else package, f"the internals of {module}.{name}"
+                PYTHON if package in sys.stdlib_module_names else package, f"the internals of {module}.{name}"
             )
             warnings.warn(
                 f"All jobs of this pool thread count as one lock owner. {error}", RuntimeWarning, stacklevel=1

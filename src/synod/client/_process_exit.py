@@ -15,6 +15,8 @@ import weakref
 from collections.abc import Callable
 from typing import Final
 
+from synod.runtime.libraries import PYTHON, warn_unsupported
+
 _program_ends: Final = threading.Event()
 _children: Final[set[int]] = set()
 """Process ids of this process, if `multiprocessing` has forked it and it has something to close, and of its
@@ -43,10 +45,18 @@ def close_at_end(owner: object, close: Callable[[], object]) -> None:
     if is_forked:
         _to_close[owner] = close
         if os.getpid() not in _children:
-            from multiprocessing.util import Finalize  # only here: it takes a while to load
-
             _children.add(os.getpid())
-            Finalize(None, _end_child, exitpriority=0)
+            _register_end_of_child()
+
+
+def _register_end_of_child() -> None:
+    try:
+        from multiprocessing.util import Finalize  # only here: it takes a while to load
+    except ImportError:
+        effect = "The locks of this child process outlast it by a session timeout, unless it closes its clients."
+        warn_unsupported(PYTHON, "multiprocessing.util.Finalize", effect=effect)
+    else:
+        Finalize(None, _end_child, exitpriority=0)
 
 
 def _end_child() -> None:

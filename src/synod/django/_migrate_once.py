@@ -13,14 +13,16 @@ from typing import Any, Final
 
 from django.core.management import call_command, get_commands, load_command_class
 from django.core.management.base import BaseCommand, CommandError, CommandParser
-from django.core.management.commands import migrate
 from django.db import DEFAULT_DB_ALIAS, connections
-from django.db.migrations.executor import MigrationExecutor
 
 from synod.base import SynodError
 from synod.client import BlockingCell, BlockingLock
+from synod.runtime.libraries import private_imports, require
 
 from ._project import project_name
+
+with private_imports("django"):
+    from django.db.migrations.executor import MigrationExecutor
 
 _WAIT_S: Final = 3_600.0
 """Default for the maximum time in seconds that a process waits for another one that migrates."""
@@ -86,7 +88,7 @@ class MigrateOnce(BaseCommand):
             self.stdout.flush()
 
 
-def _guarded_migrate(lock: BlockingLock, caller: BaseCommand) -> migrate.Command:
+def _guarded_migrate(lock: BlockingLock, caller: BaseCommand) -> BaseCommand:
     """Return the `migrate` command of the project, which begins no migration after the lock was lost.
 
     Args:
@@ -95,6 +97,7 @@ def _guarded_migrate(lock: BlockingLock, caller: BaseCommand) -> migrate.Command
     """
     command: Any = load_command_class(get_commands()["migrate"], "migrate")
     command.stdout, command.stderr = caller.stdout, caller.stderr
+    require("django", command, "migration_progress_callback")
     tell = command.migration_progress_callback
 
     def check_and_tell(action: str, *details: Any, **more: Any) -> None:  # noqa: ANN401 -- as Django passes them
@@ -106,11 +109,20 @@ def _guarded_migrate(lock: BlockingLock, caller: BaseCommand) -> migrate.Command
     return command
 
 
+def _executor_of(connection: object) -> MigrationExecutor:
+    executor = MigrationExecutor(connection)
+    require("django", executor, "migration_plan", "loader", "recorder")
+    require("django", executor.loader, "graph", "replacements")
+    require("django", executor.loader.graph, "leaf_nodes")
+    require("django", executor.recorder, "applied_migrations")
+    return executor
+
+
 def _is_due(database: str) -> bool:
     """Whether the database lacks a migration, or the record that a squashed one replaces those that it has."""
     connection = connections[database]
     try:
-        executor = MigrationExecutor(connection)
+        executor = _executor_of(connection)
         if executor.migration_plan(executor.loader.graph.leaf_nodes()):
             return True
         recorded = executor.recorder.applied_migrations()

@@ -16,8 +16,6 @@ from typing import Any, Final, NamedTuple
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
-from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
-from django.contrib.sessions.exceptions import SessionInterrupted
 from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 from django.utils.module_loading import import_string
@@ -25,8 +23,17 @@ from django.utils.module_loading import import_string
 from synod.client._internal import agreed_time
 from synod.framework.service._internal import DjangoSession, SessionTable, session_table
 from synod.framework.tables import DeferredChange
+from synod.runtime.libraries import private_imports, require, require_fields
+
+with private_imports("django"):
+    from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
+    from django.contrib.sessions.exceptions import SessionInterrupted
 
 __all__ = ["SessionStore"]
+
+# Without `_session_key`, an unknown key would not be dropped, and a client could choose its own.
+require("django", SessionBase, "_get_session", "_get_new_session_key")
+require_fields("django", SessionBase, "_session_key", "_session_cache")
 
 _EXPIRY: Final = "_session_expiry"
 """The member in which Django keeps the argument of `set_expiry`."""

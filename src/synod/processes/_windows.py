@@ -31,6 +31,7 @@ from pathlib import Path
 from typing import IO, Any, Final
 
 from synod.runtime import kernel32
+from synod.runtime.libraries import PYTHON, require
 from synod.runtime.platform import SIGKILL, SIGQUIT
 
 assert sys.platform == "win32"
@@ -66,7 +67,8 @@ class GroupLeader(subprocess.Popen[bytes]):
         if sys.prefix != sys.base_prefix:
             # A virtualenv's python.exe only launches the real one, which has another pid. `multiprocessing` skips it too.
             environment = {**environment, "__PYVENV_LAUNCHER__": str(python)}
-            python = getattr(sys, "_base_executable", python)
+            require(PYTHON, sys, "_base_executable")
+            python = sys._base_executable  # type: ignore[attr-defined]  # noqa: SLF001 -- see above
         reading, writing = os.pipe()
         with os.fdopen(reading, "rb"), contextlib.ExitStack() as resources:
             self._signals = resources.enter_context(os.fdopen(writing, "wb", buffering=0))

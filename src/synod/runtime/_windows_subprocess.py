@@ -14,6 +14,8 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
+from .libraries import PYTHON, require_fields
+
 assert sys.platform == "win32"
 
 _COMMANDS: Final = ("abort", "close", "pause_reading", "resume_reading", "write_eof")
@@ -86,6 +88,7 @@ async def start_subprocess(
     **options: object,
 ) -> tuple[object, asyncio.BaseProtocol]:
     """Call a method of `subprocess_loop()`, and return a transport and a protocol for the running loop."""
+    require_fields(PYTHON, asyncio.subprocess.Process, "_wait")
     protocol = protocol_factory()
     relay = _Protocol(protocol)
     starting = start(lambda: relay, *arguments, **options)

@@ -7,18 +7,15 @@ from __future__ import annotations
 
 from uvicorn import Config, Server
 
-from .libraries import require, require_fields, unsupported
+from .libraries import private_imports, require, require_fields
 
-try:
+with private_imports("uvicorn"):
+    from uvicorn.importer import ImportFromStringError, import_from_string
     from uvicorn.protocols.http.flow_control import FlowControl
     from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol, RequestResponseCycle
     from uvicorn.server import ServerState
-except ImportError as error:
-    if not (error.name or "").startswith("uvicorn"):
-        raise
-    raise unsupported("uvicorn", f"the classes of {error.name}") from error
 
-__all__ = ["HttpToolsProtocol", "ServerState"]
+__all__ = ["HttpToolsProtocol", "ImportFromStringError", "ServerState", "import_from_string"]
 
 require("uvicorn", HttpToolsProtocol, "on_message_begin", "on_headers_complete", "on_body", "on_message_complete")
 require("uvicorn", HttpToolsProtocol, "on_response_complete", "send_400_response", "shutdown")

@@ -11,6 +11,8 @@ from typing import Any, NamedTuple
 from synod.base import UserError
 from synod.runtime.annotations import aliased_types, annotated_names
 
+from ._pydantic_parts import check_pydantic_class
+
 
 class ClassField(NamedTuple):
     """A field of a class.
@@ -40,6 +42,7 @@ def class_fields(kind: object) -> tuple[ClassField, ...]:
         return ()
     described = getattr(kind, "model_fields", None) or getattr(kind, "__pydantic_fields__", None)
     if described:
+        check_pydantic_class(kind)
         return tuple(_of_pydantic(name, field) for name, field in described.items())
     if dataclasses.is_dataclass(kind):
         hints = _hints(kind)

@@ -6,6 +6,8 @@ import contextlib
 import sys
 from typing import Any
 
+from synod.runtime.libraries import require, warn_unsupported
+
 from ._driver import NAME, Commit, Driver, Found, Rows, Values, percent, sql_of
 
 
@@ -20,10 +22,14 @@ class Django(Driver):
         self._is_in_test_case = False
 
     async def find(self) -> Found:
+        require("django", self.connection, "in_atomic_block", "atomic_blocks")
         if not self.connection.in_atomic_block:
             return Found.NONE if self.connection.get_autocommit() else Found.FOREIGN
         # TestCase wraps the class and each test in a block. Django's own `durable` check ignores them by the same flag.
         blocks = self.connection.atomic_blocks
+        if not all(hasattr(block, "_from_testcase") for block in blocks):
+            effect = "synod.fenced refuses the transaction of Django's TestCase, so use TransactionTestCase."
+            warn_unsupported("django", "Atomic._from_testcase", effect=effect)
         others = [block for block in blocks if not getattr(block, "_from_testcase", False)]
         self._is_in_test_case = len(others) < len(blocks)
         if not others:

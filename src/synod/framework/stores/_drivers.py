@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 
 from synod.base import UserError
 from synod.framework.stores import _sqlalchemy
-from synod.runtime.libraries import require
+from synod.runtime.libraries import require, warn_unsupported
 
 from ._django import Django
 from ._driver import NAME, Driver, Found, Rows, Values, percent
@@ -96,9 +96,14 @@ class _Psycopg(Driver):
         status = self.connection.info.transaction_status.name
         if status not in ("ACTIVE", "INTRANS", "INERROR"):
             return Found.NONE
+        if status != "INTRANS" or self.connection.autocommit:
+            return Found.FOREIGN
         # psycopg has no public way to tell whether the application is inside `connection.transaction()`.
-        is_explicit = self.connection.autocommit or getattr(self.connection, "_num_transactions", 1)
-        return Found.JOINABLE if status == "INTRANS" and not is_explicit else Found.FOREIGN
+        explicit_count = getattr(self.connection, "_num_transactions", None)
+        if explicit_count is None:
+            effect = "synod.fenced refuses every open transaction, so commit or roll back before the block."
+            warn_unsupported("psycopg", "Connection._num_transactions", effect=effect)
+        return Found.JOINABLE if explicit_count == 0 else Found.FOREIGN
 
     async def begin(self) -> None:
         connection = self.connection

@@ -25,16 +25,18 @@ from apscheduler.triggers.combining import OrTrigger
 from apscheduler.triggers.cron import CronTrigger
 from apscheduler.triggers.date import DateTrigger
 from apscheduler.triggers.interval import IntervalTrigger
-from apscheduler.util import get_callable_name, iscoroutinefunction_partial
 
 from synod.base import BadArguments, SynodError, UserError
 from synod.client import BlockingClaim, Cell, Claim, JobRecord, arguments, claims, job_path, process_cell
 from synod.client._internal import current_environment, is_at_edge
 from synod.framework.jobs import CheckedClock
-from synod.runtime.libraries import require_fields
+from synod.runtime.libraries import private_imports, require_fields
 
 from ._client import SharedClient
 from ._manual_runs import ManualRuns
+
+with private_imports("apscheduler"):
+    from apscheduler.util import get_callable_name, iscoroutinefunction_partial
 
 _DRAWN: Final = re.compile("[0-9a-f]{12}4[0-9a-f]{3}[89ab][0-9a-f]{15}")
 """The form of `uuid4().hex`, which APScheduler draws for a job without an id. It differs in each process of a program.

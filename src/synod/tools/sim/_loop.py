@@ -24,6 +24,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar, TypeVarTuple
 
 from synod.base import SECOND, Clock, Micros, SynodError
+from synod.runtime.libraries import PYTHON, require
 
 from ._app_sockets import Listener, Socket, travel_time
 from ._app_threads import AppThread
@@ -88,6 +89,7 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
     """The event loop of a simulated process, from its start until it exits."""
 
     def __init__(self, world: World, process: Process, rng: random.Random) -> None:
+        require(PYTHON, asyncio, "_set_running_loop")
         self.numbers = itertools.count(1)
         self.synod_rng = rng
         """What a `Cell` that is made here draws from."""

@@ -8,7 +8,10 @@ import logging
 import sys
 import threading
 from collections.abc import Callable
+from types import CodeType
 from typing import Final
+
+from synod.runtime.libraries import warn_unsupported
 
 _log = logging.getLogger("synod.service._system")
 
@@ -32,17 +35,26 @@ _thread: Final = _PerThread()
 
 def notebook_of(task: asyncio.Task[object] | None) -> object | None:
     """Return the notebook if the caller is one of its cells. A task or thread that a cell has started is not."""
-    shell = getattr(sys.modules.get("IPython.core.interactiveshell"), "InteractiveShell", None)
-    if shell is None:
+    cell_runner = _code_that_runs_cells()
+    if cell_runner is None:
         return None
     # The frames beyond the task's own belong to whatever runs the event loop, which may be a cell too.
     outermost = None if task is None else getattr(task.get_coro(), "cr_frame", None)
     frame = inspect.currentframe() if task is None or outermost is not None else None
     while frame is not None:
-        if frame.f_code is getattr(shell.run_code, "__code__", None):
+        if frame.f_code is cell_runner:
             return _thread.owner
         frame = None if frame is outermost else frame.f_back
     return None
+
+
+def _code_that_runs_cells() -> CodeType | None:
+    shell = getattr(sys.modules.get("IPython.core.interactiveshell"), "InteractiveShell", None)
+    code: CodeType | None = getattr(getattr(shell, "run_code", None), "__code__", None)
+    if code is None and hasattr(sys.modules.get("IPython"), "start_ipython"):  # so its import has finished
+        effect = "A lock belongs to the notebook cell that has acquired it, so release it in that cell."
+        warn_unsupported("ipython", "InteractiveShell.run_code", effect=effect)
+    return code
 
 
 def _is_in_cell() -> bool:

@@ -22,6 +22,7 @@ from synod.framework.service.instance import test_fixtures
 from synod.framework.service.routes import ADMISSION_IN_SCOPE, Route, django_methods
 from synod.framework.service.saving import current_response
 from synod.framework.shards import CURRENT_RUN
+from synod.runtime.libraries import part_of
 
 from ._bypass import Detour, Response, TableService, arriving, service_around, wsgi_detour
 from ._patch import Patch
@@ -234,7 +235,7 @@ def _take_detour(call: Any) -> Any:
             return call(self, environ)
         method = environ["REQUEST_METHOD"]
         response = wsgi_detour(service, environ, lambda environ: _described(call(self, environ), method))
-        return _native(response, wsgi_request=sys.modules["django.test.client"].WSGIRequest(environ))
+        return _native(response, wsgi_request=part_of("django.test.client:WSGIRequest")(environ))
 
     return calling
 
@@ -243,16 +244,16 @@ def _take_async_detour(call: Any) -> Any:
     async def calling(self: object, scope: Any) -> Any:
         if (service := _tested_service(self)) is None:
             return await call(self, scope)
-        client = sys.modules["django.test.client"]
+        payload = part_of("django.test.client:FakePayload")
         body = scope.pop("_body_file").read() if "_body_file" in scope else b""
 
         async def view(inner: Scope) -> Response[Any]:
-            return _described(await call(self, {**inner, "_body_file": client.FakePayload(body)}), scope["method"])
+            return _described(await call(self, {**inner, "_body_file": payload(body)}), scope["method"])
 
         query = scope.get("query_string", b"")
         encoded = {**scope, "query_string": query.encode() if isinstance(query, str) else query}
         response = await Detour[Any](service, encoded, body).run_async(view)
-        return _native(response, asgi_request=client.ASGIRequest(scope, client.FakePayload(body)))
+        return _native(response, asgi_request=part_of("django.test.client:ASGIRequest")(scope, payload(body)))
 
     return calling
 

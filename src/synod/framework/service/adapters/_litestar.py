@@ -13,7 +13,7 @@ from typing import Any, Final
 from synod.base import UserError
 from synod.framework.service.asgi import Scope
 from synod.framework.service.routes import ADMISSION_IN_SCOPE
-from synod.runtime.libraries import require_fields
+from synod.runtime.libraries import part_of, require_fields
 
 from ._bypass import mark_asgi
 from ._patch import NEEDED, Patch
@@ -35,7 +35,7 @@ def _check_view(respond: Any) -> Any:
         except BaseException as error:
             if not is_restart(error):
                 raise
-        return sys.modules["litestar.response.base"].ASGIResponse(status_code=DROPPED_STATUS)
+        return part_of("litestar.response.base:ASGIResponse")(status_code=DROPPED_STATUS)
 
     return guarded
 

@@ -14,6 +14,7 @@ from synod.framework.service.asgi import App, Message, Receive, Scope, Send
 from synod.framework.service.hosting import expected
 from synod.framework.service.routes import ADMISSION_IN_SCOPE
 from synod.framework.service.saving import current_response
+from synod.runtime.libraries import part_of
 
 from ._bypass import mark_asgi
 from ._patch import NEEDED, Patch
@@ -93,7 +94,7 @@ def _note_early(run: Any) -> Any:
 
 def _has_own_views() -> bool:
     """Return whether FastAPI runs its views itself. Before version 0.118, it leaves that to Starlette."""
-    return bool(sys.modules["fastapi.routing"].request_response.__module__ != "starlette.routing")
+    return bool(part_of("fastapi.routing:request_response").__module__ != "starlette.routing")
 
 
 def _check_view(handle: Any) -> Any:

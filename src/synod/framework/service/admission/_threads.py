@@ -19,6 +19,8 @@ from typing import Any
 
 from anyio.to_thread import current_default_thread_limiter
 
+from synod.runtime.libraries import PYTHON, warn_unsupported
+
 from ._lane import Threads
 
 
@@ -46,6 +48,9 @@ class _ExecutorThreads:
 
     def __init__(self, executor: ThreadPoolExecutor) -> None:
         self.size: float = getattr(executor, "_max_workers", math.inf)
+        if self.size == math.inf:
+            effect = "Requests wait inside the thread pool, where an overload cannot drop them. Set `concurrency`."
+            warn_unsupported(PYTHON, "ThreadPoolExecutor._max_workers", effect=effect)
         self._executor = executor
         self._unfinished: set[Future[Any]] = set()
         executor.submit = self._submit  # type: ignore[method-assign]  # executors have no hook

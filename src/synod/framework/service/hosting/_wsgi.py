@@ -203,6 +203,8 @@ def _complete(environ: WSGIEnvironment, scope: Scope, upload: Upload) -> None:
 
 
 def _call_in_thread(environ: Any, _start_response: object) -> Iterable[bytes]:  # noqa: ANN401 -- a2wsgi has its own types
+    if "asgi.scope" not in environ:
+        raise unsupported("a2wsgi", "asgi.scope in the WSGI environment")
     try:
         environ["asgi.scope"].pop(_CALL)(environ)
     except SystemExit as error:

@@ -16,7 +16,7 @@ from typing import Annotated, Any, Final
 
 from synod.base import UserError
 from synod.framework.service.routes import _paths as paths
-from synod.runtime.libraries import require, unsupported
+from synod.runtime.libraries import part_of, require, unsupported
 
 from ._canonical import ParameterParser, converter, of_type
 from ._decorators import mark_of, options_of
@@ -132,7 +132,7 @@ def _extended(prefix: Route, pattern: Any) -> list[Route]:  # noqa: ANN401 -- on
     if hasattr(pattern, "language_prefix"):
         translated = prefix.extended(f"{paths.LANGUAGE}/", {paths.LANGUAGE.strip("{}"): r"[a-z]{2,3}(?:-\w+)*"})
         return [translated] if pattern.prefix_default_language else [prefix, translated]
-    if isinstance(pattern, importlib.import_module("django.urls.resolvers").RegexPattern):
+    if isinstance(pattern, part_of("django.urls.resolvers:RegexPattern")):
         return _from_regex(prefix, str(pattern))
     path = _CONVERTER.sub(
         lambda found: f"{{{found[2]}:{found[1]}}}" if found[1] in ("int", "uuid", "path") else f"{{{found[2]}}}",

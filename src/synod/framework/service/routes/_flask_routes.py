@@ -14,6 +14,7 @@ from urllib.parse import unquote
 
 from synod.framework.service.asgi import layers
 from synod.framework.service.routes import _paths as paths
+from synod.runtime.libraries import part_of
 
 from ._canonical import ParameterParser, converter
 from ._decorators import mark_of
@@ -75,7 +76,7 @@ def flask_methods(rule: Any, view: object, route: Route) -> Iterator[Route]:  # 
 
 
 def _converters(rule: Any) -> dict[str, Any]:  # noqa: ANN401 -- Werkzeug's rule
-    parse_arguments = sys.modules["werkzeug.routing"].parse_converter_args
+    parse_arguments = part_of("werkzeug.routing:parse_converter_args")
     return {
         name: rule.get_converter(name, kind or "default", *parse_arguments(arguments))
         for kind, arguments, name in _VARIABLE.findall(rule.rule)
