@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import socket
@@ -28,6 +29,11 @@ _NO_COOKIE: Final = b"\xff" * 8
 _RESPONSE_BYTES_MAX: Final = 8192
 _UIDS: Final = 0xFFFF_FFFF
 """How many uids there are."""
+
+_PROBE_S: Final = 0.1
+"""Maximum wait for one step of a test connection. On loopback, a step has normally ended when its call returns."""
+_PROBE_TOKEN_BYTES: Final = 16
+_RESET_ON_CLOSE: Final = struct.pack("=ii", 1, 0)  # linger: on, for 0 s. The ports are then free at once.
 
 _HEADER: Final = struct.Struct("=IHH8x")  # nlmsghdr: length, type, flags
 _QUERY: Final = struct.Struct("=BB2xI")  # inet_diag_req_v2: family, protocol, states; a socket's id follows
@@ -73,6 +79,27 @@ class SocketOwners:
         if remote_port != remote[1]:  # without such a connection, the kernel describes a listener on the local port
             return None
         return found.uid
+
+    def misses_own_connection(self) -> bool:
+        """Whether `uid_of` fails to find a new loopback connection of this process, by the address that its server sees.
+
+        That happens if a firewall translates the address or the port. Another account could make this test fail, for example
+        by using up the ports, so a test that fails returns False.
+        """
+        token = os.urandom(_PROBE_TOKEN_BYTES)
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as own:
+            listener.settimeout(_PROBE_S)
+            own.settimeout(_PROBE_S)
+            own.connect(listener.getsockname())
+            own.sendall(token)
+            accepted, theirs = listener.accept()
+            with accepted:
+                accepted.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
+                accepted.settimeout(_PROBE_S)
+                if accepted.recv(len(token)) != token:  # another account has connected first
+                    return False
+                return self.uid_of(local=theirs, remote=accepted.getsockname()) is None
+        return False
 
     def close(self) -> None:
         """Close the connection to the kernel."""

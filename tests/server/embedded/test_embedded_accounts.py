@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import errno
 import os
@@ -9,6 +10,7 @@ import socket
 import subprocess
 import sys
 import textwrap
+from unittest.mock import Mock
 
 import psutil
 import pytest
@@ -192,3 +194,91 @@ def test_a_program_in_a_user_namespace_works_and_warns_only_if_it_is_unmapped(op
     """
     log = run(program, "unshare", "--user", *options)
     assert len(log.splitlines()) == log.count("all unmapped accounts") == warnings
+
+
+# -- NAT ----------------------------------------------------------------------------------------------
+
+ROUTER = """
+import os, socket, subprocess, psutil, synod
+
+os.environ["PATH"] += ":/usr/sbin:/sbin"
+subprocess.run(["sh", "-ec", '''
+    ip link set lo up
+    ip link add lan type veth peer name other
+    ip address add 192.0.2.5/24 dev lan
+    ip link set lan up
+    nft add table ip nat
+    nft 'add chain ip nat leaving { type nat hook postrouting priority 100; }'
+'''], check=True)
+
+def set_rule(rule):
+    subprocess.run(["nft", f"flush chain ip nat leaving; add rule ip nat leaving {rule}"], check=True)
+
+def serves(uid):
+    (port,) = {one.laddr.port for one in psutil.Process().net_connections("tcp") if one.status == "LISTEN"}
+    with socket.socket() as line:
+        os.fchown(line.fileno(), uid, -1)
+        try:
+            line.connect(("127.0.0.1", port))
+            line.sendall(b"ruok")
+            return line.recv(4) == b"imok"
+        except ConnectionError:
+            return False
+"""
+NAT_WARNING = "because a firewall rule changes the source of loopback connections"
+
+
+@pytest.mark.slow
+@pytest.mark.requires("namespaces", "nft")
+@pytest.mark.parametrize("rule", ["masquerade", "masquerade fully-random", "snat to 127.0.0.1 fully-random"])
+def test_behind_nat_the_nodes_work_and_warn_once(rule):
+    program = f"""
+        set_rule({rule!r})
+        with synod.DistributedSystem(list("abc"), join=False) as system:
+            system.write("key", 1)
+            assert system.read("key") == 1
+    """
+    log = run(ROUTER + textwrap.dedent(program), "unshare", "--map-root-user", "--net")
+    assert len(log.splitlines()) == log.count(NAT_WARNING) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.requires("root", "namespaces", "nft")
+def test_the_nodes_are_open_only_while_a_rule_masquerades_loopback():
+    program = f"""
+        with synod.DistributedSystem(["a"], join=False):
+            assert not serves({OTHER})
+            set_rule("masquerade")
+            assert serves(0)
+            set_rule("oifname != lo masquerade")  # as the warning advises
+            assert serves(0) and not serves({OTHER})
+    """
+    assert run(ROUTER + textwrap.dedent(program), "unshare", "--net").count(NAT_WARNING) == 1
+
+
+def test_what_another_account_sends_before_it_closes_is_not_read():
+    """The kernel knows the owner of a closed socket as little as that of a socket behind NAT."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        socket.create_connection(listener.getsockname()).close()
+        accepted, theirs = listener.accept()
+        with accepted, contextlib.closing(_account_filter.AccountFilter()) as accounts:
+            client, transport = Mock(asyncio.Protocol), Mock(asyncio.Transport)
+            transport.get_extra_info = {"peername": theirs, "sockname": accepted.getsockname()}.get
+            accounts.protocol(client, Mock()).connection_made(transport)
+    assert (transport.abort.called, client.connection_made.called) == (True, False)
+
+
+@pytest.mark.parametrize("how", ["overtaken", "no ports"])
+def test_a_disturbed_test_connection_does_not_count_as_nat(how, monkeypatch):
+    create_server = socket.create_server
+
+    def disturbed(address):
+        if how == "no ports":
+            raise OSError(errno.EADDRINUSE, "Address already in use")
+        listener = create_server(address)
+        socket.create_connection(listener.getsockname()).close()
+        return listener
+
+    monkeypatch.setattr(socket, "create_server", disturbed)
+    with contextlib.closing(SocketOwners()) as owners:
+        assert not owners.misses_own_connection()

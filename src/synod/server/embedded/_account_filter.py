@@ -9,6 +9,10 @@ Linux tells which account has created the socket at the other end of a loopback 
     is closed already                              is dropped
     is unknown, for lack of descriptors or memory  is rejected, with a warning
     is unknown, because this Linux never tells     is admitted; the process warns once
+    is unknown, because NAT changes its address    is admitted; the process warns once
+
+The kernel finds neither a closed socket nor one behind NAT. A test connection of the program tells these cases apart. It is
+repeated for each such socket, because a firewall's rules can change at any time.
 
 A program can change its account at any time, so the accounts with which it has created its nodes count, and its current ones.
 Other systems never tell, and admit everyone.
@@ -31,6 +35,14 @@ _log = logging.getLogger("synod.server.accounts")
 _ROOT: Final = 0
 _SHORTAGES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
 """Errors that pass, and that another account may be able to cause. They must not switch the filter off."""
+
+_ISOLATE: Final = (
+    "Give the program a network namespace of its own, as a container has. If it has one, or you trust those accounts"
+)
+_EXEMPT_LOOPBACK: Final = (
+    "Exempt loopback from the masquerade or SNAT rule, with `! -o lo` in iptables or `oifname != lo` in nftables. If you "
+    "trust those accounts"
+)
 
 _has_warned = False
 
@@ -77,6 +89,9 @@ class AccountFilter:
                 warn("unknown account", f"rejected a connection, because its account is unknown: {error.strerror}")
             return not self._is_on
         if uid is None:
+            if theirs is not None and self._owners.misses_own_connection():
+                _warn_once("a firewall rule changes the source of loopback connections", cure=_EXEMPT_LOOPBACK)
+                return True
             _log.debug("dropped a connection from %s, because no process has its other end open", theirs)
             return False
         if uid not in {_ROOT, *self._first_uids, *platform.user_ids()}:
@@ -99,15 +114,15 @@ class AccountFilter:
         _warn_once(reason)
 
 
-def _warn_once(reason: str) -> None:
+def _warn_once(reason: str, *, cure: str = _ISOLATE) -> None:
     global _has_warned
     if not _has_warned:
         _has_warned = True
         _log.warning(
-            "other accounts on this machine can read and write the nodes inside this program, because %s. Give the "
-            "program a network namespace of its own, as a container has. If it has one, or you trust those accounts, set "
+            "other accounts on this machine can read and write the nodes inside this program, because %s. %s, set "
             "the logger %s to ERROR.",
             reason,
+            cure,
             _log.name,
         )
 
