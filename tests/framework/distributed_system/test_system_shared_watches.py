@@ -15,7 +15,6 @@ from client.client_systems import Relay
 from framework.distributed_system.system_twins import NODES
 from synod.base import QuotaExceeded
 from synod.client._watches import WatchTable
-from synod.formats.state import BUCKETS
 from synod.framework.state.changes import _feed, _feed_marks, _key_tree, _watchers
 
 ROOMS = [f"room{number}/" for number in range(80)]
@@ -31,16 +30,40 @@ def clients(monkeypatch):
 
 @pytest.fixture
 def calls(monkeypatch):
-    """Count the listings of buckets, and the events that feeds have handled."""
+    """Count the scans of feeds, and the events that they have handled."""
     counts = Counter()
-    for owner, name in (_key_tree, "list_keys"), (_feed_marks.Marks, "_on_event"):
+    for name in "listings", "_on_event":
 
-        def counted(*given, name=name, original=getattr(owner, name), **more):  # noqa: B008 - binds each name
+        def counted(*given, name=name, original=getattr(_feed_marks.Marks, name), **more):  # noqa: B008 - binds each name
             counts[name] += 1
             return original(*given, **more)
 
-        monkeypatch.setattr(owner, name, counted)
+        monkeypatch.setattr(_feed_marks.Marks, name, counted)
     return counts
+
+
+@pytest.fixture
+def listings_per_wait(monkeypatch):
+    """For each time that a feed has waited for the keys of some buckets, how often one of them was listed meanwhile.
+
+    The total of all listings depends on timing, because feeds share a listing only if they need it at the same time.
+    """
+    listed, waits = Counter(), []
+    list_keys, keys_in = _key_tree.list_keys, _key_tree.KeyTree.keys_in
+
+    def counted(cell, bucket, *given, **more):
+        listed[bucket] += 1
+        return list_keys(cell, bucket, *given, **more)
+
+    async def waiting(tree, buckets, prefix):
+        before = listed.copy()
+        keys = await keys_in(tree, buckets, prefix)
+        waits.append(max(listed[bucket] - before[bucket] for bucket in buckets))
+        return keys
+
+    monkeypatch.setattr(_key_tree, "list_keys", counted)
+    monkeypatch.setattr(_key_tree.KeyTree, "keys_in", waiting)
+    return waits
 
 
 @pytest.fixture
@@ -83,7 +106,9 @@ def instances(kind):
 
 
 @pytest.mark.parametrize("fault", ["reconnect", "new session"])
-async def test_many_watches_share_their_connections_and_searches(hosts, unique, fault, clients, calls, monkeypatch):
+async def test_many_watches_share_their_connections_and_searches(
+    hosts, unique, fault, clients, calls, listings_per_wait, monkeypatch
+):
     """Apache ZooKeeper accepts only 60 connections from a host."""
     async with synod.AsyncDistributedSystem(NODES, hosts, namespace=unique) as system:
         watches = [system.watch(prefix=room) for room in ROOMS]
@@ -102,7 +127,8 @@ async def test_many_watches_share_their_connections_and_searches(hosts, unique, 
         await write_rooms(system, None)
         await expect_rooms(watches, None)
         assert len(clients) < 10
-        assert calls["list_keys"] < 20 * len(BUCKETS)
+        assert calls["listings"] <= 2 * len(ROOMS), "a feed scans once in each session"
+        assert max(listings_per_wait) in (1, 2), "the listing that was under way, and one for all waiting feeds"
     assert all(client.is_closed for client in clients)
 
 
