@@ -35,6 +35,7 @@ class Article:
     author: int
     score: float | None
     tags: list[str]
+    title: str
 
 
 def article(number):
@@ -42,7 +43,8 @@ def article(number):
     tags = ["common"] * (number % 3 > 0) + ["old"] * (number < 100) + ["rare"] * (number % 50 == 1)
     tags += [f"t{item}" for item in range(1200)] * (number == 230)
     score = None if number % 5 == 0 else number % 7 + 0.5
-    return {"id": number, "created": number // 4, "author": number % 11, "score": score, "tags": tags}
+    title = f"Issue {number}"
+    return {"id": number, "created": number // 4, "author": number % 11, "score": score, "tags": tags, "title": title}
 
 
 ARTICLES = {f"/articles/{number}": article(number) for number in range(SIZE)}
@@ -135,6 +137,16 @@ async def checker(start, state):
 async def test_each_path_of_a_filter_gives_the_same_pages(checker):
     for (filters, passes), order_by, (limit, offset) in itertools.product(FILTERS, ORDERS, [(3, 0), (12, 2)]):
         await checker.check_pages(filters, passes, order_by, limit, offset)
+    assert checker.paths_taken.keys() == {"walk", "merge", "gather"}
+
+
+async def test_each_path_beside_a_search_gives_the_same_pages(checker):
+    for (filters, passes), order_by in itertools.product(FILTERS, ORDERS):
+
+        def is_found(stored, passes=passes):
+            return passes(stored) and "Issue 1" in stored["title"]
+
+        await checker.check_pages(filters | {"title__icontains": "ISSUE 1"}, is_found, order_by, 3, 0)
     assert checker.paths_taken.keys() == {"walk", "merge", "gather"}
 
 

@@ -1,6 +1,7 @@
 """A query whose filter has an index reads no more rows in a table of ten times the size.
 
 Both tables have the same few rare records. PostgreSQL counts its rows and index entries. SQLite counts its instructions.
+A text search has no index, and must not read more because of a filter that most records pass.
 """
 
 # ruff: noqa: F401, F811 -- imported fixtures
@@ -16,7 +17,16 @@ import pytest
 
 from framework.state.queries.table_world import start, state
 from framework.state.state_databases import server, sql, url
-from synod.framework.state.queries import Grouping, Selection, TableSpec, count, count_groups, select, total
+from synod.framework.state.queries import (
+    Grouping,
+    Selection,
+    TableSpec,
+    _selection_sql,
+    count,
+    count_groups,
+    select,
+    total,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -164,6 +174,9 @@ def queries(engine, spec, size):
     for number, filters in enumerate(hundred):
         for order_by in (["-kind", "created"], ["kind", "-created"], "-region"):
             found[f"hundred {number}: many ties by {order_by}"] = two_pages, filters, order_by
+    for number, filters in enumerate([*hundred, {"number__gte": size - 100, "shop": "main"}]):
+        search = Selection(spec, {**filters, "price__lt": 1000, "customer__contains": "nobody"}, "-created")
+        found[f"hundred {number}: a search in vain"] = page, search, 5, 0
     key = f"{spec.prefix}/main/3"
     last_page = Selection(spec, {}, "-created").cursor(key, spec.forms(key, order(3, size)))
     found["the last page"] = page, Selection(spec, {"tags__contains": "usual"}, "-created", last_page), 10, 3
@@ -239,16 +252,22 @@ async def test_no_query_grows_with_its_table_in_the_cell(start, specs, monkeypat
     assert await growing(meter, *[found async for found in filled(tables, meter, specs)]) == []
 
 
-@pytest.mark.requires("postgres")
-@pytest.mark.parametrize("plans", ["force_custom_plan", "force_generic_plan"])
-@pytest.mark.parametrize("history", ["never-analyzed", "analyzed-empty"])
-async def test_no_query_grows_with_its_table_in_postgresql(start, url, specs, monkeypatch, plans, history):
+async def start_in_postgresql(start, url, specs, monkeypatch, plans="auto"):
+    """Start an engine with a single connection, and keep background work out of the server's counts."""
     if not sql(url, "SELECT to_regproc('pg_stat_force_next_flush')")[0][0]:
         pytest.skip("needs PostgreSQL 15")
     monkeypatch.setattr("synod.framework.state.postgres._postgres_store.CLEANUP_S", 3600)
     monkeypatch.setattr("synod.framework.state.postgres_views._view_postgres_sql._SAMPLE_ROWS", 0)
     tables = await start(f"{url}&connection_limit=1&plan_cache_mode={plans}", *specs)
     sql(url, "ALTER TABLE synod_state SET (autovacuum_enabled = off)")
+    return tables
+
+
+@pytest.mark.requires("postgres")
+@pytest.mark.parametrize("plans", ["force_custom_plan", "force_generic_plan"])
+@pytest.mark.parametrize("history", ["never-analyzed", "analyzed-empty"])
+async def test_no_query_grows_with_its_table_in_postgresql(start, url, specs, monkeypatch, plans, history):
+    tables = await start_in_postgresql(start, url, specs, monkeypatch, plans)
     if history == "analyzed-empty":
         sql(url, "ANALYZE")
     meter = Postgres(tables, url)
@@ -256,3 +275,46 @@ async def test_no_query_grows_with_its_table_in_postgresql(start, url, specs, mo
     assert await growing(meter, small, large) == []
     sql(url, "ANALYZE")
     assert await growing(meter, small, large) == []
+
+
+@pytest.fixture
+async def large_page(start, state, specs, monkeypatch):
+    """A function that returns the latest matches of some filters in the large table, and the cost of that query."""
+    if state is True:
+        tables = await start(state, *specs)
+        meter = Sqlite(tables, monkeypatch)
+    else:
+        tables = await start_in_postgresql(start, state, specs, monkeypatch)
+        meter = Postgres(tables, state)
+    async for _ in filled(tables, meter, specs):
+        pass
+
+    async def page(filters):
+        before = await meter.rows_read()
+        rows = await select(tables.engine, Selection(specs[1], filters, "-created"), 5)
+        return rows, await meter.rows_read() - before
+
+    return page
+
+
+async def test_a_broad_filter_does_not_multiply_the_cost_of_a_search(large_page):
+    searches = [{"customer__contains": "ann"}, {"customer__icontains": "ANN"}, {"customer__contains": "nobody"}]
+    broad = [{"kind": "sale"}, {"score__ne": 0}, {"labels__contains": 1}, {"shop": "main", "price__lt": 1000}]
+    broad += [{"status__in": ["paid", "draft"]}]
+    for search, filters in itertools.product(searches, broad):
+        (expected, alone), (rows, beside) = await large_page(search), await large_page(search | filters)
+        assert rows == expected
+        assert beside < 1.5 * alone, (search, filters)
+
+
+async def test_another_filter_without_an_index_repeats_only_short_walks(large_page, monkeypatch):
+    walks, short_walk = [], _selection_sql.short_walk
+
+    def counted(*given, steps):
+        walks.append(steps)
+        return short_walk(*given, steps=steps)
+
+    monkeypatch.setattr(_selection_sql, "short_walk", counted)
+    rows, _ = await large_page({"tags__isnull": True, "kind": "sale"})
+    assert rows == []
+    assert 0 < sum(walks) < SMALL

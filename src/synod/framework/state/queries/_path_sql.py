@@ -29,6 +29,10 @@ _ROWS_MAX: Final = 2**40
 
 _PAGE_ROWS_MAX: Final = 10_000
 
+_SAMPLE_ROWS: Final = 32
+_BROAD_ROWS: Final = 13
+"""A path is broad if it finds this many records of the sample. That is likely with half of the table, and rare with a fifth."""
+
 
 class Plan(NamedTuple):
     """How a statement finds its records.
@@ -145,6 +149,16 @@ def size(query: Query, selection: Selection, path: Path, size_max: int) -> str:
         found = [search.rows("1", limit) for search in _searches(query, selection, path)]
     rows = " UNION ALL ".join(f"SELECT 1 FROM (SELECT 1 FROM {source} {limit}) AS part" for source in found)
     return f"(SELECT count(*) FROM ({rows} {limit}) AS sample)"
+
+
+def is_broad(query: Query, selection: Selection, path: Path, *, attempts: int) -> str:
+    """Return the condition that a path finds much of the table, judging by a sample. It is false if the sample is too small."""
+    start, end = query.dialect.around_sample
+    sample = f"{start}{limit_to(query, attempts)}{end} LIMIT {_SAMPLE_ROWS}"
+    where = all_of(query, [condition for condition in selection.conditions if condition in path.served])
+    if path.sorted_columns:
+        where += behind_cursor(query, selection, sorted_names(selection, path))
+    return f"EXISTS (SELECT 1 FROM ({sample}) AS sample WHERE 1 = 1{where} LIMIT 1 OFFSET {_BROAD_ROWS - 1})"
 
 
 def _select(query: Query, source: str, window: Window) -> str:
