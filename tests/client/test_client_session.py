@@ -24,7 +24,7 @@ from synod.base import (
 )
 from synod.client import Address, Unavailable
 from synod.client._keepalive import PING_SHARE, SILENCE_MIN
-from synod.client._session import CLOSE_TIME
+from synod.client._session import CLOSE_TIME, REJECTED_TOKEN_PAUSE
 
 
 def kinds(answers):
@@ -749,6 +749,53 @@ def test_credentials_that_are_refused_later_close_the_client():
     world.connect()
     world.answer(wire.XID_AUTH, err=wire.ERR_AUTH_FAILED)
     assert world.session.state == "closed"
+
+
+def revoked_world():
+    """Return a session whose replaceable login was accepted once, and is rejected now."""
+    world = World()
+    world.session.add_auth("digest", b"u:first", sink="auth", replaceable=True)
+    world.connect(session_id=5)
+    world.answer(wire.XID_AUTH)
+    world.cut()
+    world.connect(session_id=5)
+    world.answer(wire.XID_AUTH, err=wire.ERR_AUTH_FAILED)
+    return world
+
+
+def test_a_revoked_token_ends_the_session_and_its_lease_at_once():
+    """The cell lets the session time out, but a removed user must stop before that."""
+    world = revoked_world()
+    assert world.lapses()
+    assert (world.session.state, world.session.session_id, bool(world.session.refusal)) == ("connecting", 0, True)
+
+
+def test_a_rejected_token_is_tried_again_only_after_a_long_pause():
+    """Each attempt opens a session in the cell. But the replica may have been behind, so the token is not given up."""
+    world = revoked_world()
+    world.session.renew_auth("digest", b"u:first", b"u:first")
+    assert world.session.dial(world.now + REJECTED_TOKEN_PAUSE - 1) is None
+    assert world.session.dial(world.now + REJECTED_TOKEN_PAUSE) is not None
+
+
+def test_a_new_token_counts_only_once_the_cell_has_accepted_it():
+    """Until then the client is not connected and sends no request, so a removed user gains nothing from another file."""
+    world = revoked_world()
+    began = world.now
+    world.drain()
+    world.set()
+    world.session.renew_auth("digest", b"u:first", b"u:wrong")
+    world.connect(session_id=6)
+    assert [header.xid for header, _ in world.arrived()] == [wire.XID_AUTH]
+    world.answer(wire.XID_AUTH, err=wire.ERR_AUTH_FAILED)
+    assert (world.states(), bool(world.session.refusal)) == ([], True)
+
+    world.session.renew_auth("digest", b"u:wrong", b"u:valid")
+    assert world.connect(session_id=7).session_id == 0
+    world.answer(wire.XID_AUTH)
+    assert (world.session.state, world.session.refusal) == ("connected", "")
+    assert [header.op for header, _ in world.arrived()] == [wire.OP_AUTH, wire.OP_SET_DATA]
+    assert world.now - began < REJECTED_TOKEN_PAUSE
 
 
 # -- broken servers ---------------------------------------------------------------------------------------

@@ -49,6 +49,7 @@ from ._environment import current_environment, wrong_environment
 from ._errors import Unavailable
 from ._hold import Hold
 from ._orphans import delete_created
+from ._revocation import require_accepted
 from ._sweep import KEEP_S as KEEP_S
 from ._sweep import sweep_sometimes
 from ._waiting import TRANSIENT_ERRORS, backoff, child_of, parent_of
@@ -204,6 +205,7 @@ async def claim(cell: Cell, path: str, tick: Tick, *, known: Known | None = None
     """
     validate_path(path)
     cell.check_owner()
+    await require_accepted(cell, f"Could not claim the job {path}")
     attempt = _Attempt(cell, path, tick)
     try:
         async with asyncio.timeout(cell.timeout if limit is None else limit):

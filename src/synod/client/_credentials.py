@@ -66,6 +66,8 @@ _VARIABLES: Final = {
 }
 _JOIN: Final = "SYNOD_JOIN"
 """The list of `synod run --join`, which names the cell if `SYNOD_CELL` does not."""
+_SYSTEMD_COPIES: Final = "CREDENTIALS_DIRECTORY"
+"""Names the directory into which `LoadCredential=` copies files when a unit starts."""
 _SECRETS: Final = ("SYNOD_SECRET", "SYNOD_SECRET_FILE")
 """As in `synod.certs`, which most clients need not import."""
 _LOGIN_KEYS: Final = frozenset({"ca", "cert", "key", "user", "token"})
@@ -75,11 +77,12 @@ _PEM: Final = "-----BEGIN "
 
 @dataclass(frozen=True, slots=True)
 class _Setting:
-    """One value, the directory for relative paths, and the name of its source for messages."""
+    """One value, the directory for relative paths, the name of its source for messages, and the file that holds it."""
 
     value: str = field(repr=False)
     base: Path
     source: str
+    file: Path | None = None
 
     @property
     def is_pem(self) -> bool:
@@ -166,18 +169,34 @@ class Credentials:
         variables since. No setting is ever dropped, so that a client with TLS never goes on without.
         Another chroot is another environment, which a running client never moves to.
         """
-        before = self._settings
         with contextlib.suppress(ConfigError):
-            settings = self._read()
-            if any(key not in settings or settings[key].source != old.source for key, old in before.items()):
-                return
-            if self._names_hosts and "cell" in before and before["cell"].source not in (_VARIABLES["cell"], _JOIN):
-                renewed = settings["cell"].value
-                parse_hosts(renewed)
-                if is_local(renewed) or split_chroot(renewed)[1] != split_chroot(before["cell"].value)[1]:
-                    return
-                self.hosts = self.named = renewed
-            self._settings = settings
+            self.reload()
+
+    def reload(self) -> None:
+        """Do as `renew`, but raise `ConfigError` with the reason if the earlier settings stay."""
+        before, settings = self._settings, self._read()
+        for key, old in before.items():
+            if key not in settings or settings[key].source != old.source:
+                raise ConfigError(f"{old.source} is missing or overridden now. Restore it, or restart the program.")
+        if self._names_hosts and "cell" in before and before["cell"].source not in (_VARIABLES["cell"], _JOIN):
+            renewed = settings["cell"].value
+            parse_hosts(renewed)
+            if is_local(renewed) or split_chroot(renewed)[1] != split_chroot(before["cell"].value)[1]:
+                raise ConfigError(
+                    f"{before['cell'].source} names another chroot or `local` now. Correct it, or restart the program."
+                )
+            self.hosts = self.named = renewed
+        self._settings = settings
+
+    @property
+    def replaceable_token_file(self) -> Path | None:
+        """The token's file, if it can get another token while the program runs. A pipe or systemd's copy cannot."""
+        token = self._settings.get("token")
+        path = None if token is None else token.file
+        if path is None or not os.path.isfile(path):  # noqa: PTH113 -- `Path.is_file` can raise
+            return None
+        copies = os.environ.get(_SYSTEMD_COPIES)
+        return None if copies and path.is_relative_to(copies) else path
 
     def _state(self) -> object:
         """Return a value that changes whenever a file does, also when it is replaced, or gets another mode or owner."""
@@ -406,7 +425,7 @@ def _settings_in(path: Path) -> dict[str, _Setting]:
             f"every user can read {path}, which contains a secret. Run `{closing(path, status)}`. For a Kubernetes "
             "Secret, set `defaultMode: 0440` on its volume and `fsGroup` on the pod."
         )
-    return {key: _Setting(value, path.parent, f"`{key}` in {path}") for key, value in document.items()}
+    return {key: _Setting(value, path.parent, f"`{key}` in {path}", path) for key, value in document.items()}
 
 
 def _variables() -> dict[str, _Setting]:
@@ -424,7 +443,7 @@ def _variables() -> dict[str, _Setting]:
         token = read_pem(Path(named), is_secret=True).text.strip()
         if not token:
             raise ConfigError(f"the token file {named} ({TOKEN_FILE}) is empty. Write the token to it.")
-        found["token"] = _Setting(token, Path(), TOKEN_FILE)
+        found["token"] = _Setting(token, Path(), TOKEN_FILE, Path(named))
     return found
 
 

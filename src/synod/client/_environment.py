@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 from synod.base import ConfigError, NodeExists, NoNode, SessionExpired
 
 from ._errors import Unavailable
+from ._revocation import require_accepted
 from ._waiting import TRANSIENT_ERRORS, backoff, child_of
 
 if TYPE_CHECKING:
@@ -83,6 +84,7 @@ async def check_environment(cell: Cell, directory: str, what: str) -> None:
         Unavailable: the cell did not respond within the client's timeout.
     """
     path, own = child_of(directory, OWNER), current_environment()
+    await require_accepted(cell, what)
     try:
         async with asyncio.timeout(cell.timeout):
             owner = await _owner(cell, path, own)

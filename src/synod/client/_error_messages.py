@@ -138,6 +138,14 @@ def describe(op: int, path: str) -> str:
     return f"{name} {shortened(path)}" if path else name
 
 
+def revoked(what: str) -> str:
+    """Return the message for a call that fails because the cell has rejected credentials that it once accepted."""
+    return (
+        f"{what}: the cell no longer accepts this client's credentials, because its token was revoked or its user was "
+        "removed. Nothing was changed. Give the program a valid file from `synod user`."
+    )
+
+
 def too_large(op: int, path: str, size: int) -> str:
     """Return the message for a request that is larger than any server accepts."""
     what = "Split the transaction into smaller ones." if op == OP_MULTI else _KEEP_ELSEWHERE

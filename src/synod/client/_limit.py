@@ -294,6 +294,8 @@ class Limit:
 
     def _is_cell_down(self) -> bool:
         """Whether `without_cell` applies. A limit for a new user relies on what other limits have just found."""
+        if self._cell.refusal:
+            return False
         return self._is_away or (self._now() - self._client.away_at < KEEP_S and self._cell.state != "connected")
 
     def pause(self, seconds: float) -> None:
@@ -503,7 +505,7 @@ class Limit:
         try:
             await self._look()
         except (*TRANSIENT_ERRORS, SessionExpired) as error:
-            if self._cell.is_closed or not getattr(error, "passes", True):
+            if self._cell.is_closed or self._cell.refusal or not getattr(error, "passes", True):
                 raise
             self._share.returned = 0.0  # much later they would come on top of a burst
             if self._silent_since is None:

@@ -42,6 +42,8 @@ async def confirm_copy(cell: Cell, copy: CopyAge, path: str, stat: Stat | None) 
 
 def silence_of(cell: Cell) -> str:
     """Return why a client gets no responses, as a clause for an error message."""
+    if cell.refusal:
+        return "the cell no longer accepts this client's credentials"
     if not cell.read_only or cell.state == "connected":
         return f"the {'local replica' if cell.read_only else 'cell'} is not responding"
     age = "of unknown age" if (seconds := cell.age) is None else f"up to {seconds:.0f} s old"

@@ -10,6 +10,7 @@ import logging
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
@@ -45,6 +46,7 @@ class OutageLog:
     def __init__(self) -> None:
         self._outage: _Outage | None = None
         self._since: Micros = 0
+        self._is_refused = False
         self.is_muted = False
 
     def changed(self, state: State, hosts: Sequence[Address], now: Micros) -> None:
@@ -53,20 +55,31 @@ class OutageLog:
             self._begin(hosts, now)
         elif state == "closed":
             self._outage = None
+        elif state == "connected" and self._is_refused:
+            self._is_refused = False
+            _log.warning("the cell %s accepts this client's credentials again", ",".join(map(str, hosts)))
         elif state == "connected" and self._outage is not None:
             outage, self._outage = self._outage, None
             was_over, outage.is_over = outage.is_over, True
             if outage.is_logged and not was_over:  # a warning too, so that it appears wherever the loss did
                 _log.warning("reconnected to the cell %s after %d s", outage.hosts, (now - self._since) // SECOND)
 
-    def refused(self, hosts: Sequence[Address]) -> None:
-        """Note that the cell has rejected credentials that it had accepted, which closes the client."""
-        if not self.is_muted:
-            _log.error(
-                "the cell %s no longer accepts this client's credentials, because its token was revoked or its user was "
-                "removed. The client is closed. Give the program a valid file from `synod user`, and restart it.",
-                ",".join(map(str, hosts)),
-            )
+    def refused(self, hosts: Sequence[Address], awaited_file: Path | None) -> None:
+        """Note that the cell has rejected credentials that it had accepted. Without a file to wait for, the client closes."""
+        self._outage = None  # the cell has responded
+        if self.is_muted or self._is_refused:
+            return
+        self._is_refused = True
+        if awaited_file is None:
+            cure = "The client is closed. Give the program a valid file from `synod user`, and restart it."
+        else:
+            cure = f"The client connects again once {awaited_file} has a valid token from `synod user`."
+        _log.error(
+            "the cell %s no longer accepts this client's credentials, because its token was revoked or its user was "
+            "removed. %s",
+            ",".join(map(str, hosts)),
+            cure,
+        )
 
     def retrying(self, hosts: Sequence[Address], failure: str, now: Micros, *, can_fail_over: bool) -> None:
         """Note another attempt to connect, and why the last one failed."""

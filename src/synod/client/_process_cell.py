@@ -10,11 +10,12 @@ import threading
 import time
 from typing import Final
 
-from synod.base import SynodError, call_locked
+from synod.base import AuthFailed, SynodError, call_locked
 from synod.client import _in_process
 from synod.runtime.platform import after_fork_in_child
 
 from ._blocking import BlockingCell
+from ._error_messages import revoked
 
 _mutex = threading.RLock()  # a signal handler may ask for the client while the interrupted code makes it
 _made: Final[dict[str, BlockingCell]] = {}  # at most one; `setdefault` is atomic and resolves a race with a handler
@@ -39,6 +40,7 @@ def process_cell() -> BlockingCell:
 
     Raises:
         ConfigError: no cell is configured, or `client.toml` cannot be used.
+        AuthFailed: the cell rejects the credentials. Calls succeed again once the token's file is valid.
         Unavailable: no replica accepted the session within 10 s. The next call tries again.
 
     Example:
@@ -50,9 +52,11 @@ def process_cell() -> BlockingCell:
     """
     asked = time.monotonic()
     cell = _open_one()
-    if cell is not None:
-        return cell
-    return call_locked(_mutex, _make, asked)
+    if cell is None:
+        return call_locked(_mutex, _make, asked)
+    if cell.cell.refusal:  # a view that waits for a lock would otherwise hang until the token is replaced
+        raise AuthFailed(revoked("process_cell()"))
+    return cell
 
 
 def _make(asked: float) -> BlockingCell:

@@ -243,7 +243,8 @@ def _died(name: str, path: str) -> Finding:
             [
                 "Start the service. If it should stay stopped, run `{0}`.",
                 shlex.join(("synod", "rm", f"{path}/{SERVED_MARK}")),
-            ]
+            ],
+            ["If the application is running, check its log for a revoked token."],
         ],
         _TAB,
     )

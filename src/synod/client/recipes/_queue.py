@@ -34,7 +34,7 @@ from synod.base import (
     SynodError,
 )
 from synod.client import Delete, Stat, Unavailable, Watcher, arguments, directories, validate_path, waiting
-from synod.client._internal import Hold, start_task
+from synod.client._internal import Hold, require_accepted, start_task
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -222,6 +222,8 @@ class Queue:
             seconds = (
                 self._cell.timeout if not waits else None if timeout is None else max(timeout, waiting.FIRST_REPLY_S)
             )
+            if seconds is not None:
+                await require_accepted(self._cell, f"Queue {self.path}")
             async with asyncio.timeout(seconds) as limit:
                 return await self._take(claims, limit, until, waits=waits)
         except TimeoutError:

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final, TypeVar
 
 from synod.client import Cell, Unavailable, connect, parse_hosts
+from synod.client._internal import closing_at_revocation
 
 from ._interrupts import run
 from ._output import print_error
@@ -35,7 +36,7 @@ def with_cell(hosts: str, timeout: float, work: Callable[[Cell], Awaitable[T]]) 
     """
 
     async def worked() -> T:
-        cell = connect(hosts, timeout=timeout)
+        cell = closing_at_revocation(connect(hosts, timeout=timeout))
         try:
             async with explain_delay(hosts, timeout):
                 await cell.start()

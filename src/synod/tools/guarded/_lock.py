@@ -12,6 +12,7 @@ from typing import Any
 
 from synod.base import OutcomeUnknown, SynodError
 from synod.client import connect
+from synod.client._internal import closing_at_revocation
 from synod.client.recipes import Lock
 from synod.tools.common import USER, Report, exit_code
 
@@ -38,7 +39,7 @@ async def run_locked(
     if timeout == 0:
         timeout, blocking = None, False
     wait_s = CONNECT_S if timeout is None else max(timeout, REACH_S)
-    cell = connect(hosts, timeout=wait_s, session_timeout_ms=session_timeout_ms)
+    cell = closing_at_revocation(connect(hosts, timeout=wait_s, session_timeout_ms=session_timeout_ms))
     lock = cell.lock(path, identifier=f"{os.uname().nodename}:{os.getpid()} {command[0]}")
 
     async def acquire() -> bool:

@@ -16,6 +16,7 @@ from collections.abc import Collection
 from typing import Final
 
 from synod.client import State, is_simulated
+from synod.client._internal import silence_of
 from synod.formats.state import UnreachableWorkers
 from synod.framework.key_locks import TRY_S
 
@@ -65,6 +66,8 @@ class Reachability:
         """Return why a request has no slot, as sentences of which the first follows "because"."""
         namespace = f"the namespace {self._registry.namespace!r}"
         serving = [worker for worker in workers if not worker.entry.is_draining]
+        if self._cell.refusal:
+            return f"{silence_of(self._cell)}. Give the program a valid file from `synod user`."
         if any(not worker.failure for worker in serving):
             return f"all workers of {namespace} are busy."
         if self._cell.state != "connected":

@@ -22,7 +22,7 @@ READY_PATH: Final = "/.synod/ready"
 def unreachable(owner: Instance, failure: Exception | None, cell: Cell) -> str:
     """Return which instance a write could not be forwarded to, and what to check, for the detail of a 503 response."""
     if cell.refusal:
-        return f"this process's client was closed, because {cell.refusal}; restart it with valid credentials"
+        return f"this instance has no session, because {cell.refusal}; give it a valid token"
     if cell.state != "connected":
         return (
             f"the cell is not responding, so this instance cannot take over from {owner.address or owner.name}; "

@@ -1,0 +1,73 @@
+"""What a client does from the revocation of its token until its file has a valid one.
+
+A client cannot tell a revoked token from a removed user. In both cases its session ends, with its locks, and the client stays
+`connecting` with a `refusal`. Everything that recovers from an expired session then recovers from a revocation too.
+
+    meanwhile                                  what happens
+    -----------------------------------------  -----------------------------------------------------------
+    a request, or a wait with a timeout        fails after `REFUSED_CALL_S`, and names the credentials
+    a wait without a timeout                   continues, as in an outage
+    work that may continue during an outage    stops, because the user may have been removed
+
+A client that can never get another token is closed instead: see `Credentials.replaceable_token_file`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from synod.base import ConfigError
+
+from ._error_messages import revoked
+from ._errors import Unavailable
+
+if TYPE_CHECKING:
+    from ._cell import Cell
+    from ._session import Session
+
+_log = logging.getLogger("synod.client")
+
+POLL_S: Final = 1.0
+"""Pause between two reads of the token's file."""
+
+REFUSED_CALL_S: Final = 0.1
+"""Time after which a call fails. Without any delay, a retry loop could block the event loop that must read the file."""
+
+
+async def follow_token_file(session: Session, path: Path, reload: Callable[[], bool]) -> None:
+    """Read a token's file until the cell accepts the login again, and log why a new version of the file does not help.
+
+    Args:
+        session: whose token was rejected.
+        path: of the file, for the log.
+        reload: gives the session the file's token, and returns whether that is a new one. It may raise `ConfigError`.
+    """
+    has_new_token, logged = False, ""
+    while session.refusal:
+        if session.awaits_token:  # otherwise a login is under way, whose rejection would count against the new token
+            if has_new_token:
+                _log.error("the cell rejects the new token in %s too. Replace the file with a valid one.", path)
+            try:
+                has_new_token, logged = reload(), ""
+            except ConfigError as problem:
+                if str(problem) != logged:
+                    _log.error("the client still waits for a valid token: %s", problem)
+                has_new_token, logged = False, str(problem)
+        await asyncio.sleep(POLL_S)
+
+
+def check_accepted(cell: Cell, what: str) -> None:
+    """Raise `Unavailable` while the cell rejects the client's credentials. `what` names the call that fails."""
+    if cell.refusal:
+        raise Unavailable(revoked(what))
+
+
+async def require_accepted(cell: Cell, what: str) -> None:
+    """Do as `check_accepted`, at the start of a call, which must take `REFUSED_CALL_S` to fail."""
+    if cell.refusal:
+        await asyncio.sleep(REFUSED_CALL_S)
+        check_accepted(cell, what)
