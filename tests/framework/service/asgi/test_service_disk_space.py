@@ -125,7 +125,8 @@ async def serve(local_hosts, unique):
 class Visitor:
     """One upload, which waits before its last part until `finish`."""
 
-    def __init__(self, app, url, size_mib, *headers, is_chunked=False):
+    def __init__(self, app, url, size_mib, *headers, is_chunked=False, before_part=None):
+        self._before_part = before_part
         self._parts = [FORM_START, *[b"a" * (MIB // 4)] * (4 * size_mib), FORM_END]
         length = (b"content-length", b"%d" % sum(map(len, self._parts)))
         framing = (b"transfer-encoding", b"chunked") if is_chunked else length
@@ -138,6 +139,8 @@ class Visitor:
     async def _receive(self):
         if not self._parts:
             await asyncio.Event().wait()
+        if self._before_part is not None:
+            await self._before_part()
         if len(self._parts) == 1:
             self._is_waiting = True
             if await self._last == "disconnect":
@@ -160,19 +163,94 @@ class Visitor:
 
 @pytest.mark.parametrize("is_chunked", [False, True])
 @pytest.mark.parametrize(("url", "headers"), [(KEYED, []), (UNKEYED, [FORM])], ids=["buffered", "unbuffered form"])
-async def test_simultaneous_uploads_leave_half_of_the_disk(disk, serve, caplog, url, headers, is_chunked):
+async def test_simultaneous_uploads_leave_a_tenth_of_the_disk(disk, serve, caplog, url, headers, is_chunked):
     """The refusals are logged once, and the uploads that were let in succeed."""
     service = await serve(fastapi_app())
-    visitors = [await Visitor(service, url, 8, *headers, is_chunked=is_chunked).paused() for _ in range(8)]
-    assert disk.free_bytes > disk.total_bytes // 2
-    assert [(await visitor.finish())[0] for visitor in visitors] == [200] * 3 + [503] * 5
+    visitors = [await Visitor(service, url, 8, *headers, is_chunked=is_chunked).paused() for _ in range(10)]
+    assert disk.free_bytes > disk.total_bytes // 10
+    assert [(await visitor.finish())[0] for visitor in visitors] == [200] * 7 + [503] * 3
     assert caplog.text.count("set TMPDIR to a directory on a larger disk") == 1
 
 
+async def test_many_uploads_that_grow_together_do_not_use_up_the_reserve(disk, serve):
+    service, free = await serve(fastapi_app()), []
+
+    async def take_turns():
+        free.append(disk.free_bytes)
+        await asyncio.sleep(0)
+
+    visitors = [Visitor(service, KEYED, 4, before_part=take_turns) for _ in range(40)]
+    statuses = await asyncio.gather(*(visitor.finish() for visitor in visitors))
+    assert {status for status, _ in statuses} == {200, 503}
+    assert min(free) > disk.total_bytes // 20
+
+
+@contextlib.contextmanager
+def django_that_keeps_forms(*, parses_first):
+    """Yield an ASGI application, the requests in its view, and the event that lets them end."""
+    arrived, may_end = [], asyncio.Event()
+
+    async def view(request, **_):
+        arrived.append(request.FILES if parses_first else None)
+        await may_end.wait()
+        return HttpResponse(request.FILES["file"].size // MIB)
+
+    with urlconf(ALLOWED_HOSTS=["*"]) as urls:
+        urls.urlpatterns = [path("<folder>/<name>", view)]
+        yield ASGIHandler(), arrived, may_end
+
+
+@pytest.mark.parametrize("parses_first", [True, False])
+async def test_django_gets_the_forms_whose_three_copies_fit(disk, serve, parses_first):
+    """The last copy of a form counts once, whether Django has written it or not."""
+    with django_that_keeps_forms(parses_first=parses_first) as (app, arrived, may_end):
+        service, results = await serve(app), []
+        for number in range(6):
+            results.append(asyncio.create_task(Visitor(service, f"/files/{number}", 4, FORM).finish()))
+            await wait_until(lambda: len(arrived) + sum(result.done() for result in results) == len(results))
+        may_end.set()
+        assert [status for status, _ in await asyncio.gather(*results)] == [200] * 4 + [503] * 2
+
+
+async def test_django_leaves_space_for_the_last_copies_of_an_equally_busy_instance(disk, serve):
+    with django_that_keeps_forms(parses_first=False) as (app, arrived, may_end):
+        service, results = await serve(app), []
+        for _ in range(8):
+            results.append(asyncio.create_task(Visitor(service, UNKEYED, 4, FORM).finish()))
+            await wait_until(lambda: len(arrived) + sum(result.done() for result in results) == len(results))
+            disk.other_bytes = (len(arrived) + 1) * 4 * MIB
+        unwritten, free = disk.temporary_bytes + disk.other_bytes, disk.free_bytes
+        may_end.set()
+        await asyncio.gather(*results)
+    assert arrived
+    assert unwritten < free
+
+
+async def test_some_forms_succeed_if_only_their_buffered_bodies_all_fit(disk, serve):
+    """The first refusals free the space that the other copies need."""
+    api = FastAPI()
+
+    @api.post("/{folder}/{name}")
+    async def store(request: Request):
+        with tempfile.TemporaryFile() as file:
+            try:
+                async for part in request.stream():
+                    file.write(part)
+                    await asyncio.sleep(0)
+            finally:
+                for _ in range(10):  # as a thread does, the application takes some turns of the loop to end
+                    await asyncio.sleep(0)
+
+    service = await serve(api)
+    visitors = [await Visitor(service, f"/files/{number}", 9, FORM).paused() for number in range(6)]
+    statuses = [status for status, _ in await asyncio.gather(*(visitor.finish() for visitor in visitors))]
+    assert statuses.count(200) >= 3
+
+
 async def test_no_upload_is_refused_while_the_largest_reserve_is_free(disk, serve, monkeypatch):
-    monkeypatch.setattr(_disk_space, "_RESERVE_BYTES_MAX", 12 * MIB)
+    monkeypatch.setattr(_disk_space, "_RESERVE_BYTES_MAX", 3 * MIB)
     service = await serve(fastapi_app())
-    visitors = [await Visitor(service, KEYED, 8).paused() for _ in range(8)]
+    visitors = [await Visitor(service, KEYED, 10).paused() for _ in range(8)]
     assert [(await visitor.finish())[0] for visitor in visitors] == [200] * 6 + [503] * 2
 
 
@@ -185,7 +263,7 @@ async def test_instances_that_share_no_count_leave_space(disk, serve):
         for visitor in visitors:
             await visitor.finish()
         disk.other_bytes += taken
-    assert disk.free_bytes > disk.total_bytes // 10
+    assert disk.free_bytes > disk.total_bytes // 20
 
 
 @pytest.mark.parametrize(("other_mib", "size_mib", "status"), [(0, 54, 200), (0, 60, 503), (57, 2, 200), (57, 5, 503)])
@@ -247,8 +325,8 @@ async def test_an_upload_that_has_ended_no_longer_counts(disk, serve, url, heade
         await asyncio.wait([visitor.task])
     else:
         await visitor.finish(how)
-    disk.other_bytes = 40 * MIB
-    assert await Visitor(service, url, 8, *headers).finish() == (200, 8)
+    disk.other_bytes = 57 * MIB
+    assert await Visitor(service, url, 2, *headers).finish() == (200, 2)
 
 
 @pytest.mark.parametrize("usage", [lambda _: (0, 0, 0), lambda _: os.stat("")], ids=["no sizes", "error"])  # noqa: PTH116

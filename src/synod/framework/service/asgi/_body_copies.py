@@ -14,7 +14,7 @@ import time
 from functools import partial
 from typing import Final
 
-from ._disk_space import DiskClaim
+from ._disk_space import DiskClaim, PlannedCopy
 from ._layers import is_django, mounted_layers
 from ._problems import Problem
 from ._types import App, Message, Receive, Scope, Send
@@ -61,7 +61,7 @@ class _Copy:
         self._claim = claim
         self._receive = receive
         self._send = send
-        self._is_copied_again = is_copied_again
+        self._second_copy = PlannedCopy() if is_copied_again else None
         self._bytes = 0
         self._refusal: tuple[object, ...] | None = None  # not the error, whose traceback would keep the files open
         self._has_responded = False
@@ -74,12 +74,15 @@ class _Copy:
     async def receive(self) -> Message:
         if self._refusal is not None:  # the rest of the body would have a gap
             raise OSError(*self._refusal)
+        await self._claim.wait_for_refused()
         message = await self._receive()
         if not self._is_closed:  # a thread or a task of the application may outlive a canceled request
             size = len(message.get("body", b""))
             self._bytes += size
+            if self._second_copy is not None:
+                self._second_copy.add(size, is_last=not message.get("more_body"))
             try:
-                self._claim.add(size, unwritten_bytes=self._bytes if self._is_copied_again else 0)
+                self._claim.add(size)
             except OSError as error:
                 self._refusal = error.args
                 raise
@@ -93,6 +96,8 @@ class _Copy:
     def close(self) -> None:
         self._is_closed = True
         self._claim.release(self._bytes)
+        if self._second_copy is not None:
+            self._second_copy.release()
         if self._refusal is not None:
             _COLLECTOR.schedule()
 
