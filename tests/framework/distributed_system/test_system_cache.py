@@ -19,7 +19,8 @@ from framework.distributed_system.system_clients import client, simulated
 from framework.distributed_system.system_twins import NODES, opened
 from synod.base import BadArguments, QuotaExceeded
 from synod.framework.distributed_system.backends import _value_cache
-from synod.wire import GetData, Sync
+from synod.framework.state.cell import REQUEST_S
+from synod.wire import GetData, MultiRead, Sync
 
 LONG = 600
 WAIT_S = _value_cache._WAIT_S
@@ -388,6 +389,151 @@ def test_a_forked_child_does_not_use_the_cache_of_its_parent(local_hosts, unique
         ours.send("written")
         child.join(PATIENCE_S)
         assert (child.exitcode, ours.recv()) == (0, "new")
+
+
+# -- crowds -------------------------------------------------------------------------------------------
+
+
+def delay_all_responses(cell, seconds):
+    submit = cell.submit
+
+    async def delayed(response):
+        await asyncio.wait([response])
+        await asyncio.sleep(seconds)
+        return response.result()
+
+    cell.submit = lambda *args, **options: asyncio.ensure_future(delayed(submit(*args, **options)))
+
+
+def stall_the_cache(cell):
+    """Let only ordinary reads get responses, as if they went to another node."""
+
+    async def stall(*_, **__):
+        await asyncio.sleep(REQUEST_S)
+        raise synod.Unavailable("no response")
+
+    cell.sync = cell.get = stall
+
+
+async def crowd(system, keys, *, apart_s=0.0, **options):
+    async def read(number, key):
+        await asyncio.sleep(number * apart_s)
+        return await system.read(key, **options)
+
+    return await asyncio.gather(*(read(number, key) for number, key in enumerate(keys)))
+
+
+def with_system(scenario):
+    """Run a scenario in virtual time, with the real `_WAIT_S`, and with the value [n] for each key n below 100."""
+
+    async def test(hosts):
+        async with client(hosts) as ours:
+            await ours.system.write_many({key: [key] for key in range(100)})
+            ours.sent.clear()
+            await scenario(ours)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(_value_cache, "_WAIT_S", WAIT_S)
+        simulated(test)()
+
+
+@pytest.mark.parametrize("round_trip_s", [0, 0.15, 2.5])
+@pytest.mark.parametrize("timeout", [None, 10])
+@pytest.mark.parametrize(("key", "value"), [(1, [1]), ("absent", None), ([1, 2], [[1], [2]])], ids=str)
+def test_a_crowd_shares_the_first_read_of_a_key(key, value, timeout, round_trip_s):
+    async def scenario(ours):
+        delay_all_responses(ours.cell, round_trip_s)
+        assert await crowd(ours.system, [key] * 300, max_age=1, timeout=timeout) == [value] * 300
+        assert (
+            len(ours.sent) <= 7
+        )  # a proof, two reads to fill the cache, and a trial of two requests in each round trip
+
+    with_system(scenario)
+
+
+@pytest.mark.parametrize("round_trip_s", [0.15, 2.5])
+@pytest.mark.parametrize("timeout", [None, 10])
+@pytest.mark.parametrize("keys", [[*range(100)] * 3, [[key, key + 1] for key in range(99)]], ids=["keys", "lists"])
+def test_a_crowd_with_many_keys_shares_its_requests_when_the_cell_becomes_slow(keys, timeout, round_trip_s):
+    async def scenario(ours):
+        values = await crowd(ours.system, keys, max_age=1)
+        await asyncio.sleep(2)
+        delay_all_responses(ours.cell, round_trip_s)
+        ours.sent.clear()
+        assert await crowd(ours.system, keys, apart_s=0.001, max_age=1, timeout=timeout) == values
+        assert len(ours.sent) <= 5
+
+    with_system(scenario)
+
+
+def test_a_round_trip_that_exceeds_the_age_costs_each_caller_only_one_round_trip():
+    async def scenario(ours):
+        await crowd(ours.system, range(100), max_age=1)
+        await asyncio.sleep(2)
+        delay_all_responses(ours.cell, 2.5)
+        ours.sent.clear()
+        await crowd(ours.system, [*range(100)] * 5, apart_s=0.01, max_age=1, timeout=6)
+        assert len(ours.sent) <= 12
+        assert await crowd(ours.system, range(100), apart_s=0.02, max_age=0.01, timeout=2.8) == [
+            [n] for n in range(100)
+        ]
+
+    with_system(scenario)
+
+
+def test_a_timeout_that_suffices_for_a_plain_read_suffices_for_absent_keys():
+    async def scenario(ours):
+        delay_all_responses(ours.cell, 0.8)
+        assert await crowd(ours.system, range(100, 120), max_age=1, timeout=1) == [None] * 20
+
+    with_system(scenario)
+
+
+@pytest.mark.parametrize("timeout", [None, 1])
+def test_a_crowd_shares_ordinary_reads_while_the_cache_has_stalled(timeout):
+    """The callers do not wait for the cache's requests to fail, and each gets its own copy."""
+
+    async def scenario(ours):
+        await crowd(ours.system, range(3), max_age=1)
+        await asyncio.sleep(2)
+        stall_the_cache(ours.cell)
+        ours.sent.clear()
+        async with asyncio.timeout(REQUEST_S / 2):
+            values = await crowd(ours.system, [0, 1, 2] * 100, max_age=1, timeout=timeout)
+        assert values == [[0], [1], [2]] * 100
+        assert len({id(value) for value in values}) == 300
+        assert ours.sent.count("MultiRead") <= 3
+
+    with_system(scenario)
+
+
+def test_a_caller_does_not_share_an_ordinary_read_that_began_before_its_call():
+    async def scenario(ours):
+        stall_the_cache(ours.cell)
+        submit = ours.cell.submit
+        served, may_respond = delay_responses(ours.cell, MultiRead)
+        early = asyncio.create_task(ours.system.read(1, max_age=LONG, timeout=10))
+        await served.wait()
+        ours.cell.submit = submit
+        await ours.system.write(1, "new")
+        asyncio.get_running_loop().call_later(1, may_respond.set)
+        assert await ours.system.read(1, max_age=LONG, timeout=10) == "new"
+        assert await early == [1]
+
+    with_system(scenario)
+
+
+def test_a_shared_read_outlives_the_caller_that_began_it():
+    async def scenario(ours):
+        stall_the_cache(ours.cell)
+        served, may_respond = delay_responses(ours.cell, MultiRead)
+        first, second = (asyncio.create_task(ours.system.read(1, max_age=1, timeout=10)) for _ in range(2))
+        await served.wait()
+        first.cancel()
+        may_respond.set()
+        assert await second == [1]
+
+    with_system(scenario)
 
 
 # -- limits -------------------------------------------------------------------------------------------
