@@ -38,7 +38,7 @@ async def test_a_request_without_the_secret_is_refused(secret):
 
     async with port_of(app) as port:
         reader, writer = await connected(port)
-        writer.write(b"POST / HTTP/1.1\r\ncontent-length: 0\r\n%b\r\n" % secret)
+        writer.write(b"POST / HTTP/1.1\r\nhost: shop\r\ncontent-length: 0\r\n%b\r\n" % secret)
         answer = await reader.read()
         assert answer.startswith(b"HTTP/1.1 403 ")
         assert b"was not applied" in answer

@@ -446,6 +446,9 @@ async def test_django_rest_framework_and_ninja(kind, urls):  # noqa: F811
     from ninja.errors import HttpError
     from rest_framework.decorators import api_view
     from rest_framework.exceptions import APIException
+    from rest_framework.settings import api_settings
+
+    api_settings.reload()  # it keeps the settings of an earlier test
 
     def pay(request, sku: str):
         bank.bump_blocking(sku)
