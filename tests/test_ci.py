@@ -21,6 +21,7 @@ call="${0##*/} $*"
 echo "$call" >>"$CALLS"
 test "$call" != "$FAILING" || exit 1
 echo "examples $TEST_EXAMPLES, order $TEST_ORDER, options $TEST_OPTIONS"
+test "${0##*/}" != make || echo "$PYTHON" >>"$CALLS.python"
 """
 
 
@@ -76,6 +77,15 @@ def test_a_release_and_each_night_run_the_soak_test(clone):
     assert "soak" in clone.targets("--release") - clone.targets("--full")
     jobs = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())["jobs"]
     assert {"run": "make soak MINUTES=60"} in jobs["soak"]["steps"]
+
+
+def test_each_night_runs_the_whole_gate_on_the_newest_python(clone):
+    clone.write(".ci/newest", "#!/bin/sh\necho /newest/python").chmod(0o755)
+    targets = clone.targets("--newest")
+    assert set((clone.root / "calls.python").read_text().split()) == {"/newest/python"}
+    assert targets == clone.targets() | {"test-latest"}
+    jobs = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())["jobs"]
+    assert {"run": "bash .ci/run --newest"} in jobs["newest"]["steps"]
 
 
 def test_an_unknown_option_runs_nothing(clone):

@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # Only the thorough run installs the newest libraries, so only its result can change without a commit.
+        # The thorough run installs the newest libraries, so its result can change without a commit.
         run: [full, thorough]
     container:
       image: debian:bookworm
@@ -29,6 +29,22 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v2 # for `make windows`
       - run: bash .ci/run --${{ matrix.run }}
+
+  newest:
+    # The whole gate on the newest Python, and the newest libraries that only this Python gets.
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container:
+      image: debian:bookworm
+      options: --init --privileged --tmpfs /dev/shm:exec,size=6g
+    steps:
+      - run: apt-get update && apt-get install --yes ca-certificates git procps
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$PWD"
+      - uses: mamba-org/setup-micromamba@v2 # installs that Python
+      - run: bash .ci/run --newest
 
   soak:
     # An hour finds slower leaks than the short run in `.ci/run --thorough`.
