@@ -23,7 +23,8 @@ import functools
 import importlib
 import inspect
 import traceback
-from collections.abc import Callable
+import types
+from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
 from typing import Any, Final
 
@@ -99,7 +100,7 @@ def _noting_threads(run_sync: Callable[..., Any]) -> Callable[..., Any]:
 
         _note(work)
         try:
-            result = await run_sync(in_thread, (), *more, **options)
+            result = await _abandoned_with_key(run_sync(in_thread, (), *more, **options), run)
         except asyncio.CancelledError:
             if not work.cancel() and run.is_key_lost and work.waiter is None:
                 await _outwait(work)
@@ -114,6 +115,29 @@ def _noting_threads(run_sync: Callable[..., Any]) -> Callable[..., Any]:
         return result
 
     return noting
+
+
+@types.coroutine
+def _abandoned_with_key(call: Coroutine[Any, Any, Any], run: Run) -> Generator[Any, Any, Any]:
+    """Await `call`, but close it instead of passing a cancellation on to it if the run has lost its key.
+
+    Since version 4.17, anyio holds back a cancellation until its thread has ended. Meanwhile, the other tasks of the
+    caller's task group would keep running without the key. anyio's `abandon_on_cancel` would cure that too, but it also
+    applies to every other cancellation, and changes what `from_thread.check_cancelled` sees.
+    """
+    resume: Callable[[], Any] = functools.partial(call.send, None)
+    while True:
+        try:
+            awaited = resume()
+        except StopIteration as end:
+            return end.value
+        try:
+            resume = functools.partial(call.send, (yield awaited))
+        except BaseException as error:
+            if isinstance(error, asyncio.CancelledError) and run.is_key_lost:
+                call.close()
+                raise
+            resume = functools.partial(call.throw, error)
 
 
 def _is_called_by_framework() -> bool:
