@@ -157,7 +157,9 @@ def test_the_calls_can_be_mocked_with_their_signatures(twin):
     with pytest.raises(TypeError, match="values"):
         system.write_many()
     with mock.patch.object(twin, "items", autospec=True) as items:
-        twin.items(system, "sku/").close()
+        call = twin.items(system, "sku/")
+        if inspect.iscoroutine(call):  # newer Pythons record the call only when it is awaited
+            asyncio.run(call)
     items.assert_called_once_with(system, "sku/")
 
 

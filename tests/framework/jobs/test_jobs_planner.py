@@ -197,7 +197,7 @@ class Copy:
 @given(st.data())
 def test_every_tick_runs_once_whatever_the_clocks_show(data):
     """Copies with wrong clocks die and come back. With `all` and `again` no tick is left out, and none overlap."""
-    missed = data.draw(st.sampled_from(["all", "latest"]), "missed")
+    missed = data.draw(st.sampled_from(["all", "latest"]), label="missed")
     rules = Rules(Every(10_000), missed, again=True)
     copies = [Copy(name, rules, 15) for name in "abc"]
     stored = claims.Known(JobRecord(due=0.0, schedule=str(rules.schedule)), 0)
@@ -208,8 +208,8 @@ def test_every_tick_runs_once_whatever_the_clocks_show(data):
     for now in range(900):
         if now % 20 == 0 and now < 400:
             for copy in copies:
-                copy.offset = data.draw(st.sampled_from([0.0, 0.0, 7.0, -7.0]), "offset")
-                copy.is_up = data.draw(st.integers(0, 3), "is up") > 0
+                copy.offset = data.draw(st.sampled_from([0.0, 0.0, 7.0, -7.0]), label="offset")
+                copy.is_up = data.draw(st.integers(0, 3), label="is up") > 0
         elif now == 400:
             for copy in copies:
                 copy.offset, copy.is_up = 0.0, True
@@ -245,7 +245,7 @@ def test_every_tick_runs_once_whatever_the_clocks_show(data):
                         continue
                     stored, runner = claims.Known(new, stored.version + 1), copy
                     begun[new.due] += 1
-                    copy.run = (now + data.draw(st.sampled_from([1, 1, 3]), "duration"), stored.version)
+                    copy.run = (now + data.draw(st.sampled_from([1, 1, 3]), label="duration"), stored.version)
     assert len(set(done)) == len(done)
     assert done == sorted(done)
     assert done[-1] >= 880

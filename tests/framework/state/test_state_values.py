@@ -55,7 +55,7 @@ TIMES = st.builds(lambda at, zone: at.replace(tzinfo=zone), st.sampled_from(CLOC
 PRESERVED = [
     (datetime, TIMES),
     (time, st.builds(time, st.integers(0, 23), tzinfo=ZONES)),
-    (set[datetime], st.sets(TIMES, max_size=3)),
+    (set[datetime], st.lists(TIMES, max_size=3, unique_by=datetime.timestamp).map(set)),
     (dict[datetime, int], st.dictionaries(TIMES, st.integers(), max_size=1)),
     (int, st.integers()),
     (str, st.text("a.*é\n", max_size=3)),
@@ -69,6 +69,8 @@ LOSSY = [
     (defaultdict[str, int], st.just(defaultdict(lambda: 100))),
     (timedelta, st.just(timedelta(days=999_999, microseconds=1))),
     (str | datetime, TIMES),
+    # Python tells two equal instants apart if a clock change skips their local time, but not once they are loaded.
+    (set[datetime], st.just({CLOCK_CHANGES[1], CLOCK_CHANGES[1].replace(tzinfo=ZoneInfo("Europe/Paris"))})),
     (bytes, st.binary(max_size=2)),
 ]
 

@@ -101,7 +101,8 @@ async def test_the_access_log_fits_formatters_for_uvicorn_and_hides_the_query(po
     """A query may contain a token, and a path may contain an encoded line break."""
     caplog.set_level(logging.INFO, "uvicorn.access")
     await exchange(
-        port, b"GET /a%0Ab?token=secret HTTP/1.1\r\n\r\nGET /.synod/ready HTTP/1.1\r\n\r\nGET /fail HTTP/1.0\r\n\r\n"
+        port,
+        b"GET /a%0Ab?token=secret HTTP/1.1\r\nhost: shop\r\n\r\nGET /.synod/ready HTTP/1.1\r\nhost: shop\r\n\r\nGET /fail HTTP/1.0\r\n\r\n",
     )
     formatter = AccessFormatter("%(request_line)s %(status_code)s", use_colors=False)
     assert [formatter.format(record) for record in caplog.records if record.name == "uvicorn.access"] == [
