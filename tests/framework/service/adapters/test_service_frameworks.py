@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Callable
 from types import ModuleType
 from typing import Annotated, Any
 
+import anyio.to_thread
 import django
 import httpx2
 import litestar
@@ -136,6 +137,18 @@ async def test_a_plain_function_of_fastapi_keeps_its_key_until_it_ends(local_hos
         @app.middleware("http")
         async def around(request: Request, call_next: Callable) -> Response:
             return await call_next(request)
+
+    service = synod.Service(unique, app, key="/items/{sku}", cell=local_hosts)
+    await check_that_threads_keep_their_key(service, threads, "/items/1")
+
+
+async def test_a_thread_that_anyio_abandons_keeps_its_key(local_hosts, unique, threads):
+    """Before version 4.17, anyio abandoned every thread whose task was canceled."""
+    app = FastAPI()
+
+    @app.post("/items/{sku}")
+    async def item(sku: str) -> str:
+        return await anyio.to_thread.run_sync(threads.work, abandon_on_cancel=True)
 
     service = synod.Service(unique, app, key="/items/{sku}", cell=local_hosts)
     await check_that_threads_keep_their_key(service, threads, "/items/1")
