@@ -23,13 +23,13 @@ from synod.framework.state.cell import REQUEST_S
 from synod.wire import GetData, MultiRead, Sync
 
 LONG = 600
-WAIT_S = _value_cache._WAIT_S
+WAIT_S = _value_cache.LATE_S
 
 
 @pytest.fixture(autouse=True)
 def _patient_cache(monkeypatch):
     """Even on a busy machine, a key is then cached when its first read returns."""
-    monkeypatch.setattr(_value_cache, "_WAIT_S", PATIENCE_S)
+    monkeypatch.setattr(_value_cache, "LATE_S", PATIENCE_S)
 
 
 def watches_of(cell):
@@ -249,7 +249,7 @@ async def test_bad_arguments_and_a_closed_system_raise_although_the_key_is_cache
 
 async def test_in_a_partition_only_young_values_are_served(hosts, unique, monkeypatch):
     async with behind_a_relay(hosts, unique) as (relay, ours, theirs):
-        monkeypatch.setattr(_value_cache, "_WAIT_S", WAIT_S)
+        monkeypatch.setattr(_value_cache, "LATE_S", WAIT_S)
         relay.hold_answers()
         await theirs.system.write("mode", "new")
         assert await ours.system.read("mode", max_age=LONG) == "old"
@@ -316,7 +316,7 @@ async def test_a_read_does_not_trust_a_running_sync_that_is_too_old(hosts):
 async def test_a_slow_cache_leaves_time_for_an_ordinary_read_and_fills_meanwhile(hosts):
     """On machines, that read goes to another node."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(_value_cache, "_WAIT_S", WAIT_S)
+        patch.setattr(_value_cache, "LATE_S", WAIT_S)
         async with client(hosts) as ours:
             await ours.system.write("mode", "on")
             _, may_respond = delay_responses(ours.cell, GetData)
@@ -423,8 +423,13 @@ async def crowd(system, keys, *, apart_s=0.0, **options):
     return await asyncio.gather(*(read(number, key) for number, key in enumerate(keys)))
 
 
+def requests_max(*, arrival_s, proofs):
+    """However large a crowd is, it makes one trial of two requests in each `WAIT_S` of its arrival, and one at the end."""
+    return proofs + 2 * (math.ceil(arrival_s / WAIT_S) + 1)
+
+
 def with_system(scenario):
-    """Run a scenario in virtual time, with the real `_WAIT_S`, and with the value [n] for each key n below 100."""
+    """Run a scenario in virtual time, with the real `LATE_S`, and with the value [n] for each key n below 100."""
 
     async def test(hosts):
         async with client(hosts) as ours:
@@ -433,7 +438,7 @@ def with_system(scenario):
             await scenario(ours)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(_value_cache, "_WAIT_S", WAIT_S)
+        patch.setattr(_value_cache, "LATE_S", WAIT_S)
         simulated(test)()
 
 
@@ -461,7 +466,7 @@ def test_a_crowd_with_many_keys_shares_its_requests_when_the_cell_becomes_slow(k
         delay_all_responses(ours.cell, round_trip_s)
         ours.sent.clear()
         assert await crowd(ours.system, keys, apart_s=0.001, max_age=1, timeout=timeout) == values
-        assert len(ours.sent) <= 5
+        assert len(ours.sent) <= requests_max(arrival_s=len(keys) * 0.001, proofs=1)
 
     with_system(scenario)
 
@@ -473,7 +478,7 @@ def test_a_round_trip_that_exceeds_the_age_costs_each_caller_only_one_round_trip
         delay_all_responses(ours.cell, 2.5)
         ours.sent.clear()
         await crowd(ours.system, [*range(100)] * 5, apart_s=0.01, max_age=1, timeout=6)
-        assert len(ours.sent) <= 12
+        assert len(ours.sent) <= requests_max(arrival_s=5, proofs=5)
         assert await crowd(ours.system, range(100), apart_s=0.02, max_age=0.01, timeout=2.8) == [
             [n] for n in range(100)
         ]
@@ -505,6 +510,40 @@ def test_a_crowd_shares_ordinary_reads_while_the_cache_has_stalled(timeout):
         assert ours.sent.count("MultiRead") <= 3
 
     with_system(scenario)
+
+
+@pytest.mark.parametrize("keys", [[1] * 100, range(100)], ids=["one key", "many keys"])
+def test_a_trial_that_reaches_the_stalled_node_does_not_hold_up_later_callers(keys):
+    async def scenario(ours):
+        await crowd(ours.system, range(100), max_age=1)
+        await asyncio.sleep(2)
+        stall_the_cache(ours.cell)
+        submit = ours.cell.submit
+        served, may_respond = delay_responses(ours.cell, MultiRead)
+        unlucky = asyncio.create_task(ours.system.read(1, max_age=1))
+        await served.wait()
+        ours.cell.submit = submit
+        async with asyncio.timeout(1):
+            assert await crowd(ours.system, keys, apart_s=0.002, max_age=1) == [[key] for key in keys]
+        may_respond.set()
+        await unlucky
+
+    with_system(scenario)
+
+
+def test_a_key_that_changes_on_a_slow_link_costs_its_readers_one_round_trip(monkeypatch):
+    async def scenario(hosts):
+        async with client(hosts) as ours, client(hosts) as theirs:
+            await ours.system.read(1, max_age=1)
+            await asyncio.sleep(2)
+            delay_all_responses(ours.cell, 0.6)
+            readers = asyncio.ensure_future(crowd(ours.system, [1] * 200, apart_s=0.01, max_age=0.3, timeout=1))
+            await asyncio.sleep(0.55)
+            await theirs.system.write(1, "new")
+            assert set(await readers) == {None, "new"}
+
+    monkeypatch.setattr(_value_cache, "LATE_S", WAIT_S)
+    simulated(scenario)()
 
 
 def test_a_caller_does_not_share_an_ordinary_read_that_began_before_its_call():
