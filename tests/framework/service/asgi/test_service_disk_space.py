@@ -212,6 +212,15 @@ async def test_django_gets_the_forms_whose_three_copies_fit(disk, serve, parses_
         assert [status for status, _ in await asyncio.gather(*results)] == [200] * 4 + [503] * 2
 
 
+async def test_forms_that_django_keeps_in_memory_need_no_space(disk, serve):
+    with django_that_keeps_forms(parses_first=True) as (app, arrived, may_end):
+        service = await serve(app)
+        results = [asyncio.create_task(Visitor(service, UNKEYED, 2, FORM).finish()) for _ in range(40)]
+        await wait_until(lambda: len(arrived) + sum(result.done() for result in results) == len(results))
+        may_end.set()
+        assert [status for status, _ in await asyncio.gather(*results)] == [200] * 40
+
+
 async def test_django_leaves_space_for_the_last_copies_of_an_equally_busy_instance(disk, serve):
     with django_that_keeps_forms(parses_first=False) as (app, arrived, may_end):
         service, results = await serve(app), []

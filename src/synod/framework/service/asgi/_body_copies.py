@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import math
+import sys
 import time
 from functools import partial
 from typing import Final
@@ -54,6 +55,14 @@ async def _serve(
         raise Problem(503, f"{detail} The application got only a part of the body.", applied=True)
 
 
+def _django_memory_bytes_max() -> int:
+    """Return the size up to which Django keeps the files of a form in memory."""
+    settings = sys.modules["django.conf"].settings
+    if "django.core.files.uploadhandler.MemoryFileUploadHandler" not in settings.FILE_UPLOAD_HANDLERS[:1]:
+        return 0
+    return int(settings.FILE_UPLOAD_MAX_MEMORY_SIZE or 0)
+
+
 class _Copy:
     """The `receive` and `send` of an application that stores what it receives."""
 
@@ -61,7 +70,7 @@ class _Copy:
         self._claim = claim
         self._receive = receive
         self._send = send
-        self._second_copy = PlannedCopy() if is_copied_again else None
+        self._second_copy = PlannedCopy(_django_memory_bytes_max()) if is_copied_again else None
         self._bytes = 0
         self._refusal: tuple[object, ...] | None = None  # not the error, whose traceback would keep the files open
         self._has_responded = False

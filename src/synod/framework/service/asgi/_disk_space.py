@@ -162,19 +162,30 @@ class DiskClaim:
 
 
 class PlannedCopy:
-    """A copy of a body that a framework makes after it has received the last part, and that nothing will check."""
+    """A copy of a body that a framework makes after it has received the last part, and that nothing will check.
 
-    def __init__(self) -> None:
-        self._bytes = 0
+    Args:
+        memory_bytes_max: the framework keeps a body of up to this size in memory.
+    """
+
+    def __init__(self, memory_bytes_max: int) -> None:
+        self._memory_bytes_max = memory_bytes_max
+        self._body_bytes = 0
+        self._planned_bytes = 0
         self._begun_bytes = 0
 
     def add(self, size_bytes: int, *, is_last: bool) -> None:
         """Count a part of the body."""
-        self._bytes += size_bytes
-        begun_bytes = self._bytes - self._begun_bytes if is_last else 0
-        self._begun_bytes += begun_bytes
-        _DISK.count_planned(planned_bytes=size_bytes, begun_bytes=begun_bytes)
+        self._body_bytes += size_bytes
+        if self._body_bytes > self._memory_bytes_max:
+            self._count(planned_bytes=self._body_bytes, begun_bytes=self._body_bytes if is_last else 0)
 
     def release(self) -> None:
         """Stop counting the copy, at the end of its request."""
-        _DISK.count_planned(planned_bytes=-self._bytes, begun_bytes=-self._begun_bytes)
+        self._count(planned_bytes=0, begun_bytes=0)
+
+    def _count(self, *, planned_bytes: int, begun_bytes: int) -> None:
+        _DISK.count_planned(
+            planned_bytes=planned_bytes - self._planned_bytes, begun_bytes=begun_bytes - self._begun_bytes
+        )
+        self._planned_bytes, self._begun_bytes = planned_bytes, begun_bytes
