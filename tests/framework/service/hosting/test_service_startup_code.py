@@ -117,11 +117,13 @@ async def test_a_plain_application_runs_its_tasks(local_hosts, unique, caplog):
     assert "async with app" not in caplog.text
 
 
-@pytest.fixture(params=["method", "list", "dependencies", "function", "object"])
+@pytest.fixture(params=["attribute", "method", "list", "dependencies", "function", "object"])
 def changed_fastapi(request, monkeypatch):
     """Return a plain application, as a later FastAPI might build it."""
     api = including(APIRouter())
     match request.param:
+        case "attribute":
+            del api.router.lifespan_context
         case "method":
             api.router.lifespan_context = api.router.matches
         case "list":

@@ -41,12 +41,18 @@ def has_lifespan(app: App) -> bool:
     router = getattr(layer_with(app, "router"), "router", None)
     if getattr(router, "on_startup", None):
         return True
+    if (library := _library_of(router)) in _FRAMEWORKS:
+        require(library, router, "lifespan_context")
     lifespan = getattr(router, "lifespan_context", None)
     return lifespan is not None and _has_startup_code(lifespan)
 
 
+def _library_of(part: object) -> str:
+    return str(getattr(part, "__module__", "")).partition(".")[0]
+
+
 def _has_startup_code(lifespan: Any) -> bool:
-    library = str(getattr(lifespan, "__module__", "")).partition(".")[0]
+    library = _library_of(lifespan)
     if library not in _FRAMEWORKS:
         return True
 
@@ -59,7 +65,7 @@ def _has_startup_code(lifespan: Any) -> bool:
         return _has_lifespan_dependency(lifespan.__self__)
     if inspect.isfunction(lifespan) and (merged := _enclosed_functions(lifespan)):  # FastAPI before version 0.170
         return any(map(_has_startup_code, merged))
-    raise unsupported(library, f"a known kind of lifespan in place of {name}")
+    raise unsupported(library, "a known structure of its lifespans")
 
 
 def _merges_startup_code(router: Any) -> bool:
