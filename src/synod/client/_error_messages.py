@@ -102,8 +102,8 @@ _SENTENCES: Final = {
     ),
     ERR_INVALID_ACL: "the ACL is empty, too long, or contains no valid identity. Nothing was changed. Correct the ACL.",
     ERR_AUTH_FAILED: (
-        "the credentials were rejected. Nothing was changed. Check the scheme and the credentials, or ask an "
-        "operator for a new client.toml."
+        "the credentials were rejected. Nothing was changed. Check the scheme and the credentials. If the token was "
+        "revoked, ask an operator for a new client.toml."
     ),
     ERR_SESSION_CLOSED_REQUIRES_SASL_AUTH: (
         "the cell requires a login. Nothing was changed. Set SYNOD_CONFIG to your client.toml, or ask an operator to "

@@ -5,8 +5,9 @@ A client cannot tell a revoked token from a removed user. In both cases its sess
 
     meanwhile                                  what happens
     -----------------------------------------  -----------------------------------------------------------
-    a request, or a wait with a timeout        fails after `REFUSED_CALL_S`, and names the credentials
-    a wait without a timeout                   continues, as in an outage
+    a request, or a new wait with a timeout    fails after `REFUSED_CALL_S`, and names the credentials
+    an earlier wait with a timeout             fails too: at once for a lock, and otherwise at its timeout
+    a wait without a timeout                   continues, as in an outage. A rate limit's `take` fails
     work that may continue during an outage    stops, because the user may have been removed
 
 A client that can never get another token is closed instead: see `Credentials.replaceable_token_file`.
@@ -15,8 +16,9 @@ A client that can never get another token is closed instead: see `Credentials.re
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -71,3 +73,18 @@ async def require_accepted(cell: Cell, what: str) -> None:
     if cell.refusal:
         await asyncio.sleep(REFUSED_CALL_S)
         check_accepted(cell, what)
+
+
+@contextlib.contextmanager
+def expiring_at_refusal(cell: Cell, limit: asyncio.Timeout) -> Iterator[None]:
+    """Let a wait's timeout, if it has one, expire when the token is revoked. A migration would otherwise wait for an hour."""
+
+    def on_state(_state: object) -> None:
+        if cell.refusal and limit.when() is not None and not limit.expired():
+            limit.reschedule(asyncio.get_running_loop().time())
+
+    cell.add_listener(on_state)
+    try:
+        yield
+    finally:
+        cell.remove_listener(on_state)

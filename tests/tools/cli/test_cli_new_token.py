@@ -79,7 +79,12 @@ async def test_calls_fail_and_waits_continue_until_the_file_is_valid(user: User,
         changes = aiter(cell.watch("/watched"))
         await anext(changes)
         waits = asyncio.gather(cell.lock("/locks/leader").acquire(), queue.take(), anext(changes))
+        timed = cell.lock("/locks/leader")
+        timed_wait = asyncio.create_task(timed.acquire(timeout=3_600))
+        await wait_until(lambda: timed.has_waited)
         await revoke(user, cell)
+        with pytest.raises(synod.Unavailable, match=CREDENTIALS):
+            await asyncio.wait_for(timed_wait, PATIENCE_S)
         assert "credentials" in held.acquisition.reason
         assert f"once {user.file} has a valid token" in caplog.text
         for call in (
@@ -202,6 +207,7 @@ def test_a_system_and_its_workers_recover(user: User) -> None:
         for call in (
             lambda: system.process_request(request),
             lambda: system.read("visits"),
+            lambda: system.items(),
             lambda: system.write("visits", 0),
             lambda: system.get_lock("other"),
         ):
@@ -210,6 +216,29 @@ def test_a_system_and_its_workers_recover(user: User) -> None:
         user.deliver()
         wait_for(lambda: not system.cell.cell.refusal)
         assert system.process_request(request).value == 2
+
+
+async def test_a_watch_of_a_prefix_that_starts_meanwhile_waits(user: User) -> None:
+    async with synod.AsyncDistributedSystem(
+        ["a"], namespace=user.name, session_timeout_ms=SESSION_TIMEOUT_MS
+    ) as system:
+        await system.write("flags/new", 1)
+        await revoke(user, system.cell)
+        change = asyncio.ensure_future(anext(system.watch(prefix="flags/")))
+        with pytest.raises(synod.NotApplied, match=CREDENTIALS):
+            await system.read("flags/new")
+        user.deliver()
+        assert await asyncio.wait_for(change, PATIENCE_S) == ("flags/new", 1)
+
+
+async def test_a_refused_write_of_state_names_the_token(user: User) -> None:
+    api = fastapi.FastAPI()
+    api.post("/carts/{name}")(lambda name: name)
+    app = synod.Service(user.name, api, key="/carts/{name}", state=True, session_timeout_ms=SESSION_TIMEOUT_MS)
+    async with app, httpx2.AsyncClient(transport=httpx2.ASGITransport(app), base_url="http://carts") as web:
+        await revoke(user, app.cell)
+        response = await web.post("/carts/meanwhile")
+        assert (response.status_code, "valid token" in response.text) == (503, True), response.text
 
 
 def test_the_process_cell_raises_until_the_file_is_valid(user: User) -> None:

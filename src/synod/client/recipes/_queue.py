@@ -228,7 +228,7 @@ class Queue:
                 return await self._take(claims, limit, until, waits=waits)
         except TimeoutError:
             if claims.trouble or self._cell.state != "connected":
-                why = claims.trouble or "the cell cannot be reached"
+                why = self._cell.refusal or claims.trouble or "the cell cannot be reached"
                 raise Unavailable(
                     f"Queue {self.path}: could not find out whether there is an item ({why}). Nothing is claimed. "
                     "Call take() again."
@@ -661,7 +661,8 @@ class QueueItem:
             self._ending = self._hold.close_with(partial(self._finish, work))
         done, _ = await asyncio.wait({self._ending}, timeout=self._cell.timeout)
         if not done or self._ending.cancelled():
-            why = f" ({self._trouble})" if self._trouble else ""
+            trouble = self._cell.refusal or self._trouble
+            why = f" ({trouble})" if trouble else ""
             what = ("the client was closed before the cell responded") if done else "the cell did not respond in time"
             raise OperationTimeout(
                 f"Queue item {self.name}: {what}{why}. The request may or may not have been applied, and may still be "

@@ -101,6 +101,7 @@ class FeedSubscription:
     async def _run(self) -> None:
         while True:
             try:
+                await self.watchers.wait_for_token()
                 async with self._connect() as client:
                     await self._follow(self._make_feed(client, self._known))
             except OUTAGES as error:

@@ -123,6 +123,11 @@ class Watchers:
         if self._feeds and self.loop is asyncio.get_running_loop():
             await asyncio.wait(self._feeds)
 
+    async def wait_for_token(self) -> None:
+        """Wait while the client's token is revoked. A new connection would be rejected, which ends a feed."""
+        if self._cell.refusal and not self._cell.is_closed:
+            await self._cell.wait_connected()
+
     def run_feed(self, feed: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a task that `close` cancels."""
         self._feeds.add(task := self.loop.create_task(feed, context=Context()))
