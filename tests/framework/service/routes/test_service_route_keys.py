@@ -20,6 +20,7 @@ from django.test import Client, override_settings
 from django.urls import include, path, re_path
 from django.views import View
 from fastapi import APIRouter, Depends, FastAPI, Path
+from fastapi.testclient import TestClient
 from litestar.di import NamedDependency, Provide
 from litestar.params import PathParameter
 from pydantic import AfterValidator, BeforeValidator, PositiveInt, SecretStr, StringConstraints, create_model
@@ -557,3 +558,15 @@ def test_invalid_keys_are_rejected_by_the_constructor(keys):
 def test_an_unkeyed_catch_all_takes_no_key_from_the_routes_before_it():
     app = api({"POST /users/login": synod.unkeyed(), "POST /users/{id}": None, "POST /{rest:path}": synod.unkeyed()})
     assert keys_of(app, "/users/login", "/users/5", "/other", key="/users/{id}") == [None, "/users/5", None]
+
+
+@pytest.mark.parametrize("template", ["{a}-{b}", "{a}{b}", "{a}({b})", "{a:path}/-/{b:path}", "{a:float}-{b}"])
+@pytest.mark.parametrize("text", ["x-y", "x-y-", "x-y-z", "xy", "x(y)", "x(y()", "x/-/y/-/z", "x/-/-/y", "1.5-y-"])
+def test_parameters_that_share_a_segment_match_as_in_starlette(template, text):
+    """Otherwise a later route would run with the key of this one."""
+    router = APIRouter(prefix="/r")
+    router.post(f"/{template}")(synod.writes(key="/pair/{a}")(lambda a, b: f"/pair/{a}"))
+    router.post("/{slug:path}")(synod.writes(key="/slug/{slug}")(lambda slug: f"/slug/{slug}"))
+    app = FastAPI()
+    app.include_router(router)
+    assert keys_of(app, f"/r/{text}") == [TestClient(app).post(f"/r/{text}").json()]
