@@ -18,6 +18,7 @@ from django.core.files import temp as django_temp
 from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
 from django.http import HttpResponse
+from django.test import override_settings
 from django.urls import path
 from fastapi import FastAPI, HTTPException, Request
 
@@ -219,6 +220,16 @@ async def test_forms_that_django_keeps_in_memory_need_no_space(disk, serve):
         await wait_until(lambda: len(arrived) + sum(result.done() for result in results) == len(results))
         may_end.set()
         assert [status for status, _ in await asyncio.gather(*results)] == [200] * 40
+
+
+async def test_a_large_form_needs_space_whatever_django_may_keep_in_memory(disk, serve):
+    """Its view may choose handlers that write it to disk."""
+    disk.other_bytes = 50 * MIB
+    with django_that_keeps_forms(parses_first=True) as (app, _, may_end):
+        may_end.set()
+        with override_settings(FILE_UPLOAD_MAX_MEMORY_SIZE=50 * MIB):
+            status, _ = await Visitor(await serve(app), UNKEYED, 20, FORM).finish()
+    assert status == 503
 
 
 async def test_django_leaves_space_for_the_last_copies_of_an_equally_busy_instance(disk, serve):

@@ -22,6 +22,9 @@ from ._types import App, Message, Receive, Scope, Send
 
 _COLLECT_AFTER_S: Final = 1.0
 
+_DJANGO_MEMORY_BYTES_MAX: Final = 2_621_440
+"""Django's default. A higher setting does not count, because a view can choose handlers that write every file to disk."""
+
 
 def with_disk_check(app: App, scope: Scope, *, inner: App | None = None) -> App:
     """Return the application for one request, which raises `Problem` before its copy of the body fills the disk.
@@ -56,11 +59,11 @@ async def _serve(
 
 
 def _django_memory_bytes_max() -> int:
-    """Return the size up to which Django keeps the files of a form in memory."""
+    """Return the size up to which the files of a form are expected to stay in memory."""
     settings = sys.modules["django.conf"].settings
     if "django.core.files.uploadhandler.MemoryFileUploadHandler" not in settings.FILE_UPLOAD_HANDLERS[:1]:
         return 0
-    return int(settings.FILE_UPLOAD_MAX_MEMORY_SIZE or 0)
+    return min(int(settings.FILE_UPLOAD_MAX_MEMORY_SIZE or 0), _DJANGO_MEMORY_BYTES_MAX)
 
 
 class _Copy:
