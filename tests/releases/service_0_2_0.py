@@ -50,7 +50,8 @@ def create(cell, name):
 
 async def main(hosts, name):
     service = create(hosts, name)
-    async with service, synod.connect(hosts) as cell:
+    await service.start()  # under `async with`, old releases take a new FastAPI for one with a lifespan, and stand by
+    async with synod.connect(hosts) as cell:
         print((await cell.get(f"/shards/{name}/settings"))[0].decode(), flush=True)
         transports = {"direct": httpx2.ASGITransport(service), "transport": synod.Transport(cell)}
         while line := await asyncio.to_thread(sys.stdin.readline):
@@ -60,6 +61,7 @@ async def main(hosts, name):
             print((await response.aread()).decode(), flush=True)
             await response.aclose()
         await transports["transport"].aclose()
+    await service.close()
 
 
 if __name__ == "__main__":

@@ -36,9 +36,10 @@ async def route(sku: str):
     return await add(sku)
 
 async def main():
-    async with app:
-        print("ready", flush=True)
-        await asyncio.to_thread(sys.stdin.read)
+    await app.start()  # under `async with app`, old releases take a new FastAPI for one with a lifespan, and stand by
+    print("ready", flush=True)
+    await asyncio.to_thread(sys.stdin.read)
+    await app.close()
 
 if __name__ == "__main__":
     asyncio.run(main())
