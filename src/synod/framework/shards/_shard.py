@@ -108,9 +108,9 @@ class Shard:
     @property
     def may_start(self) -> bool:
         """Whether a run may start now. Checked for every request, so a process that wakes from a pause starts none."""
-        if self._cell.refusal:  # a fenced service outlasts an outage, but not the removal of its user
-            return self._is_unowned
-        return self._fenced or (self._lock_lease is not None and self._lock_lease.left > 0)
+        if self._fenced:  # such a service outlasts an outage, but not the removal of its user
+            return self._is_unowned or not self._cell.refusal
+        return self._lock_lease is not None and self._lock_lease.left > 0
 
     def join_kept(self, turn: QueueEntry) -> bool:
         """Let a request share its key with a run that continues here after the shard has moved; return whether it does."""
