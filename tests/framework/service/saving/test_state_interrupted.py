@@ -202,7 +202,8 @@ async def test_a_canceled_write_saves_nothing_and_its_retry_runs(kind, place):
     async with serving(held.service) as client:
         request = await held.start(client)
         request.cancel()
-        await wait_until(lambda: held.runs[0].loss or request.done(), "the cancellation")
+        if place == "loop":  # anyio passes the cancellation on only when the thread has ended
+            await wait_until(lambda: held.runs[0].loss or request.done(), "the cancellation")
         held.release.set()
         await asyncio.gather(request, return_exceptions=True)
         assert await held.outcome() == [0, 0]
