@@ -141,8 +141,8 @@ def is_world_readable(status: os.stat_result) -> bool:
 @contextlib.contextmanager
 def secret_as_file(text: str) -> Iterator[str]:
     """Yield the path of a private file with this text, for libraries that read only files. On Linux it stays in memory."""
-    if hasattr(_os, "memfd_create") and os.path.isdir("/proc/self/fd"):  # noqa: PTH112 -- pathlib is slow to import
-        with open(_os.memfd_create("secret"), "w") as file:  # noqa: PTH123 -- it has no path yet
+    if (fd := _file_in_memory()) is not None:
+        with open(fd, "w") as file:  # noqa: PTH123 -- it has no path yet
             file.write(text)
             file.flush()
             yield f"/proc/self/fd/{file.fileno()}"
@@ -154,6 +154,18 @@ def secret_as_file(text: str) -> Iterator[str]:
         path = Path(folder, "secret.pem")
         path.write_text(text)  # and close it: Windows cannot open a temporary file twice
         yield str(path)
+
+
+def _file_in_memory() -> int | None:
+    """Return the descriptor of a new file that `/proc/self/fd` names, or None if the system offers no such file."""
+    if not hasattr(_os, "memfd_create") or not os.path.isdir("/proc/self/fd"):  # noqa: PTH112 -- pathlib is slow to import
+        return None
+    try:
+        return int(_os.memfd_create("secret"))
+    except OSError as error:
+        if error.errno in (errno.ENOSYS, errno.EPERM, errno.EACCES):  # a sandbox lacks the call, or forbids it
+            return None
+        raise
 
 
 def open_files_limit() -> int | None:
@@ -294,16 +306,19 @@ def interface_address(interface: str) -> str:
 
 
 def tcp_info(transport: asyncio.BaseTransport, size: int) -> bytes | None:
-    """Return the start of Linux's `struct tcp_info` for a connection, if there is one."""
+    """Return the start of Linux's `struct tcp_info` for a connection, or None unless the kernel fills it in."""
     sock: socket.socket | None = transport.get_extra_info("socket")
     if _IS_LINUX and sock is not None:
         with contextlib.suppress(OSError, ValueError):  # it is closed, or does not use TCP
-            return sock.getsockopt(socket.IPPROTO_TCP, _socket.TCP_INFO, size)
+            info = sock.getsockopt(socket.IPPROTO_TCP, _socket.TCP_INFO, size)
+            # QEMU returns only four bytes. A sandbox may return zeros, but the first byte is the state, and no state is 0.
+            if len(info) == size and info[0] != 0:
+                return info
     return None
 
 
 def detect_dead_peer(sock: socket.socket, *, idle_s: int, interval_s: int, timeout_ms: int) -> None:
-    """Have the kernel close a TCP connection whose peer has stopped responding.
+    """Have the kernel close a TCP connection whose peer has stopped responding. Options that it refuses are left out.
 
     Args:
         sock: a connected socket.
@@ -312,11 +327,14 @@ def detect_dead_peer(sock: socket.socket, *, idle_s: int, interval_s: int, timeo
         timeout_ms: longest time for which data or a probe may stay unacknowledged, or 0 for the system's default. Only
             Linux has this limit.
     """
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    # A sandbox may lack any of the options, and some systems refuse all once the peer has reset the connection.
+    with contextlib.suppress(OSError):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     idle = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # its name on macOS
     for name, value in ((idle, idle_s), ("TCP_KEEPINTVL", interval_s), ("TCP_USER_TIMEOUT", timeout_ms)):
         if hasattr(socket, name):
-            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+            with contextlib.suppress(OSError):
+                sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 def discard_unsent(transport: asyncio.BaseTransport) -> None:
@@ -374,12 +392,6 @@ waking_up: Final = _native.waking_up
 _PR_SET_PDEATHSIG: Final = 1
 _SI_STATUS: Final = 5 if sys.platform == "darwin" else 6
 """The index of `si_status` in a `siginfo_t` that is read as integers; 64-bit Linux has padding before it."""
-
-
-def after_fork_in_child(reset: Callable[[], object]) -> None:
-    """Call a function in each child process that `os.fork` creates. Windows has no fork."""
-    if hasattr(_os, "register_at_fork"):
-        _os.register_at_fork(after_in_child=reset)
 
 
 def signals(*names: str) -> list[signal.Signals]:
@@ -464,14 +476,15 @@ def claim_name(name: str) -> Callable[[], None] | None:
 
 
 def yield_processor() -> None:
-    """Let another thread or process run, where the system has a call for that."""
-    if hasattr(_os, "sched_yield"):
+    """Let another thread or process run, where the system has a call for that and allows it."""
+    with contextlib.suppress(OSError, AttributeError):
         _os.sched_yield()
 
 
 def lower_priority() -> None:
-    """Let other processes have the processor first. Only for POSIX systems."""
-    _os.nice(5)
+    """Let other processes have the processor first, unless a sandbox forbids that. Only for POSIX systems."""
+    with contextlib.suppress(OSError):
+        _os.nice(5)
 
 
 def return_free_memory() -> None:
