@@ -10,6 +10,8 @@ Using certificates needs only Python's `ssl`. `issue` and `self_signed` import t
 
 from __future__ import annotations
 
+from synod.runtime.durable import inherit, write_file
+
 from ._bundle import (
     BACKUP,
     DATA_DIR,
@@ -33,7 +35,6 @@ from ._login import client_context, validity_of_login
 from ._secret import NEW_CELL_WITHIN_S, SECRET, SECRET_FILE, Secret, is_older, is_superseded, parse_secrets
 from ._site import SiteId, site_in
 from ._subject import subject_in, subject_of
-from ._writing import inherit, write_file
 
 __all__ = [
     "BACKUP",

@@ -10,18 +10,22 @@ little, because these keys are stored next to the secret that can issue new ones
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import ssl
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from pathlib import Path
 from typing import Final
 
 from synod.base import ConfigError
+from synod.runtime.durable import sync_existing
 
-from ._files import Pem
-from ._identity import replica_uri
+from ._errors import CertError
+from ._files import Pem, certificates_in, read_pem
+from ._identity import Files, demand_host, load, replica_uri
 from ._issue import LOOPBACK_NAMES, Pair, Request, issue, issue_forever
 from ._login import client_context
 from ._secret import SECRET, SECRET_FILE, Secret, secrets_in
@@ -83,6 +87,19 @@ class Keyring:
         request = Request(f"replica-{replica_id}", _ORGANIZATION, "replica", [replica_uri(cell_id, replica_id)], names)
         return issue_forever(request, signer=_authority(self.signer))
 
+    def has_issued_replica(self, files: Files, cell_id: str, replica_id: int, host: str) -> bool:
+        """Whether a machine's own files are as good as new ones from `authorities` and `issue_replica`."""
+        try:
+            names = load(files).names
+            demand_host(files, host)
+            own = certificates_in(read_pem(files.cert).text)
+            trusted = certificates_in(read_pem(files.ca).text)
+        except CertError:
+            return False
+        issuers = [fingerprint_in(ssl.PEM_cert_to_DER_cert(cert)) for cert in (*own, *trusted)]
+        expected = [secret.fingerprint for secret in (self.signer, *self.secrets)]
+        return issuers == expected and names == {replica_uri(cell_id, replica_id)}
+
     def issue_site(self, site: SiteId) -> Pair:
         """Issue the certificate of an edge site's replica, which listens on loopback. The site's instances log in with it.
 
@@ -124,8 +141,11 @@ def find_keyring(variables: Mapping[str, str] = os.environ) -> Keyring | None:
     return Keyring(found) if found else None
 
 
-def require_keyring(needed_by: str, variables: Mapping[str, str] = os.environ) -> Keyring:
+def require_keyring(needed_by: str, variables: Mapping[str, str] = os.environ, *, sync: bool = False) -> Keyring:
     """Like `find_keyring`, for something that cannot work without a secret, such as `--join`.
+
+    A machine with data passes `sync`. Its secret's file may have been copied a moment ago, and a power failure must not
+    leave the data without the secret.
 
     Raises:
         ConfigError: there is no secret, or it cannot be used.
@@ -137,13 +157,16 @@ def require_keyring(needed_by: str, variables: Mapping[str, str] = os.environ) -
             f"{needed_by} needs the cell's secret, but {state}. Set {SECRET} or {SECRET_FILE}, with the same secret "
             "on every machine. For a new cell, make the secret once with `synod secret`."
         )
+    if sync and (file := variables.get(SECRET_FILE)):
+        with contextlib.suppress(OSError):  # the file is the user's, and may be on any kind of file system
+            sync_existing(Path(file).resolve())
     return keyring
 
 
 def fingerprint_in(certificate: bytes) -> str | None:
     """Return the fingerprint of the secret that issued a DER certificate; None if no secret did.
 
-    Anyone can write any issuer into a certificate, so use the result only in messages.
+    Anyone can write any issuer into a certificate, so never authenticate a peer by the result.
     """
     found = _CA_SUBJECT.fullmatch(issuer_in(certificate))
     return None if found is None else found[1]

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Final
 
 from synod.base import SynodError
-from synod.certs import write_file
 from synod.core.rescue import replay
 from synod.core.storage import RESCUED_NAME, RealFileSystem, mark_rolled_back
+from synod.runtime.durable import write_file
 
 from ._host import Host
 
@@ -82,7 +82,6 @@ def _write(path: Path, backup: bytes, loss: str) -> None:
     files.make_dir(directory)
     mark_rolled_back(files, directory, loss)  # whatever is in the directory now may lack votes
     write_file(path, backup)
-    files.sync_dir(directory)
 
 
 def _write_spare(name: str, backup: bytes) -> Path | None:

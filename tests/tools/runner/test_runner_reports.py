@@ -1,7 +1,9 @@
 """What a supervisor tells its replica and the cell about the application."""
 
+import errno
 import socket
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
@@ -32,10 +34,9 @@ def test_a_killed_run_leaves_its_name_but_does_not_count_as_serving(new_run):
 def test_a_failed_write_leaves_no_outdated_phase(new_run, tmp_path):
     file = new_run()
     file.write(ApplicationPhase.SERVING, chroot="", service="shop")
-    (tmp_path / "application.new").mkdir()
-    file.write(ApplicationPhase.STARTING, chroot="", service="shop")
+    with mock.patch("synod.runtime.platform.rename", side_effect=OSError(errno.ENOSPC, "No space left on device")):
+        file.write(ApplicationPhase.STARTING, chroot="", service="shop")
     assert application_state().phase == "starting"
-    (tmp_path / "application.new").rmdir()
     file.write(ApplicationPhase.SERVING, chroot="", service="shop")
     assert application_state().phase == "serving"
 

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import os
-import tempfile
 from pathlib import Path
 
 from synod.formats.settings import Version
-from synod.runtime import platform
+from synod.runtime.durable import replacing
 from synod.runtime.files import MIB, read_file
 
 _log = logging.getLogger("synod.settings._kept")
@@ -52,15 +50,5 @@ class DiskCache:
 
 
 def _replace(file: Path, data: bytes) -> None:
-    with tempfile.NamedTemporaryFile(dir=file.parent, prefix=f".{file.name}.", delete=False) as new:
-        try:
-            new.write(data)
-            new.flush()
-            os.fsync(new.fileno())  # else a power failure could leave an empty file under the new name
-            new.close()  # Windows neither renames nor deletes it before
-            platform.rename(new.name, file)
-        except OSError:
-            with contextlib.suppress(OSError):
-                new.close()
-            Path(new.name).unlink()
-            raise
+    with replacing(file) as new:
+        new.write(data)

@@ -11,10 +11,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final
 
-from synod.base import DataDirError
-from synod.core.storage import RealFileSystem, decode_checksummed, encode_checksummed, read_all, write_atomically
+from synod.base import DataDirError, NoSpace, StorageError
+from synod.core.storage import RealFileSystem, decode_checksummed, encode_checksummed, give_away, read_all
+from synod.runtime.durable import replacing
+from synod.runtime.full_disk import FREE_SPACE, is_out_of_space
 
 ROSTER: Final = "nodes.json"
 _FORMAT: Final = 1
@@ -35,7 +38,18 @@ class Roster:
     def save(self, root: str) -> None:
         """Replace the roster of a directory atomically."""
         document: dict[str, object] = {"format": _FORMAT, "nodes": self.nodes, "spare": self.spare}
-        write_atomically(RealFileSystem(), root, ROSTER, encode_checksummed(document))
+        path = f"{root}/{ROSTER}"
+        try:
+            with replacing(Path(path)) as file:
+                file.write(encode_checksummed(document))
+                give_away(file.fileno(), path)
+        except OSError as failure:
+            message = f"{path} cannot be written: {failure.strerror}"
+            if is_out_of_space(failure):
+                raise NoSpace(f"{message}. {FREE_SPACE}") from failure
+            if isinstance(failure, PermissionError | FileNotFoundError):
+                raise DataDirError(message) from failure
+            raise StorageError(message) from failure
 
     @classmethod
     def load(cls, root: str) -> Roster | None:

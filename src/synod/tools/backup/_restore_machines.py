@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from synod.base import VOTERS_MAX, Configuration, UserError, format_toml, host_of
-from synod.certs import Bundle, Machine, checked_host, write_file
+from synod.certs import Bundle, Machine, checked_host
+from synod.runtime.durable import write_file
 from synod.tools.common import Report, raise_on_signals
 
 from ._file import open_backup

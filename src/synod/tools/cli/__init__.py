@@ -22,7 +22,7 @@ import sys
 from synod.processes import watch_parent
 from synod.runtime.journal import add_default_priorities
 
-from ._output import clean_exit, report_errors
+from ._output import clean_exit, durable_output, report_errors
 from ._serve import plain, serve
 
 __all__ = ["main"]
@@ -39,4 +39,5 @@ def main() -> None:
                 serve(*words)
         from ._app import main as any_command
 
-        any_command()
+        with durable_output():
+            any_command()

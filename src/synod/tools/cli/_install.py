@@ -1,8 +1,8 @@
 """`synod install`: turn this machine into a replica that systemd runs, from one of the files that `synod init` writes.
 
-The command can be interrupted at any point and run again. All checks come before the first write, and the config is written after
-the data directory. A config without data therefore means that the data was lost, and a replica that lost its data must not vote
-as if it had never voted.
+The command can be interrupted at any point, also by a power failure, and run again. All checks come before the first write, and
+the config is written after the data directory. A config without data therefore means that the data was lost, and a replica that
+lost its data must not vote as if it had never voted.
 
 A run with a renewed certificate keeps edits to the systemd unit, and a stopped service stays stopped. To regenerate the
 unit, delete it first. A file from `synod member move` or `synod restore` also replaces the config, and the previous
@@ -41,8 +41,8 @@ from synod.certs import (
     read_pem,
     replica_uri,
     unpacked,
-    write_file,
 )
+from synod.runtime.durable import delete_file, make_directory, rename, sync_existing, sync_name, write_file
 from synod.runtime.files import read_file
 from synod.runtime.paths import is_directory, path_exists
 from synod.tools.common import raise_on_signals
@@ -233,7 +233,7 @@ def install(file: Path, root: Path, *, service: bool) -> None:
             begin_replica(str(file), replace(config, data_dir=str(data), tls=None), part=backup, warn=print_error)
     if owner is not None:
         give_away(data, owner)
-    etc.mkdir(parents=True, exist_ok=True)
+    make_directory(etc)
     if owner is not None:
         _let_in(etc, owner)
     unfinished = etc / UNFINISHED
@@ -242,14 +242,14 @@ def install(file: Path, root: Path, *, service: bool) -> None:
     is_begun = path_exists(unfinished)
     if starts_from_backup or has_moved:
         _write(etc / f"{CONFIG}.old", known, owner)
-    for name in sorted(files, key=lambda name: name == CONFIG):  # the config last: it marks a complete installation
-        if name != CONFIG or is_new:
-            _write(etc / name, files[name], owner)
+    _write_certificate(etc, files, owner)
+    if is_new:
+        _write(etc / CONFIG, files[CONFIG], owner)  # after the other files: it marks a complete installation
     if moves and CONFIG in files:
         _write(etc / MOVES, _digest(files[CONFIG]), owner)
     if service and (is_begun or not path_exists(unit)):
         _install_unit(root, config, is_system=is_system, is_new=is_begun)
-    unfinished.unlink(missing_ok=True)
+    delete_file(unfinished)
     if has_moved:
         print(f"replica {config.id} now has the config for its new address; the previous config is {etc / CONFIG}.old")
     _print_result(config, etc, is_new=is_begun or not has_data, has_data=has_data, runs=service and is_system)
@@ -543,7 +543,33 @@ def _service_user(home: str) -> pwd.struct_passwd:
     except KeyError:
         shell = shutil.which("nologin", path="/usr/sbin:/sbin:/usr/bin:/bin") or "/bin/false"
         _run("useradd", "--system", "--user-group", "--no-create-home", "--home-dir", home, "--shell", shell, USER)
+        sync_name(Path("/etc/passwd"))  # `useradd` syncs the files that it writes, but not their directory
         return pwd.getpwnam(USER)
+
+
+def _write_certificate(etc: Path, files: Mapping[str, str], owner: pwd.struct_passwd | None) -> None:
+    """Replace the CA, the certificate and the key so that they fit together after each step.
+
+    Three files cannot be renamed at once. But a replica of any release presents the first certificate in its key's file,
+    if there is one. So the new key and certificate take effect together in that file, while both CAs are trusted.
+    """
+    ca, cert, key = files["ca.pem"], files["replica.pem"], files["replica.key"]
+    if (_installed_text(etc / "replica.pem"), _installed_text(etc / "replica.key")) not in (("", ""), (cert, key)):
+        trusted = certificates_in(ca)
+        outgoing = [old for old in certificates_in(_installed_text(etc / "ca.pem")) if old not in trusted]
+        _write(etc / "ca.pem", "".join([*trusted, *outgoing]) if outgoing else ca, owner)
+        _write(etc / "replica.key", f"{key}\n{cert}", owner)
+    _write(etc / "replica.pem", cert, owner)
+    _write(etc / "replica.key", key, owner)
+    _write(etc / "ca.pem", ca, owner)
+
+
+def _installed_text(path: Path) -> str:
+    """Return the text of a PEM file; nothing if it cannot be read, because it is about to be replaced."""
+    try:
+        return read_pem(path).text
+    except CertError:
+        return ""
 
 
 def _write(path: Path, text: str, owner: pwd.struct_passwd | None) -> None:
@@ -558,13 +584,15 @@ def _write(path: Path, text: str, owner: pwd.struct_passwd | None) -> None:
 
 def _install_unit(root: Path, config: Config, *, is_system: bool, is_new: bool) -> None:
     unit = _in_root(root, UNIT)
-    unit.parent.mkdir(parents=True, exist_ok=True)
+    make_directory(unit.parent)
     if _is_by_hand(unit):
-        unit.replace(unit.with_name(f"{unit.name}.old"))
+        rename(unit, unit.with_name(f"{unit.name}.old"))
     write_file(unit, unit_text(config.data_dir), mode=0o644)
     if is_system:
         _run("systemctl", "daemon-reload")
         _run("systemctl", "enable", unit.name)
+        if is_directory(wanted := unit.with_name("multi-user.target.wants")):
+            sync_existing(wanted)  # it has the link that starts the service at boot
         _start(unit.name, config.id, is_new=is_new)
 
 

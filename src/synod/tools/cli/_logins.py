@@ -7,6 +7,7 @@ import sys
 from typing import TYPE_CHECKING, Final
 
 from synod.client._internal import split_chroot
+from synod.runtime.durable import write_file
 from synod.runtime.files import read_file
 
 from ._output import print_error
@@ -19,8 +20,6 @@ _CELL: Final = re.compile(r'^cell = "([^"]*)"$', re.MULTILINE)
 
 def update_logins(before: Bundle, after: Bundle) -> None:
     """Write the present addresses into each `client.toml` that names a machine which has left. Credentials stay as they are."""
-    from synod.certs import write_file
-
     gone = {*before.clients.split(",")} - {*after.clients.split(",")}
     if not gone:
         return

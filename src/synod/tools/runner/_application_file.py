@@ -10,7 +10,7 @@ import secrets
 from pathlib import Path
 
 from synod.formats.services import APPLICATION_VARIABLE, ApplicationPhase, ApplicationState
-from synod.runtime import platform
+from synod.runtime.durable import replacing
 from synod.runtime.paths import path_exists
 
 from ._logging import log
@@ -41,10 +41,8 @@ class ApplicationFile:
         state = ApplicationState(phase, self._run, self._target, chroot, service)
         try:
             if state != self._written or not path_exists(self._path):
-                draft = self._path.with_suffix(".new")
-                draft.touch(0o600)
-                draft.write_bytes(state.encode())
-                platform.rename(draft, self._path)
+                with replacing(self._path, sync=False) as file:
+                    file.write(state.encode())
         except OSError as error:
             if not self._is_failing:
                 log.warning(

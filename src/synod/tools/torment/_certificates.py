@@ -11,7 +11,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from synod.certs import Files, Pair, Request, issue, replica_uri, write_file
+from synod.certs import Files, Pair, Request, issue, replica_uri
+from synod.runtime.durable import write_file
 
 from ._network import CLIENTS
 
