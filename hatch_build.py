@@ -25,6 +25,8 @@ HOT_MODULES = (
     "wire/_frames.py",
     "wire/_jute.py",
     "core/storage/_segment.py",
+    "core/storage/_locations.py",
+    "core/storage/_unloaded.py",
     "core/storage/_log.py",
     "core/storage/_ring.py",
     "core/storage/_store.py",

@@ -57,6 +57,8 @@ async def save_last_copy(host: Host, loss: str, must_exit: asyncio.Event) -> str
     replica, directory = host.replica, Path(host.config.data_dir)
     logger.error("%s. It has stopped voting, and is saving its data from memory. Do not kill this process", loss)
     survivor = replay(replica.tree, replica.entries_in_memory(), replica.paxos.chosen_mark)
+    if survivor.tree.slot < replica.paxos.chosen_mark:
+        loss += ". The replica had not read all of its log yet, so the saved data lacks the latest writes"
     backup = b"".join(survivor.backup(host.config.cell_id, host.corrected_ms())[1])
     path = directory / RESCUED_NAME.format(*survivor.position)
     spare: Path | None = None

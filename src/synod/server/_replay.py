@@ -50,6 +50,7 @@ class _Recovered:
     snapshot_slot: Slot
     peers: bytes
     lost_upto: Slot
+    unloaded: None = None  # a replica that records loads its whole log
 
 
 @dataclass(slots=True)

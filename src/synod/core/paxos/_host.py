@@ -26,6 +26,8 @@ class Durable:
         unknown: slots whose record is corrupted and may have held an accepted value.
         lost_upto: slots up to this one were chosen and applied here, but some were lost with a corrupted snapshot. This
             replica does not vote until it has learned them again.
+        unloaded_upto: slots up to this one are chosen, and the host applies them from its log. `entries` lacks them.
+        unloaded_changes: the changes of the members in those slots, in order.
     """
 
     promised: Ballot
@@ -34,6 +36,8 @@ class Durable:
     log_start: Slot
     unknown: frozenset[Slot] = frozenset()
     lost_upto: Slot = 0
+    unloaded_upto: Slot = 0
+    unloaded_changes: tuple[Entry, ...] = ()
 
 
 class Write:

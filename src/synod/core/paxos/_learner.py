@@ -65,24 +65,26 @@ class Learner:
         self,
         acceptor: Acceptor,
         durable: Durable,
-        applied: Slot,
+        delivered: Slot,
         configuration: Configuration,
         cache_bytes_max: int,
     ) -> None:
         self._acceptor = acceptor
         self._cache_bytes_max = cache_bytes_max
         self.log_start = durable.log_start
-        self.floor = applied
-        self.delivered = applied
-        self.mark = applied
+        self.floor = delivered
+        self.delivered = delivered
+        self.mark = delivered
         self.chosen_bytes = 0
         self.configuration = configuration
         self.changes = 0
         self.unreadable: str | None = None
         """Why this replica must stop at the last chosen slot, regardless of which replica leads."""
-        while self.mark < durable.chosen_mark and self.mark + 1 in acceptor.entries:
-            if not self._advance(acceptor.entries[self.mark + 1]):
+        for change in durable.unloaded_changes:
+            if not self._change_members(change):
                 break
+        while self.unreadable is None and self.mark < durable.chosen_mark and self.mark + 1 in acceptor.entries:
+            self._advance(acceptor.entries[self.mark + 1])
         # The mark in the log may be past a corrupted record. That slot must then be fetched.
         self.target = max(self.mark, durable.chosen_mark, durable.lost_upto)
         self._leader_ballot = BALLOT_ZERO
@@ -119,12 +121,17 @@ class Learner:
         self.mark = entry.slot
         self.chosen_bytes += cost(entry)
         if is_change(entry.value):
-            try:
-                self.configuration = self.configuration.after(entry.value)
-            except ConfigError as unknown:
-                self.unreadable = f"it cannot read slot {entry.slot} of the log: {unknown}"
-                return False
-            self.changes += 1
+            return self._change_members(entry)
+        return True
+
+    def _change_members(self, change: Entry) -> bool:
+        """Follow a chosen membership change. Return False if it cannot be decoded."""
+        try:
+            self.configuration = self.configuration.after(change.value)
+        except ConfigError as unknown:
+            self.unreadable = f"it cannot read slot {change.slot} of the log: {unknown}"
+            return False
+        self.changes += 1
         return True
 
     def declare(self, mark: Slot) -> None:

@@ -207,8 +207,9 @@ class Paxos:
         self._connected: dict[ReplicaId, None] = {}
         self._barrier = WriteBarrier()
         self._marks_probed: dict[ReplicaId, Slot] = {}  # each peer's chosen mark in its last ProbeAnswer
-        self._acceptor = Acceptor(durable, applied)
-        self._learner = Learner(self._acceptor, durable, applied, configuration, options.cache_bytes_max)
+        delivered = max(applied, durable.unloaded_upto)
+        self._acceptor = Acceptor(durable, delivered)
+        self._learner = Learner(self._acceptor, durable, delivered, configuration, options.cache_bytes_max)
         self._catch_up = CatchUp(me, self._learner, options)
         self._election = Election(me, options, self._acceptor.promised, rng, now)
         self._load_members()

@@ -13,6 +13,9 @@ stay in memory, so the backlog has limits:
 The peers choose slots without a full follower. If they need it for a quorum, the cell writes only as fast as that
 follower applies.
 
+A start must not need more memory than a running replica. So most of its own log stays on disk, and enters the queue one
+piece at a time (`is_replaying`). Until the replica has caught up with its peers, the backlog also has a lower limit.
+
 A leader hands over after five seconds of lag. If it has to do so again within ten minutes, the other replicas are equally
 slow, so it waits twice as long.
 """
@@ -25,8 +28,14 @@ from typing import Final
 
 from synod.base import SECOND, Entry, Micros, Slot
 
+from ._recovered import UnloadedEntries
+
 SLOT_BYTES: Final = 512
 """Memory of a slot besides its value, so that many small ones count too."""
+
+STARTING_BYTES_MAX: Final = 16 << 20
+"""Size of a full backlog until the replica has caught up after its start. The cache of chosen entries is larger, and holds
+the same values. So a backlog of this size takes no memory that a running replica lacks."""
 
 LAGS_MAX: Final = 5 * SECOND
 """Maximum time for which a leader lags in applying. Then it is not the work of a moment, and another replica may have less."""
@@ -41,20 +50,35 @@ class Backlog:
     Args:
         bytes_max: the size above which this replica accepts no more slots.
         lag_threshold: the time within which a slot should be applied.
-        began_with: the last chosen slot in the log at startup. Slots up to it do not count, because they are in memory
-            anyway and a starting cell needs all its replicas.
+        began_with: the last chosen slot in the log at startup. Slots up to it do not count, because few of them are in
+            memory and a starting cell needs all its replicas.
 
     Invariant: `_bytes` is the size of the slots after `began_with`.
+    Invariant: the queue has no gap, except for the unloaded slots from `_next_unloaded` on.
     """
 
-    __slots__ = ("_began_with", "_bytes", "_bytes_max", "_lag_threshold", "_slots", "has_slots", "is_late")
+    __slots__ = (
+        "_began_with",
+        "_bytes",
+        "_bytes_max",
+        "_lag_threshold",
+        "_next_unloaded",
+        "_running_bytes_max",
+        "_slots",
+        "_unloaded",
+        "has_slots",
+        "is_late",
+    )
 
     def __init__(self, bytes_max: int, lag_threshold: Micros, began_with: Slot) -> None:
-        self._bytes_max = bytes_max
+        self._running_bytes_max = bytes_max
+        self._bytes_max = min(bytes_max, STARTING_BYTES_MAX)
         self._lag_threshold = lag_threshold
         self._began_with = began_with
         self._slots: deque[tuple[Entry, Micros]] = deque()  # with the time at which each was known to be chosen
         self._bytes = 0
+        self._unloaded: UnloadedEntries | None = None
+        self._next_unloaded: Slot = 0
         self.has_slots = False
         """Whether any slot waits. A field, because the replica checks it in every turn."""
         self.is_late = False
@@ -67,13 +91,22 @@ class Backlog:
 
     @property
     def entries(self) -> list[Entry]:
-        """All slots that wait."""
+        """All slots that wait in memory."""
         return [entry for entry, _ in self._slots]
 
     @property
     def is_full(self) -> bool:
         """Whether this replica should take no more slots."""
         return self._bytes > self._bytes_max
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether slots are still to be read from this replica's log."""
+        return self._unloaded is not None
+
+    def caught_up(self) -> None:
+        """End the lower limit of the start."""
+        self._bytes_max = self._running_bytes_max
 
     def lags(self, now: Micros) -> bool:
         """Whether a slot waits for longer than it should."""
@@ -88,6 +121,20 @@ class Backlog:
     def _size(self, entry: Entry) -> int:
         return len(entry.value) + SLOT_BYTES if entry.slot > self._began_with else 0
 
+    def replay(self, unloaded: UnloadedEntries, now: Micros) -> None:
+        """Begin with slots that are still on disk. Raises what `applied` raises."""
+        self._unloaded, self._next_unloaded = unloaded, unloaded.first
+        self._load_piece(unloaded, now)
+
+    def _load_piece(self, unloaded: UnloadedEntries, chosen_at: Micros) -> None:
+        """Read the next unloaded slots, and put them before the slots that follow them."""
+        piece = unloaded.read(self._next_unloaded)
+        self._slots.extendleft([(entry, chosen_at) for entry in reversed(piece)])
+        self._next_unloaded += len(piece)
+        self.has_slots = True
+        if self._next_unloaded > unloaded.last:
+            self._unloaded = None
+
     def add(self, chosen: Iterable[Entry], now: Micros) -> None:
         """Add the next slots."""
         for entry in chosen:
@@ -96,9 +143,17 @@ class Backlog:
             self.has_slots = True
 
     def applied(self) -> None:
-        """Remove the first slot."""
-        self._bytes -= self._size(self._slots.popleft()[0])
+        """Remove the first slot.
+
+        Raises:
+            StorageError: the next slot cannot be read from the log.
+            DataDirError: its file cannot be opened.
+        """
+        entry, chosen_at = self._slots.popleft()
+        self._bytes -= self._size(entry)
         self.has_slots = bool(self._slots)
+        if self._unloaded is not None and entry.slot + 1 == self._next_unloaded:
+            self._load_piece(self._unloaded, chosen_at)
 
     def forget_upto(self, slot: Slot) -> None:
         """Remove the slots up to this one: a snapshot has their state."""
@@ -108,6 +163,7 @@ class Backlog:
     def clear(self) -> None:
         """Remove all slots."""
         self._slots.clear()
+        self._unloaded = None
         self._bytes = 0
         self.has_slots = False
 

@@ -26,7 +26,7 @@ from typing import Final
 from synod.base import MILLISECOND, SECOND, Entry, Micros, Slot
 from synod.core.tree import Tree, wall_ms_of
 
-from ._own_disk import Recovered
+from ._recovered import Recovered, all_entries
 
 ASK_AFTER_MAX: Final = 60 * SECOND
 """Maximum time without a slot after the latest snapshot until the replica asks for one. Most cells write sooner."""
@@ -57,7 +57,7 @@ class ErasureSchedule:
         self._every = every
         self._ask_after = min(ASK_AFTER_MAX, every // 4)
         self._ask_at = now + self._ask_after
-        self._due_at = now + every - _age_of_first_batch(recovered.entries, wall_ms)
+        self._due_at = now + every - _age_of_first_batch(all_entries(recovered), wall_ms)
         # A snapshot that is overdue at each start would otherwise cover only the first turn of the log's replay.
         self._replay_upto = recovered.chosen_mark
         self._zxid = -1  # of the state at the last tick

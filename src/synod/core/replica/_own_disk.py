@@ -9,41 +9,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from typing import Protocol
 
-from synod.base import BALLOT_ZERO, Ballot, Entry, Micros, ReplicaId, Slot
+from synod.base import BALLOT_ZERO, Ballot, Micros, ReplicaId, Slot
 from synod.core.paxos import Accepted
 from synod.core.paxos import encode as encode_paxos
 
 from ._ready import Ready
-
-
-class Recovered(Protocol):
-    """The contents of the log at startup. `storage.Recovered` implements this protocol."""
-
-    @property
-    def promised(self) -> Ballot: ...
-
-    @property
-    def entries(self) -> tuple[Entry, ...]: ...
-
-    @property
-    def chosen_mark(self) -> Slot: ...
-
-    @property
-    def log_start(self) -> Slot: ...
-
-    @property
-    def unknown(self) -> frozenset[Slot]: ...
-
-    @property
-    def snapshot_slot(self) -> Slot: ...
-
-    @property
-    def peers(self) -> bytes: ...
-
-    @property
-    def lost_upto(self) -> Slot: ...
+from ._recovered import Recovered
 
 
 class OwnDisk:

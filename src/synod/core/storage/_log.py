@@ -27,10 +27,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import dropwhile, takewhile
 from typing import Final
 
-from synod.base import BALLOT_ZERO, Ballot, Corruption, Entry, NoSpace, Slot, StorageError
+from synod.base import BALLOT_ZERO, Ballot, Corruption, Entry, NoSpace, Slot, StorageError, is_change
 from synod.base._internal import mark_acyclic
 
 from ._files import ZEROS, File, FileSystem, join
+from ._locations import Location, SegmentFile
 from ._segment import (
     BLOCK,
     SECTOR,
@@ -38,13 +39,13 @@ from ._segment import (
     CorruptGroup,
     Group,
     GroupValues,
-    Row,
     SegmentHeader,
     TornGroup,
     decode_group,
     durable_before,
     encode_group,
 )
+from ._unloaded import UnloadedEntries
 
 SEGMENT_NAME: Final = "log-{:016x}.seg"
 _SEGMENT_NAME: Final = re.compile(r"log-[0-9a-f]{16}\.seg")
@@ -63,55 +64,12 @@ MiB; to pages that a virtual machine has never touched, or has returned to its h
 READ_AHEAD_BYTES: Final = 64 << 10
 """Minimum number of bytes that are read beyond the second value of a group; each further read doubles them."""
 
+LOADED_ENTRY_BYTES: Final = 256
+"""Memory of a loaded entry besides its value, so that many small ones count too."""
+
 OPEN_SEGMENTS_MAX: Final = 16
 """Maximum number of segments whose files stay open, with up to two descriptors each; older ones are opened for each read.
 A log can have thousands of segments, and five nodes inside a program must fit into the 256 descriptors that macOS allows."""
-
-
-class _Segment:
-    """An open or closed segment file, and the slots that it holds."""
-
-    __slots__ = ("at", "file", "header", "is_open", "path", "size", "slot_max", "slots", "uncached")
-
-    def __init__(self, header: SegmentHeader, file: File, path: str) -> None:
-        self.header = header
-        self.file = file
-        self.is_open = True
-        self.path = path
-        self.at = BLOCK
-        self.size = file.size()
-        self.slot_max: Slot = 0
-        self.slots: list[Slot] = []  # every slot with a value in this segment, even one that a later value replaced
-        self.uncached = 0  # bytes at the start that were dropped from the kernel's cache
-        mark_acyclic(self.slots)
-
-    def read(self, fs: FileSystem, offset: int, size: int) -> bytes:
-        """Read bytes of the file, also after `close`."""
-        if self.is_open:
-            return self.file.pread(offset, size)
-        file = fs.open(self.path)
-        try:
-            return file.pread(offset, size)
-        finally:
-            file.close()
-
-    def close(self) -> None:
-        """Close the file: the segment is not written any more."""
-        self.is_open = False
-        self.file.close()
-
-
-class _Location:
-    """Where the value of a slot is stored: the segment, the group and its row."""
-
-    __slots__ = ("group_offset", "row", "segment")
-
-    def __init__(self, segment: _Segment, group_offset: int, row: Row) -> None:
-        self.segment = segment
-        self.group_offset = group_offset
-        self.row = row
-        mark_acyclic(self)
-        mark_acyclic(row)
 
 
 class Composed:
@@ -158,12 +116,12 @@ class Log:
         self._configuration = configuration
         self._segment_bytes = segment_bytes
         self._draw_nonce = draw_nonce
-        self._segments: list[_Segment] = []
-        self._active: _Segment | None = None
+        self._segments: list[SegmentFile] = []
+        self._active: SegmentFile | None = None
         self._prepared: File | None = None
         self._prepared_bytes = 0
         self._out_of_space = False
-        self._locations: dict[Slot, _Location] = {}
+        self._locations: dict[Slot, Location] = {}
         self._contiguous: tuple[Slot, Slot] = (1, 0)  # the slots that `first_slot` has looked at, all of them there
         self._number = 0
         self._durable = 0
@@ -175,13 +133,14 @@ class Log:
         """Values at or below this slot must not be taken for chosen ones: see `raise_floor`."""
         self.peers = b""
         self.unknown: dict[Slot, str] = {}
+        self._change_slots: set[Slot] = set()  # where the start has found a vote for a change of the members
         self._recover()
 
     # -- recovery ------------------------------------------------------------------------------------------
 
     def _recover(self) -> None:
         names = [n for n in self._fs.list_dir(self._directory) if n.startswith("log-") and n.endswith(".seg")]
-        found: list[_Segment] = []
+        found: list[SegmentFile] = []
         for name in names:
             path = join(self._directory, name)
             if not _SEGMENT_NAME.fullmatch(name):
@@ -201,7 +160,7 @@ class Log:
                 file.close()
                 self._report_damage(damage)
                 continue
-            _add_segment(found, _Segment(header, file, path))
+            _add_segment(found, SegmentFile(header, file, path))
         unproven = BLOCK, b""
         for k, segment in enumerate(found):
             until = found[k + 1].header.groups_before if k + 1 < len(found) else None
@@ -240,7 +199,7 @@ class Log:
                 "were mixed up. Move the files back to where they came from"
             )
 
-    def _recover_segment(self, segment: _Segment, until: int | None) -> tuple[int, bytes]:
+    def _recover_segment(self, segment: SegmentFile, until: int | None) -> tuple[int, bytes]:
         """Read the groups of a segment. Returns the offset and the bytes of the groups that may not be durable.
 
         A group is proven durable by a later group, which records the last one that was synced before it was written.
@@ -286,7 +245,7 @@ class Log:
     def _segments_began(self) -> bool:
         return self._number > 0
 
-    def _require_torn_tail(self, segment: _Segment, data: bytes, offset: int, until: int | None) -> None:
+    def _require_torn_tail(self, segment: SegmentFile, data: bytes, offset: int, until: int | None) -> None:
         """Check that an incomplete group is the end of the log, and so was never reported as durable.
 
         Raises:
@@ -306,12 +265,13 @@ class Log:
                 "with `synod member replace`"
             )
 
-    def _index_group(self, segment: _Segment, offset: int, group: Group) -> None:
+    def _index_group(self, segment: SegmentFile, offset: int, group: Group) -> None:
         self._number = group.number
         self._crc = group.crc
         self.promised = max(self.promised, group.promised)
         self.chosen_mark = max(self.chosen_mark, group.chosen_mark)
         self.peers = group.peers or self.peers
+        self._change_slots.update(group.change_slots)
         for row in group.rows:
             held = self._locations.get(row.slot)
             if held is not None and held.row.ballot > row.ballot:
@@ -325,7 +285,7 @@ class Log:
                 )
             else:
                 self.unknown.pop(row.slot, None)
-                self._locations[row.slot] = _Location(segment, offset, row)
+                self._locations[row.slot] = Location(segment, offset, row)
                 segment.slots.append(row.slot)
 
     # -- writing -------------------------------------------------------------------------------------------
@@ -371,7 +331,7 @@ class Log:
         self._durable = self._number
 
     def _next_group(
-        self, segment: _Segment, promised: Ballot, chosen_mark: Slot, entries: Sequence[Entry], peers: bytes
+        self, segment: SegmentFile, promised: Ballot, chosen_mark: Slot, entries: Sequence[Entry], peers: bytes
     ) -> bytearray:
         """Encode the next group, and add it to the index as if it were written."""
         data, crc, rows = encode_group(
@@ -388,7 +348,7 @@ class Log:
         for row in rows:
             held = self._locations.get(row.slot)
             if held is None or held.row.ballot <= row.ballot:
-                self._locations[row.slot] = _Location(segment, segment.at, row)
+                self._locations[row.slot] = Location(segment, segment.at, row)
                 segment.slots.append(row.slot)
                 if self.unknown:
                     self.unknown.pop(row.slot, None)
@@ -427,7 +387,7 @@ class Log:
             self.append(promised=self.promised, chosen_mark=self.chosen_mark, entries=(), peers=self.peers)
             self.sync()
 
-    def _begin_segment(self, size: int, promised: Ballot) -> _Segment:
+    def _begin_segment(self, size: int, promised: Ballot) -> SegmentFile:
         """Start a new segment, in the prepared file if there is one. It gets its name after its header is durable."""
         # The new header declares the old segment complete, so the old segment must be durable first.
         self.sync()
@@ -465,7 +425,7 @@ class Log:
             file.close()
             raise StorageError(f"{full}. The log cannot continue in {path}") from full
         self._next_index += 1
-        segment = _Segment(header, file, path)
+        segment = SegmentFile(header, file, path)
         _add_segment(self._segments, segment)
         self._active = segment
         return segment
@@ -536,6 +496,25 @@ class Log:
         slots = sorted(self._locations)
         return tuple(self._read(slots[bisect.bisect_right(slots, after) :]))
 
+    def leave_unloaded(self, after: Slot, loaded_bytes: int) -> UnloadedEntries | None:
+        """Pick the chosen entries past a slot that a start leaves on disk: all but the last `loaded_bytes` of them.
+
+        They end before a missing or damaged slot, because nothing past that slot can be applied yet.
+        """
+        chosen: list[Location] = []
+        for slot in range(after + 1, self.chosen_mark + 1):
+            if slot not in self._locations:
+                break
+            chosen.append(self._locations[slot])
+        size = 0
+        while chosen and size < loaded_bytes:
+            size += chosen.pop().row.length + LOADED_ENTRY_BYTES
+        if not chosen:
+            return None
+        voted = self._read(sorted(slot for slot in self._change_slots if after < slot <= after + len(chosen)))
+        changes = tuple(entry for entry in voted if is_change(entry.value))  # a later vote may have replaced a change
+        return UnloadedEntries(self._fs, chosen, changes)
+
     def chosen(self, from_slot: Slot, bytes_max: int, upto: Slot | None) -> list[Entry]:
         """Read chosen entries from a slot on; see `Store.read`.
 
@@ -558,7 +537,7 @@ class Log:
 
         Slots that were learned from a peer share a group by thousands. It is read once, and not again for each of them.
         """
-        segment: _Segment | None = None
+        segment: SegmentFile | None = None
         offset = upto = 0
         values: GroupValues | None = None
         for slot in slots:
@@ -571,10 +550,7 @@ class Log:
                 # Read from the start of the group: its head has the bytes that the sector tags displaced.
                 upto = min(segment.size, end + max(end - offset, READ_AHEAD_BYTES)) if is_next else end
                 values = GroupValues(segment.header, segment.read(self._fs, offset, upto - offset), offset)
-            value = values.value(row)
-            if value is None:
-                raise Corruption(f"{segment.path}: the value of slot {slot} at offset {row.offset} is corrupted")
-            yield Entry(slot, row.ballot, value)
+            yield location.entry(values)
 
     def first_slot(self, upto: Slot) -> Slot:
         """Find the lowest slot from which the log has every value up to the chosen slot `upto`; else `upto` + 1.
@@ -631,7 +607,7 @@ class Log:
             with contextlib.suppress(NoSpace):
                 self._drop_prepared()
 
-    def _replace_by_used_part(self, segment: _Segment) -> None:
+    def _replace_by_used_part(self, segment: SegmentFile) -> None:
         """Rename a shorter copy over a segment. Both files have the same groups, so a crash may leave either.
 
         Truncating the file would not be atomic, because its header states its size.
@@ -726,7 +702,7 @@ class Log:
             self._prepared.close()
 
 
-def _add_segment(segments: list[_Segment], segment: _Segment) -> None:
+def _add_segment(segments: list[SegmentFile], segment: SegmentFile) -> None:
     """Append a segment, and close the oldest open one if there are too many."""
     segments.append(segment)
     if len(segments) > OPEN_SEGMENTS_MAX:

@@ -31,7 +31,7 @@ from dataclasses import dataclass
 from typing import Final
 from zlib import crc32
 
-from synod.base import Ballot, Corruption, Entry, Slot
+from synod.base import Ballot, Corruption, Entry, Slot, is_change
 
 BLOCK: Final = 4096
 SECTOR: Final = 512
@@ -182,6 +182,7 @@ class Group:
     Args:
         rows: one row per entry.
         bad: the rows whose value is damaged.
+        change_slots: the slots whose value changes the members.
         durable_before: the number of the last group that was durable when this one was written.
     """
 
@@ -191,6 +192,7 @@ class Group:
     chosen_mark: Slot
     rows: tuple[Row, ...]
     bad: tuple[Row, ...]
+    change_slots: tuple[Slot, ...]
     peers: bytes
     crc: int
     end: int
@@ -323,18 +325,23 @@ def decode_group(header: SegmentHeader, data: bytes, offset: int) -> Group:
         raise CorruptGroup
     displaced = rest[ROW_BYTES * count + peers_bytes :]
     body = restore_body(data[body_at:total], displaced)
-    rows, bad = [], []
+    rows, bad, change_slots = [], [], []
     at = 0
     for k in range(count):
         slot, round_, replica, length, crc = _ROW.unpack_from(rest, k * ROW_BYTES)
         row = Row(slot, Ballot(round_, replica), body_at + at, length, crc)
         rows.append(row)
-        if value_crc(header, offset, row, body[at : at + length]) != crc:
+        value = body[at : at + length]
+        if value_crc(header, offset, row, value) != crc:
             bad.append(row)
+        elif is_change(value):
+            change_slots.append(slot)
         at += length
     peers = rest[ROW_BYTES * count : ROW_BYTES * count + peers_bytes]
     end = offset + -(-(total - offset) // BLOCK) * BLOCK
-    return Group(number, durable, Ballot(r, i), mark, tuple(rows), tuple(bad), peers, fixed_crc, end)
+    return Group(
+        number, durable, Ballot(r, i), mark, tuple(rows), tuple(bad), tuple(change_slots), peers, fixed_crc, end
+    )
 
 
 def durable_before(header: SegmentHeader, data: bytes, offset: int) -> int:

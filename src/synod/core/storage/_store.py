@@ -31,10 +31,13 @@ from ._identity import IF_LOST, LOCK, Identity, load_identity, require_not_rolle
 from ._log import PREPARED_NAME, Composed, Log
 from ._snapshots import KEPT, NAME, PARTIAL, TEMPORARY, ForeignSnapshot, Snapshots
 from ._sync_reporting import SyncReportingFileSystem
+from ._unloaded import UnloadedEntries
 
 SEGMENT_BYTES: Final = 16 << 20
 """Size of a log segment. It holds about 4,000 small groups; zero-filling and syncing it takes about 10 ms."""
 
+LOADED_BYTES: Final = 4 << 20
+"""Size of the last chosen entries that a start loads. Earlier ones stay on disk until the replica applies them."""
 
 UNFINISHED: Final = (PREPARED_NAME, TEMPORARY, PARTIAL)
 """Files that a start deletes in any case."""
@@ -45,6 +48,7 @@ class StoreOptions:
     """The size settings of a `Store`, in bytes."""
 
     segment_bytes: int = SEGMENT_BYTES
+    loaded_bytes: int = LOADED_BYTES
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,8 +57,8 @@ class Recovered:
 
     Args:
         promised: the highest ballot promised.
-        entries: per slot past the snapshot, the value accepted at the highest ballot. Values up to `chosen_mark` are
-            chosen. For a later slot, another value may have been chosen.
+        entries: per slot past the snapshot and past `unloaded`, the value accepted at the highest ballot. Values up to
+            `chosen_mark` are chosen. For a later slot, another value may have been chosen.
         chosen_mark: every slot up to here was known to be chosen.
         log_start: slots up to here are only in the snapshot.
         unknown: slots past the snapshot whose record is damaged.
@@ -64,6 +68,8 @@ class Recovered:
             `entries` then lacks the values that a peer's snapshot had replaced. So this replica must not vote until it
             has learned every slot up to here.
         warnings: one sentence per damaged file or record.
+        unloaded: the chosen entries between the snapshot and `entries`, if the log is long. `entries` then begins with
+            the next chosen slot.
     """
 
     promised: Ballot
@@ -75,6 +81,7 @@ class Recovered:
     peers: bytes
     warnings: tuple[str, ...] = ()
     lost_upto: Slot = 0
+    unloaded: UnloadedEntries | None = None
 
 
 class Store:
@@ -85,6 +92,7 @@ class Store:
         self._directory = directory
         self.identity = identity
         self._cell_id = bytes.fromhex(identity.cell_id)
+        self._loaded_bytes = options.loaded_bytes
         self._dead: str | None = None
         self._committing = False  # between the steps of `snapshot_commit_steps`
         self._lock = fs.lock(join(directory, LOCK))
@@ -154,9 +162,10 @@ class Store:
 
     def _recover(self) -> None:
         self._chunks, self.snapshot_slot, lost_upto, warnings = self._best_snapshot()
+        unloaded = self._log.leave_unloaded(self.snapshot_slot, self._loaded_bytes)
         self.recovered = Recovered(
             promised=self._log.promised,
-            entries=self._log.votes(self.snapshot_slot),
+            entries=self._log.votes(self.snapshot_slot if unloaded is None else unloaded.last),
             chosen_mark=max(self._log.chosen_mark, self.snapshot_slot),
             log_start=self.log_start,
             unknown=frozenset(slot for slot in self._log.unknown if slot > self.snapshot_slot),
@@ -164,12 +173,13 @@ class Store:
             peers=self._log.peers,
             warnings=(*warnings, *self._log.unknown.values()),
             lost_upto=lost_upto,
+            unloaded=unloaded,
         )
 
     def take_recovered(self) -> Recovered:
-        """Return `recovered`, and keep it without its entries, which are as large as the log since the snapshot."""
+        """Return `recovered`, and keep it without its entries, so that the replica alone decides when they are freed."""
         recovered = self.recovered
-        self.recovered = replace(recovered, entries=())
+        self.recovered = replace(recovered, entries=(), unloaded=None)
         return recovered
 
     def snapshot_unusable(self, why: str) -> None:

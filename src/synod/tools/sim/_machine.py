@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import random
+import sys
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -53,6 +54,8 @@ _ERRORS = {"read": "read error", "sync": "disk error", "write": "write error"}
 """The names under which failed operations of the disk are counted."""
 
 SEGMENT_BYTES = 64 * 1024
+LOADED_BYTES = sys.maxsize
+"""A start loads its whole log, as the released cores do. The tests of a replay in pieces lower this."""
 READY_TURNS_MAX = 10_000
 
 OWN_SEGMENTS: Final = 16
@@ -161,7 +164,7 @@ class Machine:
 
     def _open_store(self) -> Store:
         # Where snapshots are taken, logs must be trimmed behind them.
-        options = StoreOptions(segment_bytes=self._segment_bytes())
+        options = StoreOptions(segment_bytes=self._segment_bytes(), loaded_bytes=LOADED_BYTES)
         return Store.open(self.fs, DIRECTORY, cell_id=self.configuration.cell_id, replica_id=self.id, options=options)
 
     def _new_replica(self, store: Store, **arguments: Any) -> Replica:  # noqa: ANN401 -- those of `Replica`
