@@ -121,6 +121,13 @@ groups:
         annotations:
           summary: Replica {{ $labels.instance }} has only {{ $value | humanize1024 }}B of free disk space.
           description: Delete files outside its data directory, or enlarge the file system, before it stops voting.
+      - alert: SynodMemoryLow
+        expr: synod_memory_used_bytes / synod_memory_limit_bytes >= 0.8
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The container or unit of replica {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory limit.
+          description: Raise the limit of every replica, before the kernel kills a process.
       # A voter with a full disk or without a majority reports its age too, and has its own alerts.
       - alert: SynodEdgeSiteDisconnected
         expr: synod_state_age_seconds > 60 unless on (job, cell, instance) synod_voter == 1
@@ -252,7 +259,7 @@ groups:
       - record: synod:findings
         expr: >
           max by (job, cell, id, level, subject) (
-            max_over_time(synod_findings{id!~"majority-lost|no-leader|read-only|replica-down|disk-low|disk-hanging|backup-old|state-calls-failing|state-calls-overdue"}[1m])
+            max_over_time(synod_findings{id!~"majority-lost|no-leader|read-only|replica-down|disk-low|disk-hanging|memory-low|backup-old|state-calls-failing|state-calls-overdue"}[1m])
             and on (job, instance) synod_ready == 1
           )
       - alert: SynodCriticalFinding

@@ -289,6 +289,34 @@ tests:
         exp_samples:
           - {labels: '{alertname="SynodDiskSpaceLow", cell="prod", instance="a"}', value: 1}
 
+  - name: memory is low for one replica, is low only briefly for another, and has no limit for the third
+    interval: 1m
+    input_series:
+      - {series: 'synod_memory_used_bytes{job="synod", cell="prod", instance="a"}', values: 800x40}
+      - {series: 'synod_memory_limit_bytes{job="synod", cell="prod", instance="a"}', values: 1000x40}
+      - {series: 'synod_memory_used_bytes{job="synod", cell="prod", instance="b"}', values: 790x13 950x1}
+      - {series: 'synod_memory_limit_bytes{job="synod", cell="prod", instance="b"}', values: 1000x40}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="c"}', values: 1x40}
+      - {series: 'up{job="synod", cell="prod", instance="c"}', values: 1x40}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="c", id="memory-low", level="warning"}', values: 1x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="SynodMemoryLow", cell="prod", instance="a"}', value: 1}
+
+  - name: an instance in its own container is low on memory
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_findings{job="synod", cell="prod", instance="a", id="service-memory-low", level="warning"}', values: 1x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="SynodFinding", cell="prod"}', value: 1}
+
   - name: stored calls fail and are overdue
     interval: 1m
     input_series:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from synod.runtime.memory import OomWatch
 from synod.runtime.platform import signals
 
 from ._native import start_child, wait_readable
@@ -48,6 +49,8 @@ class ChildProcess:
         import subprocess  # only here: every command imports this package, for `watch_parent`
 
         self._log = log
+        self._oom_watch = OomWatch()
+        self._oom_kill: str | None = None
         with contextlib.nullcontext(_STDERR) if log is None else log.open("ab") as file:
             self._popen = start_child(
                 command,
@@ -70,7 +73,17 @@ class ChildProcess:
 
     def poll(self) -> int | None:
         """Return the exit code, or None while the child runs."""
-        return self._popen.poll()
+        code = self._popen.poll()
+        if code is None:
+            self._oom_watch.note_alive(self.pid)
+        elif self._oom_kill is None:
+            self._oom_kill = self._oom_watch.explain(code)
+        return code
+
+    @property
+    def oom_kill(self) -> str:
+        """The cause and the cure, if `poll` has found that the kernel killed the child for lack of memory; else empty."""
+        return self._oom_kill or ""
 
     def read_line(self, timeout: float) -> str:
         """Return the next line of a piped stdout; an empty string at its end, or after the timeout."""

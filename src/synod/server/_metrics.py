@@ -63,6 +63,11 @@ FAMILIES: Final[dict[str, tuple[Kind, str]]] = {
     "synod_disk_free_bytes": ("gauge", "Free space on the file system of this replica's data directory"),
     "synod_disk_free_min_bytes": ("gauge", "Free space below which this replica warns of low disk space"),
     "synod_disk_waiting_seconds": ("gauge", "For how long a write has waited while the disk has finished nothing"),
+    "synod_memory_limit_bytes": (
+        "gauge",
+        "Memory limit of this replica's container or systemd unit. Only with a limit",
+    ),
+    "synod_memory_used_bytes": ("gauge", "Memory that all processes under that limit use, without the page cache"),
     "synod_insecure": ("gauge", "1 if any machine that can reach this replica can read and change the cell"),
     "synod_certificate_expiry_timestamp_seconds": (
         "gauge",

@@ -22,6 +22,7 @@ import synod
 from _cells import STEADY, clean_environment, listening, sentence
 from _cells import synod as command
 from _certificates import replica_files
+from _cgroups import Cgroups
 from _docs import page
 from _waiting import PATIENCE_S, wait_for
 from synod.client import Unavailable
@@ -157,6 +158,14 @@ def test_haproxy_is_restarted_and_ends_with_the_command(site):
     except AssertionError:
         os.kill(proxy.haproxy_pids()[-1], signal.SIGKILL)
         raise
+
+
+def test_a_kill_for_lack_of_memory_is_explained(site, tmp_path):
+    cgroups = Cgroups(tmp_path / "kernel")
+    site.machine()
+    proxy = site.proxy(**cgroups.environment())
+    cgroups.kill(proxy.haproxy_pids()[0])
+    proxy.logs("exit code -9. The kernel killed it for lack of memory")
 
 
 def test_a_stop_lets_requests_finish(site):

@@ -11,6 +11,7 @@ import socket
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import httpx2
 import pytest
@@ -57,6 +58,7 @@ class Scripted:
         self.is_ready, self.is_stopping = is_ready, is_stopping
         self.signals: list[int] = []
         self.signal = self.signals.append
+        self.oom_watch = Mock()
 
     @property
     def is_alive(self) -> bool:
@@ -66,6 +68,13 @@ class Scripted:
         with contextlib.closing(self.pulse), os.fdopen(self._writing, "wb"):
             await _watchdog.Watchdog(**{"start_s": 60, "hang_s": 60, **limits}).watch(self)
         return self.signals
+
+
+async def test_an_instance_is_seen_alive_at_each_check():
+    """Otherwise a kill by hand would be blamed on memory after any earlier kill in the container."""
+    process = Scripted([ALIVE] * 2)
+    await process.watched()
+    assert process.oom_watch.note_alive.call_count == 2
 
 
 DUMP, KILL = signal.SIGQUIT, signal.SIGKILL

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from synod.admin import HANGS_MS
+from synod.runtime.memory import Memory
 
 from ._finding import Finding, Sentence, quoted
 from ._machines import promotion_advice
@@ -158,6 +159,25 @@ def stalled_logs(cell: CellView) -> Iterator[Finding]:
                 ["Nothing has read the log of replica {0} for {1} s", member.name, stalled_ms // 1_000],
                 [["The replica keeps working, but may drop messages. An application that writes to that log blocks."]],
                 [["Restart the program that reads its standard error, such as journald or a log shipper."]],
+            )
+
+
+def low_memory(cell: CellView) -> Iterator[Finding]:
+    """Yield the replicas that are close to a memory limit."""
+    for member, status in cell.responses:
+        memory = status.get("memory")
+        if memory and Memory(memory["used_bytes"], memory["limit_bytes"]).is_low:
+            used_mib, limit_mib = memory["used_bytes"] >> 20, memory["limit_bytes"] >> 20
+            yield Finding(
+                "warning",
+                "memory-low",
+                str(member.id),
+                ["Replica {0} is low on memory", member.name],
+                [
+                    ["Its container or systemd unit uses {0} of {1} MiB.", used_mib, limit_mib],
+                    ["At the limit, the kernel kills a process."],
+                ],
+                [["Raise the limit of every replica, because they all hold the same data."]],
             )
 
 

@@ -83,13 +83,16 @@ def _not_running(refusal: Document, *, is_outage: bool) -> Finding:
     details = [quoted(refusal["reason"][:1].upper() + refusal["reason"][1:])]
     if is_outage:
         details.append(["No other machine serves the application."])
+    advice: Sentence = ["Read the log of `synod run` on that machine. Fix the cause, or roll the release back."]
+    if refusal.get("is_out_of_memory"):
+        advice = ["Raise the memory limit of its container or systemd unit, or add memory to that machine."]
     return Finding(
         "critical" if is_outage else "warning",
         "service-not-running",
         f"{refusal['host']}:{refusal['pid']}",
         ["The application on {0} serves no requests", refusal["host"]],
         details,
-        [["Read the log of `synod run` on that machine. Fix the cause, or roll the release back."]],
+        [advice],
     )
 
 
@@ -131,6 +134,22 @@ def _of_health(name: str, instances: Sequence[Document]) -> Iterator[Finding]:
                 ["If only one machine is slow, drain each of its instances, as in `{0}`.", drain],
                 ["Look for swapping, CPU limits, and blocking calls in async handlers."],
             ],
+            _TAB,
+        )
+    if short := [one for one in instances if one.get("is_low_on_memory")]:
+        yield Finding(
+            "warning",
+            "service-memory-low",
+            name,
+            ["An instance of {0} is low on memory", name],
+            [
+                [
+                    "These processes are close to the memory limit of their container or systemd unit: {0}.",
+                    _processes(short),
+                ],
+                ["At the limit, the kernel kills a process."],
+            ],
+            [["Raise the limit. During a reload, it must hold the old and the new instance."]],
             _TAB,
         )
 

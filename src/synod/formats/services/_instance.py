@@ -67,6 +67,7 @@ class Instance(NamedTuple):
         route_overloads: the routes that get more requests than it can serve, or did in the last minute.
         bypass: names code that may handle a write at the public address in place of the service, such as a route of an
             outer application; empty if there is none. `stores_responses` does not cover such a write.
+        is_low_on_memory: whether its container or systemd unit is close to a memory limit.
     """
 
     name: str
@@ -95,6 +96,7 @@ class Instance(NamedTuple):
     mount_path: str = ""
     route_overloads: tuple[RouteOverload, ...] = ()
     bypass: str = ""
+    is_low_on_memory: bool = False
 
     def shares_port_with(self, other: Instance) -> bool:
         """Return whether two instances may accept the same connections. Only `synod run` tells the public address."""
@@ -120,6 +122,8 @@ class Instance(NamedTuple):
             del fields["mount_path"]
         if not self.bypass:
             del fields["bypass"]
+        if not self.is_low_on_memory:
+            del fields["is_low_on_memory"]
         if fields.pop("overloads"):
             fields["overloads"] = [overload._asdict() for overload in self.overloads]
         if fields.pop("route_overloads"):
@@ -162,6 +166,7 @@ class Instance(NamedTuple):
                 text_of(entry, "mount_path"),
                 RouteOverload.all_in(entry),
                 text_of(entry, "bypass"),
+                entry.get("is_low_on_memory") is True,
             )
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
             return None

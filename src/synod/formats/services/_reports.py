@@ -84,7 +84,8 @@ class Refusal(NamedTuple):
 
     `service` is empty if the name is unknown. `refused` counts the 503s of the supervisor since its start, without those
     for health checks. `address` is its public port as `IP:PORT`, or `:PORT` on all addresses, and is empty until that
-    port is open. Versions up to 0.7.0 report none of these three.
+    port is open. Versions up to 0.7.0 report none of these three. `is_out_of_memory` says that the kernel has killed the
+    latest instance for lack of memory, which versions up to 0.10.0 do not notice.
     """
 
     host: str
@@ -93,10 +94,14 @@ class Refusal(NamedTuple):
     service: str = ""
     refused: int = 0
     address: str = ""
+    is_out_of_memory: bool = False
 
     def encode(self) -> bytes:
         """Return the value of the znode."""
-        return compact_json(self._asdict())
+        fields = self._asdict()
+        if not self.is_out_of_memory:
+            del fields["is_out_of_memory"]
+        return compact_json(fields)
 
     @classmethod
     def decode(cls, data: bytes) -> Refusal:
@@ -106,7 +111,8 @@ class Refusal(NamedTuple):
         if not host or not reason or type(pid := fields.get("pid")) is not int:
             raise ValueError("not a supervisor's report")
         refused = max(0, int(number_of(fields.get("refused"), 0)))
-        return cls(host, pid, reason, text_of(fields, "service"), refused, text_of(fields, "address"))
+        service, address = text_of(fields, "service"), text_of(fields, "address")
+        return cls(host, pid, reason, service, refused, address, fields.get("is_out_of_memory") is True)
 
 
 class BusyKey(NamedTuple):

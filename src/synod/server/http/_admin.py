@@ -72,13 +72,15 @@ class _Collector(Collector):
     def collect(self) -> Iterable[Metric]:
         """Yield each family with its samples."""
         status, measures = host_status(self._host), self._host.measures
-        peers, age_ms, tls = status["peers"], status["age_ms"], status["tls"]
+        peers, age_ms, tls, memory = status["peers"], status["age_ms"], status["tls"], status["memory"]
         free_bytes, free_bytes_min = status["disk"]["free_bytes"], status["disk"]["free_bytes_min"]
         labelled: dict[str, tuple[list[str], dict[tuple[str, ...], float]]] = {
             "synod_certificate_expiry_timestamp_seconds": ([], {(): tls["expires_ms"] / 1000} if tls else {}),
             "synod_disk_free_bytes": ([], {} if free_bytes is None else {(): free_bytes}),
             "synod_disk_free_min_bytes": ([], {} if free_bytes_min is None else {(): free_bytes_min}),
             "synod_disk_waiting_seconds": ([], {(): status["disk"]["waiting_ms"] / 1000}),
+            "synod_memory_limit_bytes": ([], {(): memory["limit_bytes"]} if memory else {}),
+            "synod_memory_used_bytes": ([], {(): memory["used_bytes"]} if memory else {}),
             "synod_state_age_seconds": ([], {} if age_ms is None else {(): age_ms / 1000}),
             "synod_site_age_seconds": (
                 ["site"],

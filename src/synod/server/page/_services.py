@@ -128,6 +128,7 @@ def _instance(
         "store_failure": "",
         "store_warning": "",
         "stutters": False,
+        "is_low_on_memory": False,
         "route_overloads": [],
         "can_report": False,
         "rate": None,
@@ -168,6 +169,7 @@ def _add_shards(
         instance["drained"] = instance["drained"] or drained.get(name)
         instance["store_failure"], instance["stutters"] = entry.store_failure, entry.stutters
         instance["store_warning"] = entry.store_warning
+        instance["is_low_on_memory"] = entry.is_low_on_memory
         instance["route_overloads"] = [
             {"route": route, "bottleneck": bottleneck.value} for route, bottleneck in entry.route_overloads
         ]

@@ -42,17 +42,18 @@ class RefusalReport:
         """Set the name of the service and the number of 503s, for the current report and for later ones."""
         self._refusal = self._refusal._replace(service=service, refused=refused)
 
-    def publish(self, reason: str, *, lingers_s: float = 0.0) -> None:
+    def publish(self, reason: str, *, lingers_s: float = 0.0, is_out_of_memory: bool = False) -> None:
         """Report a reason until `withdraw`.
 
         Args:
             reason: any client can read it, so it must not quote the application.
             lingers_s: for how long the report stays after `withdraw`, because the failure may return.
+            is_out_of_memory: whether the kernel has killed the instance for lack of memory.
         """
         if self._withdrawal is not None:
             self._withdrawal.cancel()
         self._withdrawal, self._lingers_s = None, lingers_s
-        self._refusal = self._refusal._replace(reason=reason)
+        self._refusal = self._refusal._replace(reason=reason, is_out_of_memory=is_out_of_memory)
         if self._task is None:
             self._task = reported("the report of this machine's failure", asyncio.create_task(self._repeat()))
 

@@ -271,12 +271,12 @@ class Supervisor:
         staying = (each for each in self._running if each.is_alive and not each.is_stopping)
         return [f"instance {each.pid} is {each.load}" for each in staying if each.load is not None]
 
-    def _record_failure(self, failure: str, *, is_crash: bool = False) -> None:
+    def _record_failure(self, failure: str, *, is_crash: bool = False, is_out_of_memory: bool = False) -> None:
         """Remember why an instance failed. If none is left, tell the cell, and on a machine with a replica, callers too."""
         self.failure = failure
         if self._serving() or self.is_stopping or self._options.is_reloading:
             return
-        self._refusal.publish(failure, lingers_s=HEALTHY_S if is_crash else 0.0)
+        self._refusal.publish(failure, lingers_s=HEALTHY_S if is_crash else 0.0, is_out_of_memory=is_out_of_memory)
         if self._options.has_replica:
             log.error("the application is not running: %s; retrying, while the replica keeps running", failure)
             self.unavailable.start(f"the application is not running: {failure}. See the log of `synod run`.")
@@ -319,7 +319,10 @@ class Supervisor:
             if process in self._serving():
                 self.unavailable.hand_over(process.take_connections)
         else:
-            self._record_failure(process.failure or f"an instance exited during its start ({process.exit_cause})")
+            if not (process.failure or process.is_stopping):
+                log.error("instance %d exited during its start (%s)", process.pid, process.exit_cause)
+            failure = process.failure or f"an instance exited during its start ({process.exit_cause})"
+            self._record_failure(failure, is_out_of_memory=process.is_out_of_memory)
         self._report()
         return process.is_ready
 
@@ -347,7 +350,7 @@ class Supervisor:
                 self._pause_s = RESTART_DELAY_S
             elif ending.done() and self._pause_s >= CRASH_LOOP_DELAY_S:
                 failure = f"instances keep exiting soon after their start ({process.exit_cause})"
-                self._record_failure(failure, is_crash=True)
+                self._record_failure(failure, is_crash=True, is_out_of_memory=process.is_out_of_memory)
             self._fill()
         await ending
         await process.end_sessions(self._options.hosts)

@@ -45,6 +45,7 @@ class Watchdog:
         pulse, starting_s, is_reported = process.pulse, 0.0, False
         while process.is_alive:
             pulse.take()
+            process.oom_watch.note_alive(process.pid)
             if pulse.is_paused and process.is_stopping:
                 log.warning("instance %d is paused in a debugger and cannot exit, so it is killed", process.pid)
                 process.signal(platform.SIGKILL)

@@ -11,11 +11,13 @@ import pytest
 from fastapi import FastAPI
 
 import synod
+from _cgroups import Cgroups
 from client.client_systems import wait_until
 from framework.state.state_databases import server, sql, url
 from synod.formats.services import Instance
 from synod.framework.service.instance import Traffic, _health
 from synod.framework.shards import ContendedKeys, Stalls
+from synod.runtime import memory
 
 
 class Checked:
@@ -100,6 +102,15 @@ async def test_hanging_commits_and_an_unsafe_standby_are_published(checked):
     checked.durability.stall, checked.durability.warning = "commits hang", "asynchronous"
     assert not await checked.run(60)
     assert (checked.published["store_failure"], checked.published["store_warning"]) == ("commits hang", "asynchronous")
+
+
+async def test_memory_near_the_threshold_does_not_keep_changing_the_entry(checked, tmp_path, monkeypatch):
+    cgroups = Cgroups(tmp_path)
+    monkeypatch.setattr(memory, "PROC", cgroups.proc)
+    for used, is_low in ((79, False), (80, True), (79, True), (74, False)):
+        cgroups.set(limit=100, anon=used)
+        assert not await checked.run(2)
+        assert checked.published["is_low_on_memory"] == is_low
 
 
 async def test_an_instance_that_stutters_says_so_and_keeps_its_keys(checked):

@@ -9,6 +9,7 @@
     its event loop pauses again and again         publishes it, and keeps its keys: the cause may be a popular key
     a key keeps refusing or restarting writes     publishes the key, until ten minutes after that has ended
     a route is overloaded                         publishes the route, until a minute after that has ended
+    its container is close to its memory limit    publishes it, and keeps its keys
 
 A healthy instance writes nothing. An instance probes its database only while no statement has succeeded, so a busy
 connection pool is not mistaken for an outage. Start with `Health.check`.
@@ -25,11 +26,12 @@ from collections.abc import Callable
 from typing import Final
 
 from synod.base import SynodError
-from synod.client import Cell
+from synod.client import Cell, is_simulated
 from synod.framework.shards import ContendedKeys, Ownership, Stalls
 from synod.framework.state.cell import CellStore
 from synod.framework.state.commit import Store
 from synod.framework.state.location import LocatedStore
+from synod.runtime.memory import limited_memory
 
 from ._traffic import Traffic
 
@@ -54,6 +56,9 @@ WINDOW_CHECKS: Final = 15
 STUTTER_PAUSES: Final = 5
 STUTTER_S: Final = 4.0
 """An instance stutters from so many pauses in a window, which took so long in total. That ends at half of both."""
+
+MEMORY_RECOVERED_SHARE: Final = 0.75
+"""Low memory is published until its use falls below this share of the limit. Every change makes all instances read the entry."""
 
 REASON_CHARS_MAX: Final = 400
 
@@ -81,6 +86,7 @@ class Health:
         self._rejections: deque[int] = deque([0], maxlen=WINDOW_CHECKS + 1)
         self._pauses = deque([(self._stalls.pauses, self._stalls.paused_s)], maxlen=WINDOW_CHECKS + 1)
         self._stutters = False
+        self._is_low_on_memory = False
 
     async def run(self) -> None:
         """Keep checking."""
@@ -93,6 +99,7 @@ class Health:
         await self._check_reads()
         self._check_rejections()
         self._check_pauses()
+        self._check_memory()
         self._decide_on_keys(clock())
         stall, warning = (self._store.durability.stall, self._store.durability.warning) if self._store else ("", "")
         self._ownership.publish_health(
@@ -101,6 +108,7 @@ class Health:
             stutters=self._stutters,
             overloads=self._contended.overloads(),
             route_overloads=self._traffic.admission.overloads() if self._traffic.admission else (),
+            is_low_on_memory=self._is_low_on_memory,
             gives_up_keys=self.has_given_up_keys,
         )
 
@@ -138,6 +146,19 @@ class Health:
         (count_before, seconds_before), (count, seconds) = self._pauses[0], self._pauses[-1]
         share = min((count - count_before) / STUTTER_PAUSES, (seconds - seconds_before) / STUTTER_S)
         self._stutters = share >= (0.5 if self._stutters else 1.0)
+
+    def _check_memory(self) -> None:
+        memory = None if is_simulated() else limited_memory()
+        if memory is None or memory.share < MEMORY_RECOVERED_SHARE:
+            self._is_low_on_memory = False
+        elif memory.is_low and not self._is_low_on_memory:
+            self._is_low_on_memory = True
+            _log.warning(
+                "%s: memory is low. The kernel kills a process at the limit of %d MiB. Raise the memory limit of this "
+                "instance's container or systemd unit",
+                self._ownership.directory.service,
+                memory.limit_bytes >> 20,
+            )
 
     def _decide_on_keys(self, now: float) -> None:
         directory = self._ownership.directory
