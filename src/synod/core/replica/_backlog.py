@@ -104,6 +104,11 @@ class Backlog:
         """Whether slots are still to be read from this replica's log."""
         return self._unloaded is not None
 
+    @property
+    def has_starting_limit(self) -> bool:
+        """Whether the lower limit of the start is in force."""
+        return self._bytes_max < self._running_bytes_max
+
     def caught_up(self) -> None:
         """End the lower limit of the start."""
         self._bytes_max = self._running_bytes_max
