@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import shutil
+import sys
+from pathlib import Path
+
 from bench._zookeeper import nudge
 from bench.peers import (
     COMPILED_PYTHON,
@@ -33,5 +37,14 @@ __all__ = [
     "four_letter_word",
     "free_ports",
     "nudge",
+    "uwsgi_command",
     "zookeeper_command",
 ]
+
+
+def uwsgi_command() -> list[str] | None:
+    """Return the command of Debian's uWSGI, if its plugin has the version of this Python, whose packages it will load."""
+    plugin = f"python{sys.version_info.major}{sys.version_info.minor}"
+    if shutil.which("uwsgi") is None or not Path(f"/usr/lib/uwsgi/plugins/{plugin}_plugin.so").exists():
+        return None
+    return ["uwsgi", "--plugin", plugin]

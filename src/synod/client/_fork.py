@@ -5,7 +5,7 @@ the parent's session. An object that was not started before the fork can be star
 
 Most objects only need to notice the fork, and use a `ForkGuard`. A client must also act on it, because an event loop
 that continues in the child would read from the parent's connection. So a client registers with `started`, and
-`leave_to_parent` disables it in the child right after the fork.
+`leave_to_parent` disables it in the child. `synod.runtime.forks` says when that happens.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import weakref
 from typing import Final, Protocol
 
 from synod.base import UserError
-from synod.runtime.platform import after_fork_in_child
+from synod.runtime.forks import after_fork_in_child, notice_fork
 
 
 class ForkGuard:
@@ -62,6 +62,7 @@ _started: Final[weakref.WeakSet[Owned]] = weakref.WeakSet()
 
 def started(owned: Owned) -> None:
     """Register an object whose copy must be disabled in a child process."""
+    notice_fork()
     _started.add(owned)
 
 

@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from synod.base import UserError
-from synod.runtime.platform import after_fork_in_child
+from synod.runtime.forks import after_fork_in_child, notice_fork
 
 SESSION_TIMEOUT_MS: Final = (1 << 31) - 1
 """The session timeout that the cell grants: the maximum of the protocol, 24 days."""
@@ -122,6 +122,7 @@ def join(user: User, *, keep: bool) -> str:
         UserError: no cell can run in this process.
     """
     global _shared
+    notice_fork()
     started: _Shared | None = None
     while True:
         with _mutex:
@@ -139,6 +140,7 @@ def join(user: User, *, keep: bool) -> str:
 def leave(user: User | None) -> None:
     """Unregister a client, if it is registered, and stop the cell if nothing needs it any more."""
     global _shared
+    notice_fork()
     with _mutex:
         shared = _shared
         if shared is None:
@@ -152,6 +154,7 @@ def leave(user: User | None) -> None:
 
 def keep_running() -> None:
     """Keep the cell and its data after its last client has left, until `stop_when_unused`."""
+    notice_fork()
     with _mutex:
         if _shared is not None:
             _shared.is_kept = True
@@ -159,11 +162,13 @@ def keep_running() -> None:
 
 def is_running() -> bool:
     """Whether the in-process cell is running."""
+    notice_fork()
     return _shared is not None
 
 
 def stop_when_unused() -> None:
     """Expire all abandoned sessions now, and stop the cell as soon as it has no client."""
+    notice_fork()
     with _mutex:
         shared = _shared
         if shared is None:

@@ -39,6 +39,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from synod.base import SECOND, LockLost
+from synod.runtime.forks import notice_fork
 
 from ._pending import Changed, LeaseExpired
 
@@ -107,6 +108,12 @@ class Lease:
         This reads the clock, so it is correct even if the event loop was blocked. A result of 0 is final because the
         caller acts on it, even though a response waiting in the socket might still renew the session.
         """
+        notice_fork()
+        return self._left
+
+    @property
+    def _left(self) -> float:
+        """`left` without the system call that notices a fork, for an event loop that checks the lease at every write."""
         if self._is_over:
             return 0.0
         left = (self._keepalive.lease_deadline - self._now()) / SECOND

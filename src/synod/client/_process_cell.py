@@ -12,7 +12,7 @@ from typing import Final
 
 from synod.base import AuthFailed, SynodError, call_locked
 from synod.client import _in_process
-from synod.runtime.platform import after_fork_in_child
+from synod.runtime.forks import after_fork_in_child, notice_fork
 
 from ._blocking import BlockingCell
 from ._error_messages import revoked
@@ -50,6 +50,7 @@ def process_cell() -> BlockingCell:
                 ...
         ```
     """
+    notice_fork()
     asked = time.monotonic()
     cell = _open_one()
     if cell is None:
@@ -80,6 +81,7 @@ def _make(asked: float) -> BlockingCell:
 
 def close_process_cell() -> None:
     """Close this process's client if there is one, such as between two tests. The next `process_cell()` makes another."""
+    notice_fork()
     cell = _made.pop("cell", None)
     if cell is not None:
         cell.close()
@@ -91,6 +93,7 @@ def forget_in_process_cell() -> None:
     This closes the client of `process_cell()` if it uses that cell. If another client is still open, the cell stops when
     its last client is closed. The next client starts an empty cell.
     """
+    notice_fork()
     cell = _made.get("cell")
     if cell is not None and cell.cell.is_in_process:
         close_process_cell()

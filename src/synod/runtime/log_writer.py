@@ -33,7 +33,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TextIO
 
-from .platform import after_fork_in_child, unbuffered_writer, write_without_blocking
+from .forks import after_fork_in_child, notice_fork
+from .platform import unbuffered_writer, write_without_blocking
 
 if TYPE_CHECKING:
     import asyncio
@@ -239,12 +240,14 @@ def write_in_thread(stream: TextIO, handler: logging.Handler | None = None, *, h
         record = logging.LogRecord("synod", logging.WARNING, "", 0, text, None, None)
         return (text if handler is None else handler.format(record)) + "\n"
 
+    notice_fork()
     if stream in (sys.__stdout__, sys.__stderr__) and id(stream) not in _writers:
         _writers[id(stream)] = LogWriter(stream, describe_loss, has_busy_threads=has_busy_threads)
 
 
 def write_log(stream: TextIO, text: str, *, waits: bool = True) -> None:
     """Write complete lines. `waits=False` suits lines that are too frequent to wait for."""
+    notice_fork()
     if (writer := _writers.get(id(stream))) is not None:
         writer.write(text, waits=waits)
     else:
@@ -254,12 +257,14 @@ def write_log(stream: TextIO, text: str, *, waits: bool = True) -> None:
 
 def log_stalled_s() -> float:
     """Return for how long standard error has accepted nothing."""
+    notice_fork()
     writer = _writers.get(id(sys.__stderr__))
     return 0.0 if writer is None else writer.stalled_s
 
 
 @atexit.register
 def _flush_at_exit() -> None:
+    notice_fork()
     for writer in _writers.values():
         writer.flush(EXIT_S)
 

@@ -110,7 +110,7 @@ class Shard:
         """Whether a run may start now. Checked for every request, so a process that wakes from a pause starts none."""
         if self._fenced:  # such a service outlasts an outage, but not the removal of its user
             return self._is_unowned or not self._cell.refusal
-        return self._lock_lease is not None and self._lock_lease.left > 0
+        return self._lock_lease is not None and self._lock_lease._left > 0  # noqa: SLF001 -- runs for every write
 
     def join_kept(self, turn: QueueEntry) -> bool:
         """Let a request share its key with a run that continues here after the shard has moved; return whether it does."""

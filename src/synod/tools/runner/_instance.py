@@ -41,8 +41,9 @@ from synod.framework.service._internal import (
     use_admission,
 )
 from synod.processes import inherited_socket, parent_signaler
+from synod.runtime.forks import after_fork_in_child
 from synod.runtime.listeners import finish_accepting
-from synod.runtime.platform import SIGHUP, after_fork_in_child, raise_open_files_limit, server_loop, shared_listener
+from synod.runtime.platform import SIGHUP, raise_open_files_limit, server_loop, shared_listener
 
 from ._application import load, other_services
 from ._handover import handover_pipe, receive_connections

@@ -15,7 +15,8 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from synod.runtime.platform import after_fork_in_child, claim_name
+from synod.runtime.forks import after_fork_in_child, notice_fork
+from synod.runtime.platform import claim_name
 
 _log = logging.getLogger("synod.service._system")
 
@@ -38,6 +39,7 @@ class _Claims:
 
     def enter(self, key: str) -> bool:
         """Count a system. Returns whether it is the first of this process, and another process has the same nodes."""
+        notice_fork()
         with self._mutex:
             self._systems[key] += 1
             if self._systems[key] > 1:
@@ -53,6 +55,7 @@ class _Claims:
 
     def leave(self, key: str) -> None:
         """Free the name after the last system with these nodes has closed."""
+        notice_fork()
         with self._mutex:
             self._systems -= Counter([key])
             if key not in self._systems and key in self._releases:

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final
 
 from synod.client import threads
-from synod.runtime.platform import after_fork_in_child
+from synod.runtime.forks import after_fork_in_child, notice_fork
 
 from ._instance import LocalInstance
 from ._lifecycle import InstanceLifecycle
@@ -59,6 +59,7 @@ class Background:
 
     def thread(self) -> threads.LoopThread:
         """Return the running thread."""
+        notice_fork()
         with self._mutex:
             self._used_at = time.monotonic()
             if self._thread is None:
@@ -73,6 +74,7 @@ class Background:
     @contextlib.contextmanager
     def client(self, *, needs_cell: bool) -> Iterator[LocalInstance]:
         """Yield the client. This blocks while it connects: see `LocalInstance.connect`."""
+        notice_fork()
         with self._mutex:
             if (client := self._client) and (client.has_other_cell or client.cell.is_closed) and not self._users:
                 self.close()
@@ -102,6 +104,7 @@ class Background:
 
     def close(self) -> None:
         """End the thread and wait for that. The next use starts another."""
+        notice_fork()
         with self._mutex:
             thread = self._end()
         if thread is not None:
