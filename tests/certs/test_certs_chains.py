@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import textwrap
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -41,6 +42,29 @@ def test_a_byte_order_mark_is_ignored(tmp_path: Path) -> None:
     for path in (files.ca, files.cert, files.key):
         path.write_bytes(codecs.BOM_UTF8 + path.read_bytes())
     assert load(files).names == {replica_uri(CELL_ID, 1)}
+
+
+@pytest.mark.parametrize("separator", ["", "\n  "], ids=["joined", "indented"])
+def test_an_untidy_intermediate_authority_stays_in_the_chain(tmp_path: Path, separator: str) -> None:
+    """`load` shakes hands with itself, which fails without the intermediate authority."""
+    files = with_intermediate(tmp_path, days=5)
+    files.cert.write_text(files.cert.read_text().replace("-----\n-----", f"-----{separator}-----"))
+    assert load(files).expires - NOW < timedelta(days=6)
+
+
+def test_an_indented_authority_does_not_hide_the_next_one(tmp_path: Path) -> None:
+    files = replica_files(tmp_path)
+    files.ca.write_text(textwrap.indent(authority("other").cert, "  ") + files.ca.read_text())
+    assert load(files).names == {replica_uri(CELL_ID, 1)}
+
+
+def test_a_certificate_that_is_ignored_gets_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    files = replica_files(tmp_path)
+    files.cert.write_text(files.cert.read_text() + "issuer: " + files.ca.read_text())
+    files.ca.write_text(files.ca.read_text() + authority("other").cert[:200])
+    load(files)
+    assert "replica.pem has a certificate that is left out" in caplog.text
+    assert "ca.pem has a certificate that is incomplete" in caplog.text
 
 
 def test_a_key_that_every_user_can_read_counts_as_a_change(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import logging
 import os
 import re
 import ssl
@@ -11,11 +12,15 @@ from pathlib import Path
 from typing import Final
 
 from synod.runtime.files import read_stream
+from synod.runtime.pem import describe_skipped, repair_chain
 from synod.runtime.platform import group_name, is_world_readable, owns, secret_as_file
 
 from ._errors import CertError
 
+_log: Final = logging.getLogger("synod.certs")
+
 _CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
+_BEGINNING: Final = re.compile(r"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----")
 _PRIVATE_KEY: Final = re.compile(r"-----BEGIN ([A-Z ]*)PRIVATE KEY-----")
 
 
@@ -83,8 +88,14 @@ def add_authorities(context: ssl.SSLContext, authorities: Pem) -> None:
     found = certificates_in(authorities.text)
     if not found:
         raise CertError(f"{authorities.source} has no certificate. Copy the cell's ca.pem again")
+    if len(_BEGINNING.findall(authorities.text)) > len(found):
+        _log.warning(
+            "%s has a certificate that is incomplete or in another format, and is ignored. Copy the file again.",
+            authorities.source,
+        )
+    lines = "".join(found).splitlines()  # OpenSSL misses an indented END, and then drops the next certificate
     try:
-        context.load_verify_locations(cadata="".join(found))
+        context.load_verify_locations(cadata="".join(f"{line.strip()}\n" for line in lines))
     except ssl.SSLError as broken:
         raise CertError(f"{authorities.source} has a corrupted certificate. Copy the cell's ca.pem again") from broken
 
@@ -104,8 +115,11 @@ def add_certificate(context: ssl.SSLContext, cert: Pem, key: Pem) -> None:
         raise CertError(
             f"{key.source} is encrypted, and synod cannot ask for a password. Store the key decrypted, with mode 600"
         )
+    chain = repair_chain(cert.text.encode("ascii", "ignore"))
+    if chain.skipped:
+        _log.warning("%s", describe_skipped(cert.source, chain.skipped))
     try:
-        with secret_as_file(f"{key.text}\n{cert.text}") as path:
+        with secret_as_file(f"{key.text}\n{chain.text.decode()}") as path:
             context.load_cert_chain(path)
     except ssl.SSLError as broken:
         if broken.reason == "KEY_VALUES_MISMATCH":

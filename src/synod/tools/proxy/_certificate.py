@@ -5,6 +5,7 @@ The usual mistakes are explained here, because HAProxy's alerts would name only 
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 from pathlib import Path
@@ -12,22 +13,32 @@ from typing import Final
 
 from synod.base import UserError
 from synod.runtime.files import read_file
+from synod.runtime.pem import Chain, describe_skipped, repair_chain
+
+_log: Final = logging.getLogger("synod.proxy")
 
 _KEY: Final = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----(?:(?!-----).)*?-----END \1-----", re.DOTALL)
 """An attempt ends at the next marker. Otherwise, a file with many beginnings would take quadratic time."""
+
+CERTIFICATE: Final = re.compile(
+    rb"^-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE)-----$[^-]*-----END \1-----", re.MULTILINE
+)
+"""A certificate that HAProxy reads, in a result of `read_certificate`."""
 
 _NOT_TEXT: Final = bytes([0, *range(128, 256)])
 """Only comments and byte order marks have these bytes. HAProxy's runtime API would stop reading at a null byte."""
 
 
-def read_certificate(chain_file: Path, key_file: Path | None) -> bytes:
+def read_certificate(chain_file: Path, key_file: Path | None, *, warns: bool = True) -> bytes:
     """Return the chain and its key, as ASCII without blank lines. By default, the key is in the chain's file or beside it.
+
+    With `warns`, this logs which certificates of the file HAProxy will skip.
 
     Raises:
         UserError: a file is unusable, or the key belongs to another certificate.
     """
-    chain = _read_pem(chain_file, "--cert")
-    if b"CERTIFICATE-----" not in chain:
+    pem = _read_pem(chain_file, "--cert")
+    if b"CERTIFICATE-----" not in pem:
         raise UserError(
             f"{chain_file} has no certificate in PEM format: pass the chain as --cert, and its private key as --key."
         )
@@ -37,14 +48,36 @@ def read_certificate(chain_file: Path, key_file: Path | None) -> bytes:
         raise UserError(f"{key_file} has no private key in PEM format: pass the file with the key as --key.")
     if b"ENCRYPTED" in key[0]:
         raise UserError(f"the private key in {key_file} has a passphrase: remove it with `openssl pkey`.")
-    if _is_other_key(chain=chain, key=key[0]):
+    key_pem = b"".join(line.strip() + b"\n" for line in key[0].splitlines() if line.strip())
+    chain = repair_chain(pem)
+    if _is_other_key(chain=chain, key=key_pem):  # the site's own certificate may be indented
+        chain = repair_chain(pem, repairs_first=True)
+    if _is_other_key(chain=chain, key=key_pem):
+        if chain.skipped:
+            raise UserError(
+                describe_skipped(chain_file, chain.skipped)
+                + f" The chain must begin with the certificate of the private key in {key_file}."
+            )
         raise UserError(
             f"the private key in {key_file} does not match the first certificate in {chain_file}: pass that "
             "certificate's key as --key, and check that the chain begins with the site's own certificate."
         )
-    # A blank line would end a command of HAProxy's runtime API, and OpenSSL refuses one within a certificate.
-    lines = [*_KEY.sub(b"", chain).splitlines(), *key[0].splitlines()]
-    return b"".join(line.rstrip() + b"\n" for line in lines if line.strip())
+    if warns and chain.skipped:
+        _log.warning("%s", describe_skipped(chain_file, chain.skipped))
+    # A blank line would end a command of HAProxy's runtime API.
+    lines = _KEY.sub(b"", chain.text).splitlines()
+    return b"".join(line + b"\n" for line in lines if line.strip()) + key_pem
+
+
+def warn_of_unrepaired_chain(chain_file: Path) -> None:
+    """Log which certificates HAProxy skips if it reads the file by itself.
+
+    Raises:
+        UserError: the file is unusable.
+    """
+    chain = repair_chain(_read_pem(chain_file, "--cert"))
+    if line_numbers := sorted(chain.repaired + chain.skipped):
+        _log.warning("%s", describe_skipped(chain_file, line_numbers))
 
 
 def find_key(chain_file: Path) -> Path:
@@ -67,18 +100,21 @@ def _read_pem(path: Path, option: str) -> bytes:
         raise UserError(f"cannot read {path}: {error.strerror}. Check {option}.") from error
     if pem.count(b"-----BEGIN ") > pem.count(b"-----END "):
         raise UserError(f"{path} has an incomplete certificate or key: copy the file again.")
-    # `cat` joins two lines if a file lacks its last newline. OpenSSL would then skip a certificate without an error.
-    return pem.replace(b"----------BEGIN ", b"-----\n-----BEGIN ")
+    return pem
 
 
-def _is_other_key(*, chain: bytes, key: bytes) -> bool:
+def _is_other_key(*, chain: Chain, key: bytes) -> bool:
+    """Whether the key does not belong to the first certificate that HAProxy reads, or there is no such certificate."""
     from cryptography import x509
     from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
+    first = CERTIFICATE.search(chain.text)
+    if first is None:
+        return True
     try:
         # Only the public half is used. Validating a long RSA key can take minutes.
         public_key = load_pem_private_key(key, None, unsafe_skip_rsa_key_validation=True).public_key()
-        return x509.load_pem_x509_certificate(chain).public_key() != public_key
+        return x509.load_pem_x509_certificate(first[0]).public_key() != public_key
     except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
         return False  # OpenSSL reads some files that this library refuses

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import logging
-import re
 import warnings
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Final, NamedTuple
+
+from ._certificate import CERTIFICATE
 
 _log: Final = logging.getLogger("synod.proxy")
 
@@ -19,8 +20,6 @@ REPEAT: Final = timedelta(hours=1)
 
 _WARNINGS_MAX: Final = 3
 """For one chain, which may be a bundle of many certificates by mistake."""
-
-_CERTIFICATE: Final = re.compile(rb"-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE)-----[^-]*-----END \1-----")
 
 
 class _Validity(NamedTuple):
@@ -71,7 +70,7 @@ def _validities(chain: bytes) -> list[_Validity]:
     from cryptography import x509
 
     found = []
-    for position, block in enumerate(_CERTIFICATE.finditer(chain), 1):
+    for position, block in enumerate(CERTIFICATE.finditer(chain), 1):
         try:
             with warnings.catch_warnings(action="ignore"):  # about the oddities of old root certificates
                 certificate = x509.load_pem_x509_certificate(block[0])

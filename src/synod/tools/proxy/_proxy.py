@@ -30,7 +30,7 @@ from synod.runtime.resolver import in_thread
 from synod.tools.common import not_ignored
 
 from ._backend import ServerStatus
-from ._certificate import find_key, read_certificate
+from ._certificate import find_key, read_certificate, warn_of_unrepaired_chain
 from ._config import POLICIES, Listeners, standalone_config
 from ._discovery import Discovery
 from ._expiry import ExpiryWatch
@@ -65,6 +65,8 @@ async def current_config(cell: Cell, options: ProxyOptions) -> str:
     """
     if options.certificate is not None:
         _check_haproxy_finds_key(options.certificate, options.key)
+        with contextlib.suppress(UserError):  # the file may be on another machine
+            warn_of_unrepaired_chain(options.certificate)
     async with _instances(cell, options.service) as instances:
         machines, warnings = machines_of(instances.view, is_weighted=POLICIES[options.policy].is_weighted)
     for warning in warnings:
