@@ -238,6 +238,21 @@ def test_a_signal_to_the_replica_is_not_blamed_on_its_data(path, monkeypatch, ca
     assert ("corrupted" in caplog.text) is is_suspect
 
 
+def test_a_full_disk_is_not_blamed_on_the_data(path, monkeypatch, caplog):
+    """An operator who deleted the data would cost the site its file."""
+    monkeypatch.setattr(_edge, "SYNOD", ("sh", "-c", "exit 3"))
+    monkeypatch.setattr("shutil.disk_usage", lambda _: (1 << 30, 1 << 30, 0))
+    listen = dict.fromkeys(["client", "http"], f"127.0.0.1:{free_ports(1)[0]}")
+    machine = EdgeMachine(path, listen=listen, data_dir=path.parent)
+    machine.start()
+    try:
+        wait_for(lambda: "restarting it" in caplog.text, "a restart")
+    finally:
+        machine.stop()
+    assert "Free some disk space" in caplog.text
+    assert "delete" not in caplog.text
+
+
 async def test_the_instances_end_with_the_site() -> None:
     machine = Mock(wait_ready=Mock(side_effect=SiteEnded("it was removed")))
     with pytest.raises(SiteEnded):

@@ -25,11 +25,13 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
-from synod.base import ConfigError, SynodError, UserError, parse_toml
+from synod.base import ConfigError, NoSpace, SynodError, UserError, parse_toml
 from synod.base._internal import MACHINE_VARIABLE
-from synod.certs import Keyring, is_superseded, write_file
+from synod.certs import Keyring, is_superseded
 from synod.processes import ChildProcess, stop_all
 from synod.runtime import platform
+from synod.runtime.durable import write_file
+from synod.runtime.full_disk import FREE_SPACE, full_disk_advice, is_out_of_space
 from synod.runtime.paths import path_exists
 
 from ._clone import CloneCheck
@@ -282,7 +284,9 @@ class Machine:
             self._settled.set()
             return
         if isinstance(failure, SynodError | OSError):
-            self.waits_for = f"cannot run the replica: {str(failure).rstrip('.')}. {self._cure()}"
+            is_full = isinstance(failure, NoSpace) or is_out_of_space(failure)
+            cure = f"Trying again. {FREE_SPACE} outside {self.data_dir}." if is_full else self._cure()
+            self.waits_for = f"cannot run the replica: {str(failure).rstrip('.')}. {cure}"
             logger.error("%s", self.waits_for)
         else:
             logger.error("a bug in synod: a round of the supervisor failed; retrying", exc_info=failure)
@@ -467,6 +471,8 @@ class Machine:
             code = self._replica.poll()
             was_stopped = code is not None and code <= 0  # it exits with 0 after SIGTERM
             advice = "A signal stopped it. It restarts unless this machine is stopping too."
+            if self._replica.oom_kill:
+                advice = f"{self._replica.oom_kill}."
             logger.warning("the replica exited with code %s. %s", code, advice if was_stopped else self._cure())
             self._replica, self._is_loaded = None, False
             self._start_at = time.monotonic() + self._back_off()
@@ -528,6 +534,8 @@ class Machine:
         return pause_s
 
     def _cure(self) -> str:
+        if advice := full_disk_advice(self.data_dir):
+            return f"Trying again. {advice}"
         return (
             f"Trying again. If the disk is damaged and the other machines have a majority, stop this one and move "
             f"{self.data_dir} aside. Do not use `synod member replace`: the machine does that itself."
