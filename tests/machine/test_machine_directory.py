@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import json
 import logging
 import os
 import shutil
+import ssl
 import subprocess
 import sys
 import time
@@ -18,8 +20,9 @@ from types import SimpleNamespace
 import pytest
 
 from _cells import contents, synod
+from _crash_points import all_durable
 from synod.base import Ballot, ConfigError, Configuration, DataDirError, Member, format_toml
-from synod.certs import Keyring, Secret
+from synod.certs import Files, Keyring, Secret, _keyring, certificates_in, load
 from synod.core.replica import PeerHistory
 from synod.core.rescue import encode_backup
 from synod.core.storage import RealFileSystem, Store, StoreOptions, mark_rolled_back
@@ -364,3 +367,70 @@ def test_a_forked_child_does_not_keep_the_directory_locked(tmp_path: Path) -> No
         assert holder.stdout.readline() == b"forked\n"
         assert holder.wait() == 0
         _directory.unlock_directory(_directory.lock_directory(tmp_path, ""))
+
+
+# -- power failures and full disks -------------------------------------------------------------------------------
+
+
+def certificate_of(path: Path) -> Files:
+    return Files(*(path / "replica" / name for name in ("ca.pem", "replica.pem", "replica.key")))
+
+
+def no_space(*_: object, **__: object) -> None:
+    raise OSError(errno.ENOSPC, "No space left on device")
+
+
+def test_a_first_start_can_be_repeated_after_a_crash_at_any_moment(cell: Cell, tmp_path: Path) -> None:
+    with all_durable(tmp_path) as points:
+        one_round(tmp_path / "data")
+    assert len(points.states) > 20
+    for state in points.states:
+        points.restore(state)
+        one_round(tmp_path / "data")._directory.write_config()
+        load(certificate_of(tmp_path / "data"))
+
+
+def test_a_restart_needs_no_space_for_its_config(cell: Cell, tmp_path: Path, monkeypatch) -> None:
+    one_round(tmp_path)
+    _keyring._authority.cache_clear()  # each process signs its own certificate for the CA
+    directory = one_round(tmp_path)._directory
+    monkeypatch.setattr("synod.runtime.durable.replacing", no_space)
+    directory.write_config()
+
+
+def test_a_certificate_is_kept_only_while_it_fits_the_secrets(cell: Cell, tmp_path: Path) -> None:
+    """Otherwise a rotation would never revoke the old secret."""
+    [old], new, files = KEYRING.secrets, Secret.new(time.time()), certificate_of(tmp_path)
+    one_round(tmp_path)
+    take_origin(tmp_path, Ballot(1, 1))
+    for secrets in ((old, new), (new, old), (new,)):
+        one_round(tmp_path, keyring=Keyring(secrets))._directory.write_config()
+        texts = certificates_in(files.cert.read_text() + files.ca.read_text())
+        issuers = [_keyring.fingerprint_in(ssl.PEM_cert_to_DER_cert(text)) for text in texts]
+        assert issuers == [secret.fingerprint for secret in (secrets[0], *secrets)]
+    files.key.write_text(KEYRING.issue_instances().key)
+    one_round(tmp_path, keyring=Keyring((new,)))._directory.write_config()
+    load(files)
+
+
+@pytest.mark.parametrize("sign", ["few bytes", "quota", "own write"])
+def test_a_full_disk_is_no_reason_to_move_the_data_aside(cell: Cell, tmp_path: Path, monkeypatch, caplog, sign) -> None:
+    machine = one_round(tmp_path)
+    if sign == "own write":
+        machine._stopping.set()
+        machine._round_failed(OSError(errno.EDQUOT, "Disk quota exceeded"))
+    else:
+        if sign == "quota":
+            monkeypatch.setattr("tempfile.TemporaryFile", no_space)
+        else:
+            monkeypatch.setattr("shutil.disk_usage", lambda _: (1 << 30, 1 << 30, 4096))
+        machine._replica = SimpleNamespace(is_running=False, poll=lambda: 3, oom_kill="")
+        machine._check_replica()
+    assert "Free some disk space" in caplog.text
+    assert " aside" not in caplog.text
+
+
+def test_a_full_disk_is_no_reason_to_choose_another_directory(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(_directory, "make_directory", no_space)
+    with pytest.raises(DataDirError, match=r"Nothing was started\. Free some disk space\.$"):
+        _directory.lock_directory(tmp_path, "")

@@ -1,7 +1,10 @@
 """What every layer needs from the machine that it runs on. Unlike `base`, these modules do I/O, and none is public.
 
 - `platform` has what differs between Linux, macOS and Windows. Its Windows side calls `kernel32`.
+- `forks` resets what a forked child has inherited.
 - `files`, `compression` and `http_protocol` read input from outside, with limits.
+- `durable` changes files so that they survive a power failure, and `full_disk` recognizes a lack of space.
+- `pem` repairs a chain of certificates, or says which of them OpenSSL skips.
 - `paths` tells a missing file from one that cannot be reached.
 - `journal` gives log lines their priority in systemd's journal, and `log_writer` writes them without blocking.
 - `resolver` looks up host names, and remembers their addresses.
@@ -11,6 +14,7 @@
 - `listeners` lets a port close without losing a connection that it has just accepted.
 - `own_address` decides which addresses belong to this machine.
 - `socket_owners` asks Linux which account is at the other end of a loopback connection.
+- `memory` reads the memory limit of a container, and recognizes a kill for lack of memory.
 - `dates` converts timestamps of any year.
 - `version` is the installed version of synod.
 
