@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 from pathlib import Path
 from unittest import mock
 
@@ -12,6 +13,33 @@ import pytest
 from _crash_points import all_durable
 from synod.runtime import platform
 from synod.runtime.durable import delete_file, edit_file, make_directory, write_file
+
+SOURCE = Path(__file__).parents[2] / "src" / "synod"
+
+
+def test_files_that_must_last_are_written_by_one_module() -> None:
+    """A plain write or rename can be undone by a power failure. Use `runtime/durable.py`, or give a reason here."""
+    plain = re.compile(
+        r"(?<!formatter)\.write_(text|bytes)\(|open\((.*, )?\"([wax]|r\+)[b+]*\"|\bO_CREAT|\.mkdir\(|makedirs\("
+        r"|\.rename\(|os\.replace\(|\.replace\([\w.]+ / |shutil\.(copy|move)|os\.fsync|sync_directory|write_atomically"
+    )
+    exempt = ("core/", "runtime/", "tools/demo/", "tools/torment/")  # the last two keep nothing
+    found = {path.relative_to(SOURCE).as_posix() for path in SOURCE.rglob("*.py") if plain.search(path.read_text())}
+    assert {name for name in found if not name.startswith(exempt)} == {
+        "machine/_directory.py",  # a lock
+        "machine/_edge.py",  # a lock
+        "processes/_child.py",  # a log
+        "processes/_windows.py",  # a pipe
+        "server/_host.py",  # a place for a backup on its way to a client
+        "server/_recorder.py",  # a log
+        "tools/backup/_file.py",  # temporary
+        "tools/backup/_output.py",  # verifies a backup before `durable.rename` gives it its name
+        "tools/backup/_source.py",  # temporary
+        "tools/cli/dashboard/_command.py",  # temporary
+        "tools/cli/state/_records.py",  # temporary
+        "tools/cli/state/_sql.py",  # temporary
+        "tools/proxy/_haproxy.py",  # temporary
+    }
 
 
 def failing(name: str, number: int):

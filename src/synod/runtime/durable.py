@@ -4,7 +4,7 @@ A file is durable after three steps: its content is synced under a temporary nam
 Without the first step, the file can come back empty. Without the last one, the old file can come back for half a minute.
 
 `replacing` takes these steps. Outside the core, every file that must last is written through it, which
-tests/test_architecture.py checks. All functions raise `OSError`.
+tests/platforms/test_durable_files.py checks. All functions raise `OSError`.
 """
 
 from __future__ import annotations
