@@ -30,8 +30,9 @@ class Clone:
         self.root = root
         self.calls: list[str] = []
         self.write(".ci/run", (ROOT / ".ci" / "run").read_text())
-        for name in ("bin/make", "bin/apt-get", "bin/dpkg-query", "bin/promtool", ".venv/bin/synod"):
-            self.write(name, STAND_IN).chmod(0o755)
+        for name in ("make", "apt-get", "dpkg-query", "promtool", "qemu-aarch64-static"):
+            self.write(f"bin/{name}", STAND_IN).chmod(0o755)
+        self.write(".venv/bin/synod", STAND_IN).chmod(0o755)
 
     def write(self, name: str, text: str) -> Path:
         path = self.root / name
@@ -77,6 +78,27 @@ def test_a_release_and_each_night_run_the_soak_test(clone):
     assert "soak" in clone.targets("--release") - clone.targets("--full")
     jobs = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())["jobs"]
     assert {"run": "make soak MINUTES=60"} in jobs["soak"]["steps"]
+
+
+def test_a_release_and_each_night_cut_the_power(clone):
+    assert "power-cuts" not in clone.targets("--full")
+    assert "power-cuts" in clone.targets("--release")
+    installed = {word for call in clone.calls if call.startswith("apt-get install ") for word in call.split()}
+    assert {"xfsprogs", "btrfs-progs"} <= installed
+    jobs = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())["jobs"]
+    assert {"run": "sudo make power-cuts CUTS=20"} in jobs["power-cuts"]["steps"]
+
+
+def test_a_release_runs_on_arm64(clone):
+    assert "arm64" in clone.targets("--release") - clone.targets("--full")
+
+
+def test_another_processor_is_told_how_to_test_itself_instead_of_emulating_arm64(clone):
+    clone.write("bin/uname", "#!/bin/sh\necho aarch64").chmod(0o755)
+    environment = {"PATH": f"{clone.root / 'bin'}:{os.environ['PATH']}"}
+    done = subprocess.run(ROOT / ".ci/arm64", cwd=clone.root, env=environment, capture_output=True, check=False)
+    assert done.returncode == 2
+    assert b"this machine is aarch64" in done.stderr
 
 
 def test_each_night_runs_the_whole_gate_on_the_newest_python(clone):

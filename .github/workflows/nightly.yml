@@ -28,6 +28,8 @@ jobs:
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v2 # for `make windows`
+      # A container sees only the loop devices that existed at its start, and `make power-cuts` needs more.
+      - run: for n in $(seq 0 31); do test -e "/dev/loop$n" || mknod "/dev/loop$n" b 7 "$n"; done
       - run: bash .ci/run --${{ matrix.run }}
 
   newest:
@@ -59,3 +61,14 @@ jobs:
         with:
           persist-credentials: false
       - run: make soak MINUTES=60
+
+  power-cuts:
+    # More cuts than in `.ci/run --thorough`, and without a container.
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - run: sudo apt-get update && sudo apt-get install --yes btrfs-progs python3-venv xfsprogs
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: sudo make power-cuts CUTS=20
