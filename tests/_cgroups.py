@@ -77,7 +77,7 @@ class Cgroups:
         (self.proc / "sitecustomize.py").write_text(
             f"import pathlib, synod.runtime.memory\nsynod.runtime.memory.PROC = pathlib.Path({str(self.proc)!r})\n"
         )
-        return {"PYTHONPATH": str(self.proc)}
+        return {"PYTHONPATH": os.pathsep.join(filter(None, [str(self.proc), os.environ.get("PYTHONPATH")]))}
 
     def _write(self, group: str, name: str, text: str) -> None:
         """Like the kernel's files, these never appear half written."""

@@ -92,6 +92,24 @@ def test_an_instance_warns_and_its_kills_do_not_suggest_a_rollback(
         running.end()
 
 
+@pytest.mark.parametrize("victim", ["old", "new"])
+def test_a_reload_reports_a_kill(tmp_path: Path, cgroups: Cgroups, victim: str) -> None:
+    """The kernel usually picks the old instance, which is larger. The reload then succeeds, but has lost requests."""
+    running = Running(tmp_path, 1)
+    try:
+        running.wait_said("1 instance at")
+        [old] = running.children()
+        (tmp_path / "closed").touch()
+        command = [*SYNOD, "reload", str(running.process.pid)]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as reload:
+            [new] = wait_for(lambda: running.children() - {old}, "the new instance")
+            cgroups.kill(old if victim == "old" else new)
+            (tmp_path / "closed").unlink()
+            assert EXPLANATION in reload.communicate(timeout=60)[0]
+    finally:
+        running.end()
+
+
 def test_a_machine_explains_the_kill_of_its_replica(cgroups: Cgroups, machines: Machines) -> None:  # noqa: F811 -- the fixture
     machines.start(0, listed="0")
     machines.ready(0)

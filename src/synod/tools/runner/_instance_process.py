@@ -31,7 +31,6 @@ from synod.runtime.memory import OomWatch
 from ._handover import PIPE as HANDOVER_PIPE
 from ._heartbeat import PIPE as HEARTBEAT_PIPE
 from ._heartbeat import HeartbeatReceiver
-from ._logging import log
 
 DRAIN_S: Final = 30.0
 """The drain time of an instance that reports none: after a rollback, it may run an earlier version of synod."""
@@ -64,8 +63,8 @@ class InstanceProcess:
         self._takes_connections = False  # after a rollback, it may run an earlier version of synod
         self._sessions: dict[int, dict[str, Any]] = {}
         self.oom_watch = OomWatch()
-        self.is_out_of_memory = False
-        """Whether the kernel has killed it for lack of memory."""
+        self.oom_kill = ""
+        """The cause and the cure, if the kernel has killed it for lack of memory."""
         self.began = time.monotonic()
         self.service = ""
         """The name of its service, once it has loaded the application. Versions up to 0.7.0 do not tell."""
@@ -99,7 +98,7 @@ class InstanceProcess:
     def exit_cause(self) -> str:
         """The exit code or the signal with which the process has ended, or that it ran out of memory."""
         assert self._process is not None
-        if self.is_out_of_memory:
+        if self.oom_kill:
             return "out of memory"
         code = self._process.returncode or 0
         return signal.Signals(-code).name if -code in set(signal.Signals) else f"exit code {code}"
@@ -168,10 +167,7 @@ class InstanceProcess:
         """Wait for the end of the process, and of all that is left of its group; return the exit code."""
         assert self._process is not None
         code = await wait_for_group(self._process)
-        if oom_kill := self.oom_watch.explain(code):
-            self.is_out_of_memory = True
-            self.warnings.append(f"instance {self.pid} has exited. {oom_kill}")
-            log.error("%s", self.warnings[-1])
+        self.oom_kill = self.oom_watch.explain(code)
         await asyncio.wait([self._listening], timeout=1.0)  # the pipe's end: everything was read
         self._listening.cancel()
         self.pulse.close()

@@ -134,6 +134,8 @@ class Supervisor:
         """Why the latest instance failed, in words that any caller may read."""
         self._failure_warnings: list[str] = []
         """Those of the latest instance to start, if it failed. They may name keys, so only `synod reload` gets them."""
+        self._oom_warning = ""
+        """About the latest kill for lack of memory since `synod reload` began. A restart can succeed because of such a kill."""
         self.requests: set[asyncio.Future[str | None]] = set()
         """The results for which `synod reload` commands wait."""
         self.is_stopping = False
@@ -264,7 +266,9 @@ class Supervisor:
         return [each for each in self._running if each.is_ready and not each.is_stopping and not each.left.is_set()]
 
     def _warnings(self) -> list[str]:
-        return self._failure_warnings or list(dict.fromkeys(text for each in self._serving() for text in each.warnings))
+        of_serving = list(dict.fromkeys(text for each in self._serving() for text in each.warnings))
+        warnings = self._failure_warnings or of_serving
+        return [*warnings, self._oom_warning] if self._oom_warning else warnings
 
     def _loads(self) -> list[str]:
         """Describe the progress of each instance that loads its tables."""
@@ -322,7 +326,7 @@ class Supervisor:
             if not (process.failure or process.is_stopping):
                 log.error("instance %d exited during its start (%s)", process.pid, process.exit_cause)
             failure = process.failure or f"an instance exited during its start ({process.exit_cause})"
-            self._record_failure(failure, is_out_of_memory=process.is_out_of_memory)
+            self._record_failure(failure, is_out_of_memory=bool(process.oom_kill))
         self._report()
         return process.is_ready
 
@@ -350,9 +354,12 @@ class Supervisor:
                 self._pause_s = RESTART_DELAY_S
             elif ending.done() and self._pause_s >= CRASH_LOOP_DELAY_S:
                 failure = f"instances keep exiting soon after their start ({process.exit_cause})"
-                self._record_failure(failure, is_crash=True, is_out_of_memory=process.is_out_of_memory)
+                self._record_failure(failure, is_crash=True, is_out_of_memory=bool(process.oom_kill))
             self._fill()
         await ending
+        if process.oom_kill:
+            self._oom_warning = f"instance {process.pid} has exited. {process.oom_kill}"
+            log.error("%s", self._oom_warning)
         await process.end_sessions(self._options.hosts)
         if self._options.end_sessions is not None:  # also those of its jobs, settings and subprocesses
             await asyncio.to_thread(self._options.end_sessions)
@@ -431,6 +438,7 @@ class Supervisor:
         if self._options.count == 0:
             return MAINTENANCE
         result: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
+        self._oom_warning = ""
         self.requests.add(result)
         result.add_done_callback(self.requests.discard)
         self.restart_wanted.set()
