@@ -135,6 +135,24 @@ PROGRAMS = {
         os.write(1, b"end")
         assert os.read(reading, 100) == b"of the child\\nend"
     """,
+    "uwsgi_forks_after_a_pause": """
+        import logging, time, types
+
+        logging.disable()
+        uwsgi = sys.modules["uwsgi"] = types.SimpleNamespace(has_threads=1, opt={}, numproc=2)
+        uwsgi.worker_id = uwsgi.mule_id = uwsgi.masterpid = lambda: 0
+        cell, pauses = synod.process_cell(), []
+        time.sleep = pauses.append
+
+        uwsgi.worker_id = lambda: 1  # without a master, the process that has loaded the application becomes a worker
+        cell.exists("/")
+        assert not pauses
+
+        uwsgi.worker_id = lambda: 0
+        for _ in range(200):
+            cell.exists("/")
+        assert 0 < sum(pauses) <= 2
+    """,
     "threads_wait_for_the_resets": """
         from synod.runtime.forks import after_fork_in_child, notice_fork
 
