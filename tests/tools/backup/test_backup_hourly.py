@@ -147,3 +147,8 @@ def test_only_this_cells_backups_and_its_own_leftover_are_deleted(machine):
     machine.total = 4
     machine.round(3.5)
     assert machine.files() == sorted([earlier_cell, renamed, *foreign, newest])
+
+
+def test_a_file_system_that_refuses_to_tell_its_size_gets_its_backups(machine, monkeypatch):
+    monkeypatch.setattr(shutil, "disk_usage", Mock(side_effect=OSError("Function not implemented")))
+    assert machine.take(0, 1) == machine.files()

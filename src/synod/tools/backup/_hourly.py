@@ -87,7 +87,12 @@ def _size(header: BackupHeader) -> int:
 
 
 def _share(directory: Path) -> float:
-    return shutil.disk_usage(directory).total * SHARE_PERCENT // 100 or math.inf  # some file systems report no sizes
+    """Return the bytes that the backups may use. There is no limit on a file system that does not tell its size."""
+    try:
+        total = shutil.disk_usage(directory).total
+    except OSError:
+        return math.inf
+    return total * SHARE_PERCENT // 100 or math.inf
 
 
 def _spare(directory: Path, backup_bytes: int) -> float:
