@@ -131,7 +131,8 @@ spec:
             capabilities:
               drop: [ALL]
           resources:
-            requests: {cpu: 500m, memory: 512Mi}
+            # For one service with a full default quota of records. See docs/operations/grow.md.
+            requests: {cpu: 500m, memory: 1Gi}
           volumeMounts:
             - {name: data, mountPath: /var/lib/synod}
             - {name: config, mountPath: /etc/synod}

@@ -106,7 +106,8 @@ spec:
             capabilities:
               drop: [ALL]
           resources:
-            requests: {cpu: 500m, memory: 512Mi}
+            # For a replica and one instance, with a full default quota of records. See docs/operations/grow.md.
+            requests: {cpu: 500m, memory: 2Gi}
           volumeMounts:
             - {name: data, mountPath: /var/lib/synod}
             - {name: secret, mountPath: /etc/synod-secret}
