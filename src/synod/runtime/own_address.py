@@ -16,7 +16,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from synod.base import is_ip_address, is_loopback
+from synod.base import host_of, is_ip_address, is_loopback
 
 from . import platform
 
@@ -33,6 +33,13 @@ def host_variable() -> str:
     """Return `SYNOD_HOST`, without the quotes that an env file may leave, or the brackets of a lone IPv6 address."""
     text = os.environ.get(HOST, "").strip().strip("\"'").lower()
     return text.strip("[]") if text.endswith("]") else text
+
+
+def chosen_host() -> str:
+    """Return the host of `SYNOD_HOST`. On a machine of a cell, the variable may be its entry, with the replica's port."""
+    text = host_variable()
+    has_port = text.count(":") == 1 or text.startswith("[")
+    return host_of(text) if has_port else text
 
 
 def means_loopback(host: str) -> bool:

@@ -86,6 +86,15 @@ async def served(system, request):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("_secret")
+async def test_a_worker_listens_although_the_variable_has_the_port_of_its_replica(tmp_path, monkeypatch):
+    name = f"127.0.0.1:{free_ports(3).start}"
+    monkeypatch.setenv("SYNOD_HOST", name)
+    async with AsyncDistributedSystem([name], join=True, data_dir=tmp_path, handler=lambda request: "ran") as system:
+        assert (await served(system, Request("read", "key"))).value == "ran"
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("_secret")
 async def test_three_machines_share_values_and_locks_and_one_may_be_down(tmp_path, monkeypatch):
     names = [f"127.0.0.1:{port}" for port in free_ports(9)[::3]]
     systems = [AsyncDistributedSystem(names, data_dir=tmp_path / str(number)) for number in range(3)]
