@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import tracemalloc
+from dataclasses import replace
 
 import pytest
 from replica_driven import CELL, FIRST, Driven, batch, hello
 
 from synod.base import SECOND, Ballot, Change, Entry, StorageError
 from synod.core.paxos import Fetch, Heartbeat, PaxosOptions, Prepare, Promise, Slots
-from synod.core.replica import ReplicaOptions, SnapshotAsk
+from synod.core.replica import ReplicaOptions, SnapshotAsk, SnapshotWrite
 from synod.core.replica._backlog import STARTING_BYTES_MAX
+from synod.core.replica._snapshots import POSTPONED_STATE_BYTES_MIN
 from synod.core.tree import encode_group, encode_slice
 
 VALUE_BYTES = 200_000
@@ -160,3 +162,15 @@ def test_what_a_start_fetches_from_its_peers_waits_in_a_small_backlog() -> None:
         driven.take(2, heartbeat(2 * SLOTS))
         driven.wait(SECOND // 10)
     assert backlog_bytes_max(driven, 3 * SLOTS) > STARTING_BYTES_MAX + 20 * VALUE_BYTES  # it has caught up once
+
+
+@pytest.mark.parametrize(("last", "first_snapshot"), [(20, range(20, 21)), (100, range(35, 45))])
+def test_a_snapshot_waits_for_the_catch_up_but_not_forever(last, first_snapshot) -> None:
+    """The catch-up would overwrite the values that the snapshot still needs. It is due after ten slots."""
+    driven = Driven(options=replace(OPTIONS, snapshot_log_bytes=10 * VALUE_BYTES))
+    driven.replica.tree.data_bytes += POSTPONED_STATE_BYTES_MIN
+    driven.meet(hello(2), hello(3))
+    for slot in range(1, last + 1):
+        driven.take(2, heartbeat(last))
+        driven.take(2, Slots(slot, last, snapshot=False, entries=(large(slot),)))
+    assert next(job.slot for job in driven.jobs if isinstance(job, SnapshotWrite)) in first_snapshot
