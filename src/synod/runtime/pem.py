@@ -8,7 +8,7 @@ HAProxy 2.6 also ends a chain without an error at a damaged certificate.
     indented, or joined to the previous block  repaired
     commented out                              skipped
     damaged, or after a label                  skipped, and reported
-    without its first line, or on one line     skipped, and reported
+    without its markers, or on one line        skipped, and reported
     in another format, such as PKCS #7         skipped, and reported
 
 Damaged text is never removed, so that a program which refuses such a file still does.
@@ -25,6 +25,12 @@ _JOINT: Final = re.compile(rb"(?<=[A-Z0-9]-----)[ \t]*(?=-----BEGIN )")
 
 _BEGIN: Final = re.compile(rb"-----BEGIN (?:X509 |TRUSTED )?CERTIFICATE-----")
 _MARKER: Final = re.compile(rb"(?:BEGIN|END) (?:(?:X509 |TRUSTED )?CERTIFICATE(?! REQUEST)|PKCS ?#?7|CMS)")
+_BODY: Final = re.compile(rb"MII[A-Za-z0-9+/]{57}")
+"""How the Base64 of a certificate begins, and that of a key."""
+
+_DER: Final = re.compile(rb"\x30\x82..\x30\x82..\xa0\x03\x02\x01\x02", re.DOTALL)
+"""How a binary certificate begins: two sequences with their lengths, and version 3."""
+
 _COMMENT: Final = (b"#", b";", b"//")
 
 _LINES_NAMED_MAX: Final = 5
@@ -77,9 +83,15 @@ def repair_chain(pem: bytes, *, repairs_first: bool = False) -> Chain:
                 repaired.append(section.line_number)
         else:
             output += section.lines
-            if _has_active_marker(stripped):
+            if _is_meant_as_certificate(stripped):
                 skipped.append(section.line_number)
     return Chain(b"".join(line + b"\n" for line in output), repaired, skipped)
+
+
+def find_binary_certificate(contents: bytes) -> int | None:
+    """Return the number of the line where the first certificate in DER format begins; None if there is none."""
+    found = _DER.search(contents)
+    return None if found is None else contents.count(b"\n", 0, found.start()) + 1
 
 
 def describe_skipped(source: object, line_numbers: list[int]) -> str:
@@ -107,10 +119,13 @@ def _sections(pem: bytes) -> list[_Section]:
     return sections
 
 
-def _has_active_marker(lines: list[bytes]) -> bool:
-    """Whether the first line that marks a certificate is no comment. Commenting out that line disables the certificate."""
+def _is_meant_as_certificate(lines: list[bytes]) -> bool:
+    """Whether unreadable lines look like a certificate. Commenting out its first marker disables a certificate on purpose."""
     marked = [line for line in lines if _MARKER.search(line)]
-    return bool(marked) and not marked[0].startswith(_COMMENT)
+    if marked:
+        return not marked[0].startswith(_COMMENT)
+    is_other_block = b"BEGIN " in lines[0]  # such as a key
+    return not is_other_block and any(_BODY.match(line) for line in lines)
 
 
 def _is_intermediate(lines: list[bytes]) -> bool:

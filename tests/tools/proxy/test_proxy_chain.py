@@ -87,6 +87,9 @@ REPORTED = {
     "typographic dashes": MIDDLE.cert.replace("-----", "\u2014\u2013"),
     "indented and damaged": indented(MIDDLE.cert[:100] + MIDDLE.cert[200:]),
     "with trust settings": MIDDLE.cert.replace(" CERTIFICATE", " TRUSTED CERTIFICATE"),
+    "no markers": "".join(MIDDLE.cert.splitlines(keepends=True)[1:-1]),
+    "markers in lower case": MIDDLE.cert.replace("BEGIN CERTIFICATE", "begin certificate").replace("END C", "end c"),
+    "no-break spaces in the markers": MIDDLE.cert.replace(" ", "\u00a0"),
     "PKCS #7": MIDDLE.cert.replace(" CERTIFICATE", " PKCS7"),
 }
 
@@ -103,6 +106,15 @@ def test_a_certificate_that_is_left_out_gets_a_warning(name, tmp_path, caplog):
     assert not openssl_serves_chain(tmp_path, OWN.cert + REPORTED[name] + OWN.key)
     [warning] = caplog.messages
     assert f"site.pem has a certificate that is left out of the chain, at line {SECOND_LINE}." in warning
+
+
+def test_a_binary_certificate_gets_a_warning(tmp_path, caplog):
+    """Many authorities offer their intermediate certificates in DER format."""
+    (tmp_path / "site.pem").write_bytes(OWN.cert.encode() + ssl.PEM_cert_to_DER_cert(MIDDLE.cert))
+    (tmp_path / "site.key").write_text(OWN.key)
+    read_certificate(tmp_path / "site.pem", tmp_path / "site.key")
+    [warning] = caplog.messages
+    assert f"site.pem has a binary certificate that is left out of the chain, at line {SECOND_LINE}." in warning
 
 
 @pytest.mark.parametrize("comment", [indented(MIDDLE.cert, "# "), indented(MIDDLE.cert, "  ;"), "#" + MIDDLE.cert])

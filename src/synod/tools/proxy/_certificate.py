@@ -13,7 +13,7 @@ from typing import Final
 
 from synod.base import UserError
 from synod.runtime.files import read_file
-from synod.runtime.pem import Chain, describe_skipped, repair_chain
+from synod.runtime.pem import Chain, describe_skipped, find_binary_certificate, repair_chain
 
 _log: Final = logging.getLogger("synod.proxy")
 
@@ -37,7 +37,7 @@ def read_certificate(chain_file: Path, key_file: Path | None, *, warns: bool = T
     Raises:
         UserError: a file is unusable, or the key belongs to another certificate.
     """
-    pem = _read_pem(chain_file, "--cert")
+    pem = _read_pem(chain_file, "--cert", warns=warns)
     if b"CERTIFICATE-----" not in pem:
         raise UserError(
             f"{chain_file} has no certificate in PEM format: pass the chain as --cert, and its private key as --key."
@@ -75,7 +75,7 @@ def warn_of_unrepaired_chain(chain_file: Path) -> None:
     Raises:
         UserError: the file is unusable.
     """
-    chain = repair_chain(_read_pem(chain_file, "--cert"))
+    chain = repair_chain(_read_pem(chain_file, "--cert", warns=True))
     if line_numbers := sorted(chain.repaired + chain.skipped):
         _log.warning("%s", describe_skipped(chain_file, line_numbers))
 
@@ -93,11 +93,19 @@ def find_key(chain_file: Path) -> Path:
     return chain_file
 
 
-def _read_pem(path: Path, option: str) -> bytes:
+def _read_pem(path: Path, option: str, *, warns: bool = False) -> bytes:
     try:
-        pem = read_file(path).translate(None, _NOT_TEXT)
+        contents = read_file(path)
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror}. Check {option}.") from error
+    if warns and (line_number := find_binary_certificate(contents)):
+        _log.warning(
+            "%s has a binary certificate that is left out of the chain, at line %d. Convert the certificate with "
+            "`openssl x509 -inform der -in FILE`, and put the result in its place.",
+            path,
+            line_number,
+        )
+    pem = contents.translate(None, _NOT_TEXT)
     if pem.count(b"-----BEGIN ") > pem.count(b"-----END "):
         raise UserError(f"{path} has an incomplete certificate or key: copy the file again.")
     return pem
