@@ -39,6 +39,7 @@ def test_files_that_must_last_are_written_by_one_module() -> None:
         "tools/cli/state/_records.py",  # temporary
         "tools/cli/state/_sql.py",  # temporary
         "tools/proxy/_haproxy.py",  # temporary
+        "tools/runner/_cell_directory.py",  # a lock, which `durable.sync_existing` makes last
     }
 
 

@@ -19,6 +19,7 @@ from synod.server import free_ports, load_config
 from synod.tools.cli import main
 from synod.tools.cli._install import install
 from synod.tools.runner import LocalCell
+from synod.tools.runner._cell_directory import creating_cell
 
 
 @pytest.fixture
@@ -158,7 +159,7 @@ def test_a_first_start_can_be_repeated_after_a_crash_at_any_moment(root: Path, n
 def test_an_interrupted_restore_is_repeated_and_never_becomes_an_empty_cell(root: Path, new_cell, backup: Path) -> None:
     with all_durable(root) as points:
         new_cell().make_from(str(backup))
-    interrupted = [state for state in points.states if "new/data/.unfinished" in state]
+    interrupted = [state for state in points.states if {"new/data/.unfinished", "new/data/replica-1"} <= {*state}]
     assert len(interrupted) > 20
     for state in interrupted[::4]:
         points.restore(state)
@@ -180,9 +181,22 @@ def test_a_cell_that_has_run_is_never_discarded(root: Path, new_cell, trace: str
     assert not (root / "new/data/.unfinished").exists()
 
 
-def test_a_cell_that_another_process_is_creating_is_left_alone(new_cell) -> None:
-    with new_cell()._all_or_nothing(is_restore=False), pytest.raises(UserError, match="another process is creating"):
+def test_a_cell_that_another_process_is_creating_is_left_alone(root: Path, new_cell) -> None:
+    with (
+        creating_cell(root / "new/data", is_restore=False),
+        pytest.raises(UserError, match="another process is creating"),
+    ):
         new_cell()._prepare()
+
+
+def test_a_cell_that_another_process_has_just_created_is_left_alone(root: Path, new_cell) -> None:
+    """Both processes have found the directory empty."""
+    new_cell()._prepare()
+    before = identities(root)
+    with contextlib.suppress(UserError), creating_cell(root / "new/data", is_restore=False):
+        raise UserError("the ports are taken")
+    assert identities(root) == before
+    assert not (root / "new/data/.unfinished").exists()
 
 
 def test_an_empty_config_is_named(root: Path, new_cell) -> None:
