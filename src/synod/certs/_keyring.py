@@ -10,7 +10,6 @@ little, because these keys are stored next to the secret that can issue new ones
 
 from __future__ import annotations
 
-import contextlib
 import os
 import re
 import ssl
@@ -21,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from synod.base import ConfigError
-from synod.runtime.durable import sync_existing
+from synod.runtime.durable import sync_input
 
 from ._errors import CertError
 from ._files import Pem, certificates_in, read_pem
@@ -158,8 +157,7 @@ def require_keyring(needed_by: str, variables: Mapping[str, str] = os.environ, *
             "on every machine. For a new cell, make the secret once with `synod secret`."
         )
     if sync and (file := variables.get(SECRET_FILE)):
-        with contextlib.suppress(OSError):  # the file is the user's, and may be on any kind of file system
-            sync_existing(Path(file).resolve())
+        sync_input(Path(file))
     return keyring
 
 

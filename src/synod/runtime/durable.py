@@ -4,7 +4,7 @@ A file is durable after three steps: its content is synced under a temporary nam
 Without the first step, the file can come back empty. Without the last one, the old file can come back for half a minute.
 
 `replacing` takes these steps. Outside the core, every file that must last is written through it, which
-tests/platforms/test_durable_files.py checks. All functions raise `OSError`.
+tests/platforms/test_durable_files.py checks. The functions raise `OSError`.
 """
 
 from __future__ import annotations
@@ -184,6 +184,12 @@ def sync_existing(path: Path) -> None:
     if stat.S_IFMT(path.lstat().st_mode) in (stat.S_IFREG, stat.S_IFDIR):
         _sync_path(path)
     sync_name(path)
+
+
+def sync_input(path: Path) -> None:
+    """Make a user's file durable that the next start needs too. It may have been copied a moment ago. This never raises."""
+    with contextlib.suppress(OSError):  # it may be on any kind of file system
+        sync_existing(path.resolve())
 
 
 def sync_redirected(fd: int) -> None:
