@@ -9,6 +9,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,6 +19,8 @@ import synod
 from _cells import clean_environment, http
 from _peers import uwsgi_command
 from _waiting import wait_for
+from synod.certs import Secret
+from synod.server import free_ports
 from synod.testing import CellFixture
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("uwsgi")]
@@ -59,12 +62,28 @@ while not are_threads_idle():  # uWSGI's fork is unsafe while another thread run
     time.sleep(0.01)
 """
 
+JOINING_APPLICATION = """
+import os, flask, synod
+
+system = synod.DistributedSystem([os.environ["SYNOD_HOST"]], join=True)
+system.write("flag", "joined")
+application = flask.Flask("shop")
+
+@application.get("/")
+def facts():
+    return {"flag": system.read("flag")}
+"""
+
+
+def uwsgi(directory: Path, cell: CellFixture, *options: str) -> contextlib.AbstractContextManager[int]:
+    return serving(APPLICATION, directory, {"SYNOD_CELL": cell.hosts}, options)
+
 
 @contextlib.contextmanager
-def uwsgi(directory: Path, cell: CellFixture, *options: str) -> Iterator[int]:
+def serving(application: str, directory: Path, variables: dict[str, str], options: tuple[str, ...]) -> Iterator[int]:
     """Serve the application, and yield the port. The log is in `directory`."""
-    (directory / "shop.py").write_text(APPLICATION)
-    environment = clean_environment(SYNOD_CELL=cell.hosts, PYTHONPATH=os.pathsep.join([str(directory), *sys.path]))
+    (directory / "shop.py").write_text(application)
+    environment = clean_environment(**variables, PYTHONPATH=os.pathsep.join([str(directory), *sys.path]))
     with socket.create_server(("127.0.0.1", 0)) as listener, (directory / "log").open("w") as log:
         server = subprocess.Popen(
             [
@@ -130,3 +149,27 @@ def test_the_advised_options_get_no_warning(tmp_path: Path, synod_cell: CellFixt
     with uwsgi(tmp_path, synod_cell, "--master", "--processes", "2", "--enable-threads", "--lazy-apps") as port:
         assert facts(port)["has_loaders_session"]
     assert "to uWSGI" not in (tmp_path / "log").read_text()
+
+
+def test_a_machine_starts_its_replica_although_the_interpreter_is_the_server(tmp_path: Path) -> None:
+    variables = {
+        "SYNOD_HOST": f"127.0.0.1:{free_ports(3).start}",
+        "SYNOD_SECRET": Secret.new(time.time()).reveal(),
+        "SYNOD_DATA_DIR": str(tmp_path / "data"),
+    }
+    with serving(JOINING_APPLICATION, tmp_path, variables, ("--master", "--enable-threads", "--lazy-apps")) as port:
+        assert facts(port) == {"flag": "joined"}
+
+
+def test_a_client_before_the_fork_gets_its_warning_under_gevent_too(synod_cell: CellFixture) -> None:
+    program = """if True:
+        import gevent.monkey; gevent.monkey.patch_all()
+        import sys, types, synod
+        uwsgi = sys.modules["uwsgi"] = types.SimpleNamespace(has_threads=0, opt={}, numproc=2)
+        uwsgi.worker_id = uwsgi.mule_id = uwsgi.masterpid = lambda: 0
+        synod.process_cell().exists("/")
+    """
+    environment = clean_environment(SYNOD_CELL=synod_cell.hosts)
+    log = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True)
+    assert "Pass --lazy-apps" in log.stderr
+    assert "Pass --enable-threads" not in log.stderr

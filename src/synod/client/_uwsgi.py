@@ -36,9 +36,9 @@ _UNSAFE_FORK: Final = (
 _pauses = 0
 
 
-def warn_of_uwsgi_settings() -> None:
-    """Log what is unsafe about starting a thread now, if this process belongs to uWSGI."""
-    if (uwsgi := _uwsgi()) is not None and not uwsgi.has_threads:
+def warn_of_uwsgi_settings(*, needs_threads: bool) -> None:
+    """Log what is unsafe about starting a client now, if this process belongs to uWSGI."""
+    if needs_threads and (uwsgi := _uwsgi()) is not None and not uwsgi.has_threads:
         _warn_once(_NO_THREADS)
     if awaits_unsafe_fork():
         _warn_once(_UNSAFE_FORK)
