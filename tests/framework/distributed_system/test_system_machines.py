@@ -89,7 +89,9 @@ async def served(system, request):
 async def test_a_worker_listens_although_the_variable_has_the_port_of_its_replica(tmp_path, monkeypatch):
     name = f"127.0.0.1:{free_ports(3).start}"
     monkeypatch.setenv("SYNOD_HOST", name)
-    async with AsyncDistributedSystem([name], join=True, data_dir=tmp_path, handler=lambda request: "ran") as system:
+    async with AsyncDistributedSystem(
+        [name], join=True, data_dir=tmp_path, handler=lambda _request, _system: "ran"
+    ) as system:
         assert (await served(system, Request("read", "key"))).value == "ran"
 
 
