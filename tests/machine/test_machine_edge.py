@@ -17,6 +17,7 @@ from unittest.mock import Mock
 import pytest
 
 from _cells import contents, sentence, synod
+from _crash_points import all_durable
 from _waiting import wait_for
 from synod.base import SynodError, UserError, format_toml
 from synod.certs import Keyring, Secret, write_file
@@ -210,6 +211,14 @@ def test_a_taken_port_or_directory_is_refused(path: Path) -> None:
     with pytest.raises(UserError, match="needs its own site"):
         EdgeMachine(path, listen=LISTEN, data_dir=path.parent).start()
     _edge.unlock_directory(lock)
+
+
+def test_a_file_that_was_just_copied_survives_a_power_failure(path: Path) -> None:
+    root = path.parent / "machine"
+    root.mkdir()
+    with all_durable(root):
+        shutil.copy(path, root / path.name)
+        EdgeMachine(root / path.name, listen=LISTEN, data_dir=root / "data")
 
 
 def test_a_broken_installation_is_no_removal(path: Path, monkeypatch: pytest.MonkeyPatch, caplog) -> None:
