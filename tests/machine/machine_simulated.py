@@ -86,6 +86,7 @@ class Volume:
     log_start = 0
     snapshot_slot = lost_upto = 0
     unknown = frozenset()
+    unloaded = None
 
     @property
     def entries(self) -> tuple:
