@@ -174,3 +174,17 @@ def test_a_snapshot_waits_for_the_catch_up_but_not_forever(last, first_snapshot)
         driven.take(2, heartbeat(last))
         driven.take(2, Slots(slot, last, snapshot=False, entries=(large(slot),)))
     assert next(job.slot for job in driven.jobs if isinstance(job, SnapshotWrite)) in first_snapshot
+
+
+def test_a_full_disk_gets_its_snapshot_during_the_catch_up() -> None:
+    """Only a snapshot lets the replica delete log files."""
+    driven = Driven(options=replace(OPTIONS, snapshot_log_bytes=10 * VALUE_BYTES))
+    driven.replica.tree.data_bytes += POSTPONED_STATE_BYTES_MIN
+    driven.meet(hello(2), hello(3))
+    for slot in range(1, 16):
+        driven.take(2, heartbeat(100))
+        driven.take(2, Slots(slot, 100, snapshot=False, entries=(large(slot),)))
+    assert not any(isinstance(job, SnapshotWrite) for job in driven.jobs)
+    driven.replica.abstain(True, driven.now)
+    driven.take(2, heartbeat(100))
+    assert any(isinstance(job, SnapshotWrite) for job in driven.jobs)
