@@ -92,7 +92,7 @@ def test_a_new_login_is_kept_if_its_file_cannot_be_replaced(tmp_path, monkeypatc
 
     monkeypatch.setattr(_user, "with_cell", lambda _hosts, _timeout, work: asyncio.run(work(stored)))
     monkeypatch.setattr(_user, "_authorities", lambda _: authority("ca").cert)
-    monkeypatch.setattr(Path, "replace", refuse)
+    monkeypatch.setattr(_user, "rename", refuse)
     with pytest.raises(OutcomeUnknown, match=r"the cell accepted.*app\.toml\.new"):
         _user.renew("app", str(tmp_path / "app.toml"), "127.0.0.1:1", 1)
     token = credentials_in(tmp_path / "app.toml.new").auth(has_tls=True)[0][1].partition(":")[2]
