@@ -13,6 +13,7 @@ import pytest
 
 import synod
 from synod.base import SECOND, Micros
+from synod.core.replica._erasure import ErasureSchedule
 from synod.sim import Plan, Simulation, World
 from synod.tools.sim._world import run_world
 from synod.wire import (
@@ -296,6 +297,8 @@ def test_the_log_of_a_site_is_trimmed_in_an_idle_cell(monkeypatch: pytest.Monkey
     """The observer records the age of its state each minute. Only a snapshot of a new slot lets it delete these records."""
     options = Plan.options
     monkeypatch.setattr(Plan, "options", lambda *given: replace(options(*given), log_block_bytes=4096))
+    # Timed snapshots ask for slots too, but only until the deleted data is erased.
+    monkeypatch.setattr(ErasureSchedule, "wants_slot", lambda *_, **__: False)
     world = with_site(0, replace(PLAN, snapshots=True))
     replica = site(world).replica
     assert replica is not None
