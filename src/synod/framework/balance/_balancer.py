@@ -402,6 +402,17 @@ class Balancer:
             for m in self._members.values()
         )
 
+    def last_resorts(self) -> set[str]:
+        """Return the names of the endpoints that are draining, or are ejected because they did not respond.
+
+        Such an endpoint is better than none, but worse than a full endpoint's clear refusal.
+        """
+        return {
+            name
+            for name, member in self._members.items()
+            if member.endpoint.weight == 0 or not (member.health.is_open or member.health.has_responded)
+        }
+
     def _is_quiet(self, member: Member, now: Micros) -> bool:
         """Whether an endpoint has unanswered requests, and has been silent for much longer than answers usually take."""
         silence = now - member.heard_at

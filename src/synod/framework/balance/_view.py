@@ -6,7 +6,7 @@ This module does not know how endpoints are discovered, or how requests are sent
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final
 
@@ -48,6 +48,17 @@ class Endpoint:
             raise BadArguments(
                 f"the weight of endpoint {self.name} must be an integer between 0 and {WEIGHT_MAX}, got {self.weight!r}"
             )
+
+
+@dataclass(frozen=True, slots=True)
+class AliasedEndpoint(Endpoint):
+    """An endpoint whose name differs between callers or between its starts, as a position in a list does.
+
+    Attributes:
+        alias: What all callers know the instance by. `Rendezvous` hashes it instead of the name.
+    """
+
+    alias: str = field(kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)

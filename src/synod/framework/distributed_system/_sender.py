@@ -123,7 +123,7 @@ class HttpSender:
             elif isinstance(failure, SynodError):
                 raise
             else:
-                raise call.error_for(failure) from failure
+                raise call.error_for(failure, is_locked=token is not None) from failure
         return _value_of(response), parse_report(response.headers.get(LOAD_HEADER))
 
     async def close(self) -> None:
@@ -268,7 +268,7 @@ class _HttpCall:
         result = response if target is None else await self._request("GET", target, headers, None)
         return result if result.status_code < 300 else response
 
-    def error_for(self, failure: Exception) -> SynodError:
+    def error_for(self, failure: Exception, *, is_locked: bool) -> SynodError:
         """The error for the caller, which says whether the request may have been applied."""
         why = str(failure) or type(failure).__name__
         seconds = round(self._seconds or 0.0, 3)
@@ -283,7 +283,12 @@ class _HttpCall:
         else:
             is_unknown, outcome = classify_failure(failure, self._progress)
         if is_unknown:
-            return NodeLost(f"{self._address} did not respond ({why}); the request may have been applied", outcome)
+            message = f"{self._address} did not respond ({why}); the request may have been applied"
+            if is_locked:
+                message += ". The server may still be running it when the key's next write starts"
+            if is_locked and isinstance(failure, TimeoutError):
+                message += ". Set request_timeout, and any timeout of the call, above your longest write"
+            return NodeLost(message, outcome)
         return NodeUnreachable(f"{self._address} could not be reached: {why}; the request was not applied", outcome)
 
 

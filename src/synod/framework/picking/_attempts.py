@@ -7,6 +7,10 @@ crashes the instances:
 
 - A request stops after `ATTEMPTS_MAX` losses.
 - Only its first loss counts against an instance's health, so one request cannot eject several instances.
+
+An instance that is *full* responds with 503 and `synod-applied: no`. The request then goes to the other instances, except
+`Balancer.last_resorts`. If they do not take it either, the caller gets that 503. A plain 503 may come after the work, and a
+429 is about the caller, so neither is repeated.
 """
 
 from __future__ import annotations

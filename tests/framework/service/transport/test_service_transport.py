@@ -426,3 +426,43 @@ async def test_a_transport_serves_the_library_of_its_client(http, cell, unique):
     async with http.AsyncClient(mounts={"synod://": Transport(cell, http=other)}) as client:
         with pytest.raises(UserError, match="this transport serves"):
             await client.get(f"synod://{unique}/")
+
+
+@contextlib.asynccontextmanager
+async def client_of(http, cell, name, *answers):
+    """Yield a client of a service that has a real instance for each response, and those instances."""
+    async with contextlib.AsyncExitStack() as closing:
+        instances = [await closing.enter_async_context(instance_of(answer)) for answer in answers]
+        for instance in instances:
+            await closing.enter_async_context(Registration(cell, name, instance.url))
+        async with http.AsyncClient(transport=Transport(cell, http=http), base_url=f"synod://{name}") as client:
+            yield client, instances
+
+
+FULL = answer_of(503, b"busy", synod_applied="no", retry_after="3")
+
+
+async def test_a_full_instance_is_passed_over(http, cell, unique):
+    async with client_of(http, cell, unique, FULL, answer_of(200)) as (client, (full, idle)):
+        assert [(await client.post("/", content=b"x")).status_code for _ in range(4)] == [200] * 4
+        assert [asked.body for asked in idle.seen] == [b"x"] * 4
+        assert (bool(full.seen), full.connections) == (True, 1)
+
+
+async def test_the_caller_gets_the_whole_response_if_all_instances_are_full(http, cell, unique):
+    async with client_of(http, cell, unique, FULL, FULL) as (client, _), client.stream("PUT", "/") as response:
+        assert (response.status_code, response.headers["retry-after"]) == (503, "3")
+        assert b"".join([part async for part in response.aiter_raw()]) == b"busy"
+        assert response.extensions["synod"]["attempts"] == 2
+
+
+@pytest.mark.parametrize(("answer", "is_streamed"), [(answer_of(503), False), (answer_of(429), False), (FULL, True)])
+async def test_a_plain_error_or_a_streamed_body_is_not_repeated(http, cell, unique, answer, is_streamed):
+    """A plain 503 may come after the work, and a stream would be empty the second time."""
+
+    async def stream():
+        yield b"x"
+
+    async with client_of(http, cell, unique, answer, answer) as (client, (one, two)):
+        response = await client.post("/", content=stream() if is_streamed else b"x", headers={"content-length": "1"})
+        assert (response.is_error, len(one.seen + two.seen)) == (True, 1)

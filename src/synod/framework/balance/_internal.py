@@ -1,0 +1,7 @@
+"""What other packages use of the balancer. `synod.balance` publishes every name of the package itself."""
+
+from __future__ import annotations
+
+from ._view import AliasedEndpoint
+
+__all__ = ["AliasedEndpoint"]
