@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import bisect
 import heapq
 import math
 import random
@@ -223,3 +224,41 @@ def test_weighted_follows_the_true_capacity_not_only_the_registered_one():
     tail, measured = run("weighted")
     assert measured["c"] < 0.6 * plain["c"]
     assert tail < 0.2 * plain_tail
+
+
+def p95_of(job_ms, cpu_ms, weights, *, are_reported):
+    """Return the 95th percentile at 55% of the capacity. Each endpoint runs one job at a time, and reports its CPU."""
+    policy, rng = balancer("weighted", **dict(zip("abc", weights, strict=True))), random.Random(3)
+    jobs, cpus = dict(zip("abc", job_ms, strict=True)), dict(zip("abc", cpu_ms, strict=True))
+    per_second = 0.55 * sum(1_000 / job for job in job_ms)
+    free, ends, running, latencies, now = dict.fromkeys("abc", 0), {name: [] for name in "abc"}, [], [], 0
+    for number in range(10_000):
+        now += int(rng.expovariate(per_second) * SECOND)
+        while running and running[0][0] <= now:
+            end, _, start, pick = heapq.heappop(running)
+            ends[name := pick.endpoint.name].append(end)
+            rate = (len(ends[name]) - bisect.bisect(ends[name], end - 2 * SECOND)) / 2
+            report = LoadReport(rate * cpus[name] / 1_000, rate) if are_reported else None
+            pick.done(Outcome.SUCCESS, end, end - start, report)
+            latencies.append(end - start)
+        name = (pick := policy.pick(now)).endpoint.name
+        free[name] = max(free[name], now) + int(jobs[name] * MILLISECOND * rng.uniform(0.8, 1.2))
+        heapq.heappush(running, (free[name], number, now, pick))
+    return sorted(latencies)[len(latencies) * 95 // 100]
+
+
+@pytest.mark.parametrize(
+    ("job_ms", "cpu_ms", "weights"),
+    [
+        ((100, 200, 800), (5, 5, 5), (100, 100, 100)),
+        ((100, 500, 500), (5, 5, 5), (100, 100, 100)),
+        ((100, 200, 800), (5, 5, 5), (800, 400, 100)),
+        ((100, 200, 800), (20, 5, 2), (100, 100, 100)),
+        ((10, 20, 80), (10, 20, 80), (100, 100, 100)),
+    ],
+    ids=["accelerators", "one fast accelerator", "with weights", "the slowest uses the least CPU", "CPU-bound"],
+)
+def test_load_reports_do_not_make_weighted_slower(job_ms, cpu_ms, weights):
+    """Reports add to the measured speed, and do not replace it. Runs with other seeds differ by about 5%."""
+    without = p95_of(job_ms, cpu_ms, weights, are_reported=False)
+    assert p95_of(job_ms, cpu_ms, weights, are_reported=True) <= 1.05 * without

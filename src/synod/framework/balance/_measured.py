@@ -6,7 +6,7 @@ Read `Weighted.choose` first. Only successes are timed, because a broken endpoin
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from statistics import median
 
 from synod.base import SECOND, Micros, Rng
@@ -21,6 +21,7 @@ BLACKOUT_PERIOD = 10 * SECOND  # gRPC A58 blackout_period: the first reports of 
 EXPIRATION_PERIOD = 180 * SECOND  # gRPC A58 weight_expiration_period
 ERROR_PENALTY = 1.0  # gRPC A58 error_utilization_penalty
 FACTOR_MIN, FACTOR_MAX = 0.1, 10.0  # of the median, because an almost idle endpoint would seem extremely fast
+UTILIZATION_BUSY = 0.5  # from here on, the resource that endpoints report makes requests wait
 FACTOR_SCALE = 1_000  # the rotation uses integers; a thousandth is finer than any measurement here
 
 
@@ -105,13 +106,17 @@ class _Peak:
 class Weighted(WeightedRoundRobin):
     """Weighted rotation by registered weight, measured speed and load: w * f / (in_flight + 1).
 
-    The factor f is an endpoint's speed per registered weight, relative to the median. The speed comes from load reports
-    if at least two endpoints send them, else from measured latency if it is known for two, else f is 1. It is limited
-    to the range from 0.1 to 10, and is 1 for an endpoint without a measurement. Requests in flight count immediately.
+    The factor f is the product of two speeds, each relative to the median: the inverse of the measured latency, and the
+    reported capacity per registered weight. A speed is 1 if it is unknown, or is known for only one endpoint. The product
+    is limited to the range from 0.1 to 10. Requests in flight count immediately.
+
+    A report describes one resource, usually the CPU. If the requests wait for something else, such as a GPU or a
+    database, it says nothing about capacity. So reports count fully only while some endpoint reports a utilization of at
+    least `UTILIZATION_BUSY`, and fade out below that.
 
     Ref: gRPC A58 (requests per second over utilization plus the error penalty; periods above); Envoy's weight / (active
-    + 1) with bias 1. Differs: A58 replaces the registered weights. Here they are multiplied, so that the operator's
-    weights apply from the start.
+    + 1) with bias 1. Differs: A58 ignores latency, and replaces the registered weights. Here they are multiplied, so
+    that the operator's weights apply from the start.
     """
 
     name = "weighted"
@@ -156,25 +161,22 @@ class Weighted(WeightedRoundRobin):
 
     def _measure(self, candidates: Sequence[Member], now: Micros) -> None:
         self._update_at = now + WEIGHT_UPDATE_PERIOD
-        speeds = self._reported_speeds(candidates, now)
-        if len(speeds) < 2:  # a single number cannot be compared
-            speeds = self._timed_speeds(candidates)
-        if len(speeds) < 2:
-            self._factors = {}
-            return
-        middle = median(speeds.values())
+        timed, reported = _relative(self._timed_speeds(candidates)), self._reported_factors(candidates, now)
+        products = {name: timed.get(name, 1.0) * reported.get(name, 1.0) for name in timed | reported}
         self._factors = {
-            name: round(FACTOR_SCALE * min(FACTOR_MAX, max(FACTOR_MIN, speed / middle)))
-            for name, speed in speeds.items()
+            name: round(FACTOR_SCALE * min(FACTOR_MAX, max(FACTOR_MIN, product))) for name, product in products.items()
         }
 
-    def _reported_speeds(self, candidates: Sequence[Member], now: Micros) -> dict[str, float]:
-        speeds = {}
+    def _reported_factors(self, candidates: Sequence[Member], now: Micros) -> dict[str, float]:
+        speeds, utilization_max = {}, 0.0
         for member in candidates:
-            speed = self._measured[member.endpoint.name].reported_speed(now)
+            measured = self._measured[member.endpoint.name]
+            speed = measured.reported_speed(now)
             if speed is not None:
                 speeds[member.endpoint.name] = speed / max(1, member.endpoint.weight)
-        return speeds
+                utilization_max = max(utilization_max, measured.utilization)
+        relevance = min(1.0, utilization_max / UTILIZATION_BUSY) ** 2  # a queue grows about with the square of the load
+        return {name: speed**relevance for name, speed in _relative(speeds).items()}
 
     def _timed_speeds(self, candidates: Sequence[Member]) -> dict[str, float]:
         return {
@@ -184,15 +186,24 @@ class Weighted(WeightedRoundRobin):
         }
 
 
+def _relative(speeds: Mapping[str, float]) -> dict[str, float]:
+    """Return the speeds as multiples of their median. A single speed cannot be compared."""
+    if len(speeds) < 2:
+        return {}
+    middle = median(speeds.values())
+    return {name: speed / middle for name, speed in speeds.items()}
+
+
 class _Measured:
     """The measurements of one endpoint: its decayed mean latency and its last load report."""
 
-    __slots__ = ("_reported", "_reported_at", "_reported_since", "_timed", "_timed_at", "latency")
+    __slots__ = ("_reported", "_reported_at", "_reported_since", "_timed", "_timed_at", "latency", "utilization")
 
     def __init__(self) -> None:
         self.latency = 0.0  # in microseconds; 0 if unknown
         self._timed = 0  # number of measurements
         self._timed_at: Micros = 0
+        self.utilization = 0.0  # with the penalty for errors
         self._reported = 0.0
         self._reported_at: Micros = 0
         self._reported_since: Micros | None = None
@@ -212,7 +223,8 @@ class _Measured:
         rate, utilization = report.requests_per_second, report.utilization
         if not (rate > 0.0 and utilization > 0.0):  # unusable according to A58; NaN fails both comparisons
             return
-        self._reported = rate / (utilization + report.errors_per_second / rate * ERROR_PENALTY)
+        self.utilization = utilization + report.errors_per_second / rate * ERROR_PENALTY
+        self._reported = rate / self.utilization
         if self._reported_since is None or now - self._reported_at >= EXPIRATION_PERIOD:
             self._reported_since = now
         self._reported_at = now
