@@ -72,7 +72,8 @@ from ._in_process import hosted_here
 from ._in_process import keep_running as keep_in_process_cell
 from ._job_path import job_path
 from ._lease import Lease
-from ._limit import BlockingLimit, Limit
+from ._limit import Limit
+from ._limit_blocking import BlockingLimit
 from ._lock import Election, Lock
 from ._open import CellHandle, open_cell
 from ._pending import Answer, Changed, Event, LeaseExpired, Pending, State, WatchFired

@@ -40,7 +40,7 @@ from synod.wire import Stat
 from ._background import start_task
 from ._clock import rng_here
 from ._directory import make_directory
-from ._limit_shares import Ledger, Mark
+from ._limit_ledger import Ledger, Mark
 
 if TYPE_CHECKING:
     from ._cell import Cell
