@@ -1,4 +1,8 @@
-"""The content of a rate limit's znode: the `Ledger`, and its JSON form. `_limit_shares` explains the numbers."""
+"""The content of a rate limit's znode: the `Ledger`, and its JSON form.
+
+`_limit_shares` and `_limit_lending` explain the numbers. Processes of different releases share one ledger. Each ignores the
+keys that it does not know, and drops them when it writes. So a new key must be optional, and safe to lose.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,7 @@ import json
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 KEEP_S: Final = 10.0
 """Seconds after which the share of a silent copy is given to others: as long as the default session of a client."""
@@ -58,6 +62,37 @@ class Terms(NamedTuple):
     cell: float
 
 
+class Loan(NamedTuple):
+    """Permits per second that go from a share to the free permits, until either of two clocks shows the end."""
+
+    rate: float
+    end_time: float
+    end_cell: float
+
+    def left(self, time: float, cell: float) -> float:
+        """Return the seconds that remain at a moment, which is given on the ledger's clock and on the cell's."""
+        return max(0.0, min(self.end_time - time, self.end_cell - cell))
+
+
+@dataclass(frozen=True)
+class Lending:
+    """The part of the ledger that `_limit_lending` maintains.
+
+    Attributes:
+        epoch: the version of the znode at which the ledger's clock was started.
+        time: of the ledger's last change, on that clock.
+        owed_s: seconds before that change whose free permits have not been added yet.
+        backlog: permits that calls have asked for, less those that the rate has brought since.
+        loans: by the name of the copy.
+    """
+
+    epoch: int
+    time: float = 0.0
+    owed_s: float = 0.0
+    backlog: float = 0.0
+    loans: Mapping[str, Loan] = field(default_factory=dict)
+
+
 NO_PAUSE: Final = Pause()
 
 
@@ -76,6 +111,7 @@ class Ledger:
         terms: by the name of the copy. A write by release 0.2 drops them, and the following attributes as well.
         ttl: seconds for which the znode is known to outlive a write.
         is_swept: whether clients may delete the znode, because it was created without the time to live that it should have.
+        lending: None right after the ledger was created, and after a write by release 0.10 or older.
     """
 
     rate: float
@@ -88,24 +124,36 @@ class Ledger:
     terms: Mapping[str, Terms] = field(default_factory=dict)
     ttl: float = 0.0
     is_swept: bool = False
+    lending: Lending | None = None
 
     @property
     def lifetime(self) -> float:
         """Seconds without a write after which no share is valid, no pause lasts, and the limit is full again."""
         return _lifetime(self.rate, self.burst, self.pause.left)
 
+    @property
+    def unshared(self) -> float:
+        """The part of the rate that no copy has."""
+        return max(0.0, self.rate - sum(portion.rate for portion in self.copies.values()))
+
     def aged(self, seconds: float) -> Ledger:
-        """Return it with the free permits that have come in this time: the part of the rate that no copy has."""
+        """Return it with the free permits that have come in this time: the rate that is lent, or that no copy has."""
         room = self.burst - sum(portion.hold for portion in self.copies.values())
-        unshared = self.rate - sum(portion.rate for portion in self.copies.values())
-        return replace(self, free=max(0.0, min(room, self.free + max(0.0, unshared) * seconds)))
+        free = self.free + self.unshared * seconds + self._lent_in(seconds)
+        return replace(self, free=max(0.0, min(room, free)))
+
+    def _lent_in(self, seconds: float) -> float:
+        if self.lending is None or self.mark is None:
+            return 0.0
+        time, cell = self.lending.time, self.mark.cell
+        return sum(loan.rate * min(seconds, loan.left(time, cell)) for loan in self.lending.loans.values())
 
     def encode(self) -> bytes:
         """Return the bytes of the znode."""
         document = {
             "limit": [self.rate, self.burst],
             "free": round_down(self.free),
-            "mark": self.mark and [round(clock, 3) for clock in self.mark],
+            "mark": self.mark and [round(clock, 6) for clock in self.mark],
             "line": self.line,
             "pause": [self.pause.number, round(self.pause.left, 3)],
             "copies": {name: [round_down(number) for number in portion] for name, portion in self.copies.items()},
@@ -113,6 +161,12 @@ class Ledger:
             "ttl": self.ttl,
             "swept": self.is_swept,
         }
+        if (lending := self.lending) is not None:
+            document["lending"] = {
+                "clock": [lending.epoch, round(lending.time, 6), round_down(lending.owed_s)],
+                "backlog": round(lending.backlog, 3),
+                "loans": {name: [round_down(number) for number in loan] for name, loan in lending.loans.items()},
+            }
         return json.dumps(document, separators=(",", ":")).encode()
 
     @classmethod
@@ -140,9 +194,16 @@ class Ledger:
                 terms={name: Terms(*map(float, terms)) for name, terms in document.get("terms", {}).items()},
                 ttl=float(document.get("ttl", _lifetime(rate, burst, 0.0))),
                 is_swept=document.get("swept") is True,
+                lending=_decode_lending(document["lending"]) if "lending" in document else None,
             )
         except (KeyError, TypeError, AttributeError, ZeroDivisionError) as error:
             raise ValueError(f"not a limit: {error!r}") from None
+
+
+def _decode_lending(document: Mapping[str, Any]) -> Lending:
+    epoch, time, owed_s = document["clock"]
+    loans = {str(name): Loan(*map(float, loan)) for name, loan in document["loans"].items()}
+    return Lending(int(epoch), float(time), float(owed_s), float(document["backlog"]), loans)
 
 
 def _lifetime(rate: float, burst: float, pause: float) -> float:

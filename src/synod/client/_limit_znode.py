@@ -167,7 +167,7 @@ class LedgerZnode:
     def _hear_clock(self, stat: Stat, sent_at: float) -> None:
         """Learn the cell's clock from the answer to a write."""
         written_at = stat.mtime / 1_000
-        self._cell_clock = written_at - self._now(), written_at - sent_at
+        self._cell_clock = written_at - self._now(), written_at + 0.001 - sent_at  # `mtime` is rounded down
         self._commons.cell_clock, self._commons.clock_read_at = self._cell_clock, self._now()
 
     def _now(self) -> float:

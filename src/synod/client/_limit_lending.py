@@ -1,0 +1,228 @@
+"""Lets a process lend the rate that it does not use, so that a rate limit refuses no calls below its rate.
+
+Calls come at random. So the bucket of one process runs empty while the bucket of another overflows, and the overflow is lost.
+To prevent that, each process lends a part of its rate to the ledger's free permits, and fetches from them when it runs out.
+It lends more as the limit empties. Three questions arise.
+
+**When?** Only while the limit is *calm*. The ledger counts the permits that calls have asked for beyond the rate: its `backlog`.
+Calls that one token bucket would grant keep the backlog below the burst. If it grows well beyond that, the processes use only
+their shares, which are fair and need no round trip.
+
+**What if the lender loses the cell?** A loan ends by itself, `LOAN_S` after its write. The lender stops using the lent rate
+before it sends that write, and resumes only after the end. So no rate is used twice, and an outage costs only that long.
+
+**How many permits has a loan brought?** That takes the time since the last write, which was another process's. Two clocks measure it:
+
+    the cell's clock      A process knows it within a round trip, as an upper and a lower bound. It can jump.
+    the ledger's clock    Each process advances it by its monotonic clock, and catches up with the others. It never jumps.
+
+The shorter time counts, and a loan ends as soon as either clock says so. So neither a clock that is set nor machines whose
+clocks differ bring extra permits, beyond those of the few milliseconds by which the two clocks normally disagree.
+
+Measuring from one writer's upper bound to the next writer's lower bound would lose a round trip's permits at each write, and a
+busy limit is written dozens of times per second. The ledger therefore notes those seconds as `owed_s`.
+
+Releases up to 0.10 drop all of this from the ledger when they write, and do not count their calls. Lending then stops for `OLD_RELEASE_S`.
+
+Start with `Lender.read`, then `Lender.rate_to_lend`. `Share.plan` calls both.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+from typing import Final
+
+from ._limit_ledger import DRIFT, Ledger, Lending, Loan, Mark, Portion, round_down
+
+LOAN_S: Final = 1.25
+"""Seconds for which a loan lasts: a little more than the time between two polls."""
+
+CALM_BURST_S: Final = 0.1
+"""A limit whose burst is less than this many seconds of its rate is never calm: that would need too many round trips."""
+
+SLACK_S: Final = 1.5
+"""Seconds of the rate by which a calm backlog may exceed the burst. A process reports a second's calls at once."""
+
+SLACK_PERMITS: Final = 5.0
+"""Permits by which it may exceed the burst as well, because the calls of a slow limit vary more."""
+
+RECOVERY_S: Final = 1.0
+"""Seconds of the rate by which the backlog can grow beyond a calm one. So a limit is calm again soon after a flood."""
+
+OLD_RELEASE_S: Final = 5.0
+"""Seconds for which a limit is not calm after a write by an older release: twice the time between the writes of its processes."""
+
+WAIT_WEIGHT: Final = 0.5
+"""The part of its share's rate that a process counts as asked for while a call waits. Callers that wait for each permit
+never ask for more than the rate, but must end the calm as well."""
+
+USAGE_S: Final = 0.25
+"""Time constant of a process's recent usage. It is short, because a customer's connection can move at any time."""
+
+OVERFLOW_PERMITS: Final = 2.0
+"""A bucket that gains what its random calls use loses about this many permits, each time that it has gained its size."""
+
+
+class Lender:
+    """One process's part in the lending. Times are on its own monotonic clock.
+
+    Attributes:
+        is_calm: whether the limit was calm at the last read.
+    """
+
+    def __init__(self) -> None:
+        self.is_calm = False
+        self._asked = 0.0  # permits that are not in the ledger's backlog yet
+        self._reported = 0.0  # those of them that the last read has added
+        self._usage, self._used_at = 0.0, -math.inf  # permits per second, at that time
+        self._waits_since = math.inf  # since when a call has waited without being counted
+        self._epoch: int | None = None  # of the ledger's clock
+        self._clock_ahead = 0.0  # of the own clock
+        self._lent, self._lent_until = 0.0, -math.inf
+        self._offered = 0.0  # the rate that the last write lends
+
+    # -- the calls of this process --------------------------------------------------------------------------
+
+    def count_call(self, number: int, now: float) -> None:
+        """Count a call that asks for this number of permits, whether or not it gets them."""
+        self._asked += number
+        self._usage, self._used_at = self._usage_at(now) + number / USAGE_S, now
+
+    def count_return(self, number: int) -> None:
+        """Count permits that a caller has given back."""
+        self._asked -= number
+
+    def count_wait(self, rate: float, now: float, *, continues: bool) -> None:
+        """Count the time that a call has waited for a share with this rate, and note whether one still waits."""
+        self._asked += WAIT_WEIGHT * rate * max(0.0, now - self._waits_since)
+        self._waits_since = now if continues else math.inf
+
+    def forget_calls(self) -> None:
+        """Drop the calls that are not reported yet. Much later, they would look like a flood."""
+        self._asked = self._reported = 0.0
+
+    def _usage_at(self, now: float) -> float:
+        return self._usage * math.exp((self._used_at - now) / USAGE_S)
+
+    # -- reading the ledger ---------------------------------------------------------------------------------
+
+    def age_of(self, ledger: Ledger, now: float, clocks: Mark) -> float:
+        """Return for how many seconds the ledger's free permits may be refilled; 0 if this process does not know its clock."""
+        lending = ledger.lending
+        if lending is None or ledger.mark is None or lending.epoch != self._epoch:
+            return 0.0
+        return min(now + self._clock_ahead - lending.time, clocks.cell - ledger.mark.cell) + lending.owed_s
+
+    def read(self, ledger: Ledger, version: int, age: float, now: float, *, clocks: Mark, stamp: Mark) -> Lending:
+        """Return the ledger's lending as it is now, including the calls of this process, and set `is_calm`.
+
+        Args:
+            ledger: as it was read.
+            version: of the znode that was read.
+            age: the seconds for which its free permits are refilled.
+            now: the time.
+            clocks: lower bounds of the wall clocks.
+            stamp: their upper bounds.
+        """
+        calm_backlog = ledger.burst + SLACK_S * ledger.rate + SLACK_PERMITS
+        if ledger.mark is None:
+            lending, owed_s = Lending(version), 0.0
+        else:
+            lending = ledger.lending or Lending(version, backlog=calm_backlog + OLD_RELEASE_S * ledger.rate)
+            owed_s = max(0.0, min(stamp.cell - ledger.mark.cell + lending.owed_s - age, stamp.cell - clocks.cell))
+        time = self._follow_clock(lending, age, now)
+
+        left = max(0.0, lending.backlog - ledger.rate * (time - lending.time))
+        backlog_max = max(left, calm_backlog + RECOVERY_S * ledger.rate)
+        backlog = max(0.0, min(left + self._asked, backlog_max))
+        self._reported = self._asked
+        self.is_calm = backlog <= calm_backlog and ledger.burst >= CALM_BURST_S * ledger.rate
+
+        loans = {name: loan for name, loan in lending.loans.items() if loan.left(time, stamp.cell)}
+        return Lending(lending.epoch, time, owed_s, backlog, loans)
+
+    def _follow_clock(self, lending: Lending, age: float, now: float) -> float:
+        """Return the time on the ledger's clock. It is never earlier than that of the last write."""
+        ahead = lending.time + max(0.0, age - lending.owed_s) - now
+        if lending.epoch != self._epoch or ahead > self._clock_ahead:
+            self._epoch, self._clock_ahead = lending.epoch, ahead
+        return now + self._clock_ahead
+
+    def start_over(self) -> None:
+        """The znode was created again, so its epochs start over."""
+        self._epoch = None
+
+    # -- the loan of this process ---------------------------------------------------------------------------
+
+    def rate_to_lend(self, portion: Portion, now: float, *, pool: float, room: float) -> float:
+        """Return the part of its rate that this process should lend.
+
+        While the limit is full, overflow does no harm. The process then keeps what it uses and half of the rest, which saves round
+        trips and bridges a short outage. As the limit empties, it keeps only as much as its bucket takes without overflowing.
+
+        Args:
+            portion: its share.
+            now: the time.
+            pool: the free permits and its own.
+            room: how many those can be.
+        """
+        if not 0 < portion.hold <= room - 1:  # a loan needs a share, and room for a free permit
+            return 0.0
+        used = min(portion.rate, self._usage_at(now))
+        kept_if_full = (portion.rate + used) / 2
+        kept_if_empty = used * max(0.0, 1 - OVERFLOW_PERMITS / portion.hold)
+        kept = kept_if_empty + (kept_if_full - kept_if_empty) * (pool / room) ** 3
+        return max(0.0, round_down(portion.rate - kept))
+
+    def offer(self, rate: float, lending: Lending, now: float, *, clocks: Mark, stamp: Mark) -> Loan:
+        """Return the loan for a write, and stop using its rate. The previous loan holds as well, until the write is applied."""
+        self._offered = rate
+        self._lent = max(rate, self.lent(now))
+        if rate:
+            self._lent_until = max(self._lent_until, now + DRIFT * LOAN_S + stamp.cell - clocks.cell)
+        return Loan(rate, lending.time + LOAN_S, stamp.cell + LOAN_S)
+
+    def applied(self) -> None:
+        """The write with the last offer was applied."""
+        self._lent = self._offered
+        self._asked -= self._reported
+        self._reported = 0.0
+
+    def lent(self, now: float) -> float:
+        """Return the rate that this process must not use now."""
+        return self._lent if now < self._lent_until else 0.0
+
+    def gained(self, rate: float, since: float, now: float) -> float:
+        """Return the permits that a share with this rate has gained between two times, apart from the loan."""
+        lent_s = max(0.0, min(now, self._lent_until) - since)
+        return rate * max(0.0, now - since) - min(rate, self._lent) * lent_s
+
+    def seconds_to_gain(self, permits: float, rate: float, now: float) -> float:
+        """Return how long a share with this positive rate takes to gain some permits."""
+        loan_s = max(0.0, self._lent_until - now)
+        during_loan = self.gained(rate, now, now + loan_s)
+        if permits < during_loan:
+            return loan_s * permits / during_loan
+        return loan_s + (permits - during_loan) / rate
+
+
+def with_loan(new: Ledger, old: Ledger, lending: Lending, name: str, loan: Loan | None, *, space: float) -> Ledger:
+    """Return a ledger that is about to be written, with its lending.
+
+    Args:
+        new: that ledger.
+        old: the ledger that it replaces.
+        lending: as `Lender.read` has returned it.
+        name: of the writer.
+        loan: replaces the writer's loan.
+        space: how many permits are missing from a full limit. No more can be owed, or they would come on top of a burst.
+    """
+    loans = {other: theirs for other, theirs in lending.loans.items() if other != name}
+    if loan is not None and loan.rate:
+        loans[name] = loan
+    # The write changes the rate at which the free permits refill, at an unknown moment of the owed time.
+    refill_before = old.unshared + sum(each.rate for each in lending.loans.values())
+    refill_after = new.unshared + sum(each.rate for each in loans.values())
+    owed = min(lending.owed_s * min(refill_before, refill_after), space)
+    return replace(new, lending=replace(lending, owed_s=owed / refill_after if owed > 0 else 0.0, loans=loans))
