@@ -82,7 +82,7 @@ class Lending:
         epoch: the version of the znode at which the ledger's clock was started.
         time: of the ledger's last change, on that clock.
         owed_s: seconds before that change whose free permits have not been added yet.
-        backlog: permits that calls have asked for, less those that the rate has brought since.
+        backlog: permits that calls have asked for beyond the rate.
         loans: by the name of the copy.
     """
 

@@ -16,13 +16,14 @@ before it sends that write, and resumes only after the end. So no rate is used t
     the cell's clock      A process knows it within a round trip, as an upper and a lower bound. It can jump.
     the ledger's clock    Each process advances it by its monotonic clock, and catches up with the others. It never jumps.
 
-The shorter time counts, and a loan ends as soon as either clock says so. So neither a clock that is set nor machines whose
-clocks differ bring extra permits, beyond those of the few milliseconds by which the two clocks normally disagree.
+The shorter time counts, and a loan ends as soon as either clock says so. While the cell's clock runs steadily, it alone keeps
+the bound. If it is set, the error is how far a writer's copy of the ledger's clock lags: usually a round trip. A process that has just
+joined can lag by up to `LOAN_S`, if the cell's clock was set back by about a second or less, which it cannot notice.
 
 Measuring from one writer's upper bound to the next writer's lower bound would lose a round trip's permits at each write, and a
 busy limit is written dozens of times per second. The ledger therefore notes those seconds as `owed_s`.
 
-Releases up to 0.10 drop all of this from the ledger when they write, and do not count their calls. Lending then stops for `OLD_RELEASE_S`.
+Releases up to 0.10 drop all of this from the ledger when they write, and do not count their calls. Lending then stops for some seconds.
 
 Start with `Lender.read`, then `Lender.rate_to_lend`. `Share.plan` calls both.
 """
@@ -41,6 +42,9 @@ LOAN_S: Final = 1.25
 CALM_BURST_S: Final = 0.1
 """A limit whose burst is less than this many seconds of its rate is never calm: that would need too many round trips."""
 
+CALM_LOAD: Final = 1.1
+"""The multiple of the rate at which the backlog shrinks. With 1, random calls just below the rate would often end the calm."""
+
 SLACK_S: Final = 1.5
 """Seconds of the rate by which a calm backlog may exceed the burst. A process reports a second's calls at once."""
 
@@ -51,11 +55,17 @@ RECOVERY_S: Final = 1.0
 """Seconds of the rate by which the backlog can grow beyond a calm one. So a limit is calm again soon after a flood."""
 
 OLD_RELEASE_S: Final = 5.0
-"""Seconds for which a limit is not calm after a write by an older release: twice the time between the writes of its processes."""
+"""Seconds of the rate that a write by an older release adds to a calm backlog: twice the time between its writes."""
 
-WAIT_WEIGHT: Final = 0.5
-"""The part of its share's rate that a process counts as asked for while a call waits. Callers that wait for each permit
-never ask for more than the rate, but must end the calm as well."""
+SET_BACK_S: Final = 0.25
+"""If the ledger seems to come from further in the future, the cell's clock was set back. All loans then end."""
+
+WAIT_FACTOR: Final = 1.5
+"""While a call waits, a process asks for at least this multiple of its share's rate. Callers that wait for each permit
+never ask for more than the rate, but must end the calm as well. With a larger factor, chance would end it too."""
+
+ENDLESS_WAIT_FACTOR: Final = 5.0
+"""The same for a call without a timeout. It is never refused, so the calm may end sooner, which saves round trips."""
 
 USAGE_S: Final = 0.25
 """Time constant of a process's recent usage. It is short, because a customer's connection can move at any time."""
@@ -74,9 +84,10 @@ class Lender:
     def __init__(self) -> None:
         self.is_calm = False
         self._asked = 0.0  # permits that are not in the ledger's backlog yet
-        self._reported = 0.0  # those of them that the last read has added
+        self._awaited = 0.0  # what waiting counts as in that time; the larger number is reported
+        self._reported = (0.0, 0.0)  # those two numbers at the last read
         self._usage, self._used_at = 0.0, -math.inf  # permits per second, at that time
-        self._waits_since = math.inf  # since when a call has waited without being counted
+        self._wait_factor, self._wait_counted_at = 0.0, 0.0
         self._epoch: int | None = None  # of the ledger's clock
         self._clock_ahead = 0.0  # of the own clock
         self._lent, self._lent_until = 0.0, -math.inf
@@ -93,14 +104,25 @@ class Lender:
         """Count permits that a caller has given back."""
         self._asked -= number
 
-    def count_wait(self, rate: float, now: float, *, continues: bool) -> None:
-        """Count the time that a call has waited for a share with this rate, and note whether one still waits."""
-        self._asked += WAIT_WEIGHT * rate * max(0.0, now - self._waits_since)
-        self._waits_since = now if continues else math.inf
+    def count_wait(self, rate: float, now: float, timeout: float | None) -> None:
+        """Count the time that calls have waited so far.
+
+        Args:
+            rate: of this process's share.
+            now: the time.
+            timeout: of the first call that still waits; 0 if there is none.
+        """
+        self._awaited += self._wait_factor * rate * (now - self._wait_counted_at)
+        self._wait_counted_at = now
+        if timeout is None:
+            self._wait_factor = ENDLESS_WAIT_FACTOR
+        else:
+            self._wait_factor = WAIT_FACTOR if timeout > 0 else 0.0
 
     def forget_calls(self) -> None:
         """Drop the calls that are not reported yet. Much later, they would look like a flood."""
-        self._asked = self._reported = 0.0
+        self._asked = self._awaited = 0.0
+        self._reported = (0.0, 0.0)
 
     def _usage_at(self, now: float) -> float:
         return self._usage * math.exp((self._used_at - now) / USAGE_S)
@@ -126,17 +148,23 @@ class Lender:
             stamp: their upper bounds.
         """
         calm_backlog = ledger.burst + SLACK_S * ledger.rate + SLACK_PERMITS
+        owed_s = 0.0
         if ledger.mark is None:
-            lending, owed_s = Lending(version), 0.0
+            lending = Lending(version)
+        elif ledger.lending is None:
+            lending = Lending(version, backlog=calm_backlog + OLD_RELEASE_S * ledger.rate)
+        elif stamp.cell < ledger.mark.cell - SET_BACK_S:  # a new process could not tell the time on the ledger's clock
+            lending = Lending(version, backlog=ledger.lending.backlog)
         else:
-            lending = ledger.lending or Lending(version, backlog=calm_backlog + OLD_RELEASE_S * ledger.rate)
+            lending = ledger.lending
             owed_s = max(0.0, min(stamp.cell - ledger.mark.cell + lending.owed_s - age, stamp.cell - clocks.cell))
         time = self._follow_clock(lending, age, now)
 
-        left = max(0.0, lending.backlog - ledger.rate * (time - lending.time))
+        left = max(0.0, lending.backlog - CALM_LOAD * ledger.rate * (time - lending.time))
         backlog_max = max(left, calm_backlog + RECOVERY_S * ledger.rate)
-        backlog = max(0.0, min(left + self._asked, backlog_max))
-        self._reported = self._asked
+        asked = max(self._asked, self._awaited) if self._awaited else self._asked
+        backlog = max(0.0, min(left + asked, backlog_max))
+        self._reported = self._asked, self._awaited
         self.is_calm = backlog <= calm_backlog and ledger.burst >= CALM_BURST_S * ledger.rate
 
         loans = {name: loan for name, loan in lending.loans.items() if loan.left(time, stamp.cell)}
@@ -186,8 +214,9 @@ class Lender:
     def applied(self) -> None:
         """The write with the last offer was applied."""
         self._lent = self._offered
-        self._asked -= self._reported
-        self._reported = 0.0
+        asked, awaited = self._reported
+        self._asked -= asked
+        self._awaited -= awaited
 
     def lent(self, now: float) -> float:
         """Return the rate that this process must not use now."""
@@ -205,6 +234,16 @@ class Lender:
         if permits < during_loan:
             return loan_s * permits / during_loan
         return loan_s + (permits - during_loan) / rate
+
+
+def is_scarce(rate: float, *, wanted: float, pool: float, room: float) -> bool:
+    """Whether the free permits may run low before the next regular poll: they are not full, or most of the rate is wanted."""
+    return pool < 0.9 * room or wanted > 0.85 * rate
+
+
+def is_crowded(burst: float, *, need: float, room: float) -> bool:
+    """Whether the buckets of the others and one more would take two thirds of the burst, so that few permits can be free."""
+    return room < burst and room - max(1.0, need) < burst / 3
 
 
 def with_loan(new: Ledger, old: Ledger, lending: Lending, name: str, loan: Loan | None, *, space: float) -> Ledger:
