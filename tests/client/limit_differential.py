@@ -35,6 +35,8 @@ class Customer(NamedTuple):
     load: float
     traffic: str = "random"
     timeout: float = 0
+    size: int = 1
+    """The permits of each call. `rate` and `burst` count calls."""
 
 
 def customer_of(seed):
@@ -89,6 +91,7 @@ def compare(customer, seed, *, plan=CALM, beside=None, seconds=None):
     """Run a customer's calls, and fail if the limit grants more than its bound. Process 1 runs the release `beside`."""
     seconds = seconds or max(7, min(40, 400 / customer.rate))  # slow limits keep shares only after ten seconds
     calls, judges, requests = calls_of(customer, seed, seconds), [], []
+    rate, burst = customer.rate * customer.size, customer.burst * customer.size
 
     def counted(request):
         return lambda *arguments, **options: requests.append(None) or request(*arguments, **options)
@@ -97,9 +100,9 @@ def compare(customer, seed, *, plan=CALM, beside=None, seconds=None):
         module = limits_of_release(beside) if beside and number == 1 else _limit
 
         async def call():
-            limit = module.limit_of(cell, "/limit", rate=customer.rate, burst=customer.burst, without_cell="refuse")
+            limit = module.limit_of(cell, "/limit", rate=rate, burst=burst, without_cell="refuse")
             with contextlib.suppress(synod.NotApplied):  # without the cell
-                if await limit.take(timeout=customer.timeout):
+                if await limit.take(customer.size, timeout=customer.timeout):
                     judges[0].took(number)
 
         async with synod.connect(world.hosts, timeout=3.0) as cell, asyncio.TaskGroup() as group:

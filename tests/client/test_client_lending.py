@@ -19,7 +19,7 @@ def play(seed, *, is_clock_set):
     Either the cell's clock is set once, or each copy knows that clock only within some tenths of a second.
     """
     rng = random.Random(seed)
-    errors = (0.0,) if is_clock_set else (0.0, 0.05, 0.2)
+    errors = (0.0,) if is_clock_set else (0.0, 0.05, 0.2, 1.0)
     world = World(cell_jumps=True, errors_s=[(rng.choice(errors), rng.choice(errors)) for _ in range(COPIES)])
     set_at, loans = rng.randrange(300), 0
     for step in range(300):
@@ -108,7 +108,8 @@ def test_a_loan_holds_until_the_write_that_lowers_it_is_applied():
         world.take(0, 1)
     lent, lender = world.ledger.lending.loans["copy-1"].rate, world.copies[0].lender
     world.now += 0.2
-    lender.count_call(100, world.clock(0))
+    for _ in range(100):
+        lender.count_call(1, world.clock(0))
     world.send(0, 1)
     assert "copy-1" not in world.sent[0][0].lending.loans
     assert lender.lent(world.clock(0)) == pytest.approx(lent, abs=1e-5)
@@ -127,18 +128,32 @@ def test_a_copy_that_knows_the_time_badly_leaves_no_permits_on_top_of_a_burst():
     assert world.taken == BURST
 
 
+def test_a_slow_response_brings_no_permits_for_the_time_in_which_a_copy_held_them():
+    """The copy takes half of a full limit. When it leaves, it knows the time only within a second."""
+    world = World(cell_jumps=True, errors_s=[(0.0, 0.0)] * COPIES)
+    world.look(0, need=3, want=0)
+    world.now += 1
+    world.look(1, want=0)
+    world.release(1)
+    world.errors_s[0] = (0.0, 1.0)
+    world.take(0, 3)
+    world.release(0)
+    assert world.ledger.lending.owed_s == 0
+
+
 def test_a_copy_that_knows_the_time_badly_lends_nothing_for_the_past():
     """It could not add a second's permits to the ledger, but its whole rate was its own in that second."""
     ledger = Ledger(RATE, BURST, free=0.0, mark=Mark(0.0, 0.0), copies={"lender": Portion(RATE, 1.0)})
-    written = with_loan(ledger, ledger, Lending(0, owed_s=1.0), "lender", Loan(RATE, LOAN_S, LOAN_S), space=BURST)
+    written = with_loan(ledger, ledger, Lending(0, owed_s=1.0), "lender", Loan(RATE, LOAN_S, LOAN_S))
     assert written.aged(0.5 + written.lending.owed_s).free == RATE * 0.5
 
 
-def test_a_copy_that_joins_after_the_clock_was_set_back_prolongs_no_loan():
-    """It cannot tell how old the ledger is."""
+@pytest.mark.parametrize("step_s", [-1, -JUMP_S])
+def test_a_copy_that_joins_after_the_clock_was_set_back_prolongs_no_loan(step_s):
+    """Only its own wall clock tells it how old the ledger is."""
     world = lending_world()
-    world.now += 1.2
-    world.jumped["cell"] = -JUMP_S
+    world.now += LOAN_S + 0.1
+    world.jumped["cell"] = step_s
     world.look(2)
     assert "copy-1" not in world.ledger.lending.loans
 

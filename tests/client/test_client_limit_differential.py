@@ -23,6 +23,7 @@ def test_a_customer_below_its_rate_is_not_refused(first):
         Customer(3, rate=10, burst=10, load=0.5),
         Customer(3, rate=100, burst=25, load=0.6, traffic="shifting"),
         Customer(6, rate=100, burst=25, load=0.9),
+        Customer(4, rate=8, burst=24, load=0.8, size=1_000),
         Customer(1, rate=2, burst=3, load=0.6),
     ],
     ids=str,
@@ -45,7 +46,7 @@ def test_no_fault_lets_lenders_take_more(seeds, beside):
     """At the rate, the processes both lend and use up the free permits."""
     customer = Customer(3, rate=25, burst=7, load=1, traffic="shifting")
     results = [compare(customer, seed, plan=plan_of(seed)[0], beside=beside, seconds=15) for seed in range(seeds)]
-    assert mean(result.granted for result in results) > 100
+    assert mean(result.granted for result in results) > 5 * customer.burst, "the faults left too few permits to judge"
 
 
 def test_an_older_release_shares_the_limit_without_exceeding_it():

@@ -136,11 +136,15 @@ class Ledger:
         """The part of the rate that no copy has."""
         return max(0.0, self.rate - sum(portion.rate for portion in self.copies.values()))
 
+    @property
+    def free_max(self) -> float:
+        """The part of the burst that no copy may hold."""
+        return self.burst - sum(portion.hold for portion in self.copies.values())
+
     def aged(self, seconds: float) -> Ledger:
         """Return it with the free permits that have come in this time: the rate that is lent, or that no copy has."""
-        room = self.burst - sum(portion.hold for portion in self.copies.values())
         free = self.free + self.unshared * seconds + self._lent_in(seconds)
-        return replace(self, free=max(0.0, min(room, free)))
+        return replace(self, free=max(0.0, min(self.free_max, free)))
 
     def _lent_in(self, seconds: float) -> float:
         if self.lending is None or self.mark is None:

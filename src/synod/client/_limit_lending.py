@@ -17,8 +17,8 @@ before it sends that write, and resumes only after the end. So no rate is used t
     the ledger's clock    Each process advances it by its monotonic clock, and catches up with the others. It never jumps.
 
 The shorter time counts, and a loan ends as soon as either clock says so. While the cell's clock runs steadily, it alone keeps
-the bound. If it is set, the error is how far a writer's copy of the ledger's clock lags: usually a round trip. A process that has just
-joined can lag by up to `LOAN_S`, if the cell's clock was set back by about a second or less, which it cannot notice.
+the bound. If it is set, the error is how far a writer's copy of the ledger's clock lags. A process sets its copy by its own wall
+clock when it joins, so that is at most how far this wall clock is behind the others.
 
 Measuring from one writer's upper bound to the next writer's lower bound would lose a round trip's permits at each write, and a
 busy limit is written dozens of times per second. The ledger therefore notes those seconds as `owed_s`.
@@ -34,7 +34,7 @@ import math
 from dataclasses import replace
 from typing import Final
 
-from ._limit_ledger import DRIFT, Ledger, Lending, Loan, Mark, Portion, round_down
+from ._limit_ledger import DRIFT, KEEP_S, Ledger, Lending, Loan, Mark, Portion, round_down
 
 LOAN_S: Final = 1.25
 """Seconds for which a loan lasts: a little more than the time between two polls."""
@@ -48,17 +48,14 @@ CALM_LOAD: Final = 1.1
 SLACK_S: Final = 1.5
 """Seconds of the rate by which a calm backlog may exceed the burst. A process reports a second's calls at once."""
 
-SLACK_PERMITS: Final = 5.0
-"""Permits by which it may exceed the burst as well, because the calls of a slow limit vary more."""
+SLACK_CALLS: Final = 5.0
+"""Calls by which it may exceed the burst as well, because the calls of a slow limit vary more."""
 
 RECOVERY_S: Final = 1.0
 """Seconds of the rate by which the backlog can grow beyond a calm one. So a limit is calm again soon after a flood."""
 
 OLD_RELEASE_S: Final = 5.0
 """Seconds of the rate that a write by an older release adds to a calm backlog: twice the time between its writes."""
-
-SET_BACK_S: Final = 0.25
-"""If the ledger seems to come from further in the future, the cell's clock was set back. All loans then end."""
 
 WAIT_FACTOR: Final = 1.5
 """While a call waits, a process asks for at least this multiple of its share's rate. Callers that wait for each permit
@@ -70,8 +67,8 @@ ENDLESS_WAIT_FACTOR: Final = 5.0
 USAGE_S: Final = 0.25
 """Time constant of a process's recent usage. It is short, because a customer's connection can move at any time."""
 
-OVERFLOW_PERMITS: Final = 2.0
-"""A bucket that gains what its random calls use loses about this many permits, each time that it has gained its size."""
+OVERFLOW_CALLS: Final = 2.0
+"""A bucket that gains what its random calls use loses the permits of about this many calls, each time that it has gained its size."""
 
 
 class Lender:
@@ -79,10 +76,12 @@ class Lender:
 
     Attributes:
         is_calm: whether the limit was calm at the last read.
+        call_size: the permits that a call of this process asks for, as a moving average.
     """
 
     def __init__(self) -> None:
         self.is_calm = False
+        self.call_size = 0.0
         self._asked = 0.0  # permits that are not in the ledger's backlog yet
         self._awaited = 0.0  # what waiting counts as in that time; the larger number is reported
         self._reported = (0.0, 0.0)  # those two numbers at the last read
@@ -90,6 +89,7 @@ class Lender:
         self._wait_factor, self._wait_counted_at = 0.0, 0.0
         self._epoch: int | None = None  # of the ledger's clock
         self._clock_ahead = 0.0  # of the own clock
+        self._clock_read_at = -math.inf
         self._lent, self._lent_until = 0.0, -math.inf
         self._offered = 0.0  # the rate that the last write lends
 
@@ -98,6 +98,7 @@ class Lender:
     def count_call(self, number: int, now: float) -> None:
         """Count a call that asks for this number of permits, whether or not it gets them."""
         self._asked += number
+        self.call_size += (number - self.call_size) / 4 if self.call_size else number
         self._usage, self._used_at = self._usage_at(now) + number / USAGE_S, now
 
     def count_return(self, number: int) -> None:
@@ -132,7 +133,7 @@ class Lender:
     def age_of(self, ledger: Ledger, now: float, clocks: Mark) -> float:
         """Return for how many seconds the ledger's free permits may be refilled; 0 if this process does not know its clock."""
         lending = ledger.lending
-        if lending is None or ledger.mark is None or lending.epoch != self._epoch:
+        if lending is None or ledger.mark is None or not self._knows_clock(lending, now):
             return 0.0
         return min(now + self._clock_ahead - lending.time, clocks.cell - ledger.mark.cell) + lending.owed_s
 
@@ -147,18 +148,17 @@ class Lender:
             clocks: lower bounds of the wall clocks.
             stamp: their upper bounds.
         """
-        calm_backlog = ledger.burst + SLACK_S * ledger.rate + SLACK_PERMITS
+        calm_backlog = ledger.burst + SLACK_S * ledger.rate + SLACK_CALLS * self.call_size
         owed_s = 0.0
         if ledger.mark is None:
             lending = Lending(version)
         elif ledger.lending is None:
             lending = Lending(version, backlog=calm_backlog + OLD_RELEASE_S * ledger.rate)
-        elif stamp.cell < ledger.mark.cell - SET_BACK_S:  # a new process could not tell the time on the ledger's clock
-            lending = Lending(version, backlog=ledger.lending.backlog)
         else:
             lending = ledger.lending
             owed_s = max(0.0, min(stamp.cell - ledger.mark.cell + lending.owed_s - age, stamp.cell - clocks.cell))
-        time = self._follow_clock(lending, age, now)
+        wall_age = 0.0 if ledger.mark is None else clocks.own - ledger.mark.own
+        time = self._follow_clock(lending, now, age=age, wall_age=wall_age)
 
         left = max(0.0, lending.backlog - CALM_LOAD * ledger.rate * (time - lending.time))
         backlog_max = max(left, calm_backlog + RECOVERY_S * ledger.rate)
@@ -170,11 +170,17 @@ class Lender:
         loans = {name: loan for name, loan in lending.loans.items() if loan.left(time, stamp.cell)}
         return Lending(lending.epoch, time, owed_s, backlog, loans)
 
-    def _follow_clock(self, lending: Lending, age: float, now: float) -> float:
+    def _knows_clock(self, lending: Lending, now: float) -> bool:
+        return lending.epoch == self._epoch and now - self._clock_read_at < KEEP_S
+
+    def _follow_clock(self, lending: Lending, now: float, *, age: float, wall_age: float) -> float:
         """Return the time on the ledger's clock. It is never earlier than that of the last write."""
-        ahead = lending.time + max(0.0, age - lending.owed_s) - now
-        if lending.epoch != self._epoch or ahead > self._clock_ahead:
-            self._epoch, self._clock_ahead = lending.epoch, ahead
+        passed = max(0.0, age - lending.owed_s)
+        if self._knows_clock(lending, now):
+            self._clock_ahead = max(self._clock_ahead, lending.time + passed - now)
+        else:  # `age` is too short if the cell's clock was set back, and only a clock that lags is unsafe
+            self._clock_ahead = lending.time + max(passed, wall_age) - now
+        self._epoch, self._clock_read_at = lending.epoch, now
         return now + self._clock_ahead
 
     def start_over(self) -> None:
@@ -199,7 +205,7 @@ class Lender:
             return 0.0
         used = min(portion.rate, self._usage_at(now))
         kept_if_full = (portion.rate + used) / 2
-        kept_if_empty = used * max(0.0, 1 - OVERFLOW_PERMITS / portion.hold)
+        kept_if_empty = used * max(0.0, 1 - OVERFLOW_CALLS * self.call_size / portion.hold)
         kept = kept_if_empty + (kept_if_full - kept_if_empty) * (pool / room) ** 3
         return max(0.0, round_down(portion.rate - kept))
 
@@ -246,22 +252,22 @@ def is_crowded(burst: float, *, need: float, room: float) -> bool:
     return room < burst and room - max(1.0, need) < burst / 3
 
 
-def with_loan(new: Ledger, old: Ledger, lending: Lending, name: str, loan: Loan | None, *, space: float) -> Ledger:
+def with_loan(new: Ledger, old: Ledger, lending: Lending, name: str, loan: Loan | None) -> Ledger:
     """Return a ledger that is about to be written, with its lending.
 
     Args:
         new: that ledger.
-        old: the ledger that it replaces.
+        old: the ledger that it replaces, after `Ledger.aged`.
         lending: as `Lender.read` has returned it.
         name: of the writer.
         loan: replaces the writer's loan.
-        space: how many permits are missing from a full limit. No more can be owed, or they would come on top of a burst.
     """
     loans = {other: theirs for other, theirs in lending.loans.items() if other != name}
     if loan is not None and loan.rate:
         loans[name] = loan
-    # The write changes the rate at which the free permits refill, at an unknown moment of the owed time.
+    # Only what the free permits would certainly have gained is owed. The write changes their rate at an unknown moment of the
+    # owed time, and until then they could not exceed their maximum.
     refill_before = old.unshared + sum(each.rate for each in lending.loans.values())
     refill_after = new.unshared + sum(each.rate for each in loans.values())
-    owed = min(lending.owed_s * min(refill_before, refill_after), space)
+    owed = min(lending.owed_s * min(refill_before, refill_after), old.free_max - old.free)
     return replace(new, lending=replace(lending, owed_s=owed / refill_after if owed > 0 else 0.0, loans=loans))

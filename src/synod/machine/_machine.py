@@ -36,7 +36,7 @@ from synod.runtime.paths import path_exists
 
 from ._clone import CloneCheck
 from ._directory import DATA_DIR, SYNOD, Directory, child_environment, local_http, port_obstacle, unlock_directory
-from ._list import Entry, find_self, parse_list
+from ._list import Entry, entries_in, find_self, parse_list
 from ._one_cell import Lookout, rival_warning, rivals, short_list_warning
 from ._steps import CLOCK_BEHIND, choose_step
 from ._survey import Surveyor
@@ -133,8 +133,12 @@ class Machine:
 
     @property
     def own_replica(self) -> tuple[int, str] | None:
-        """This machine's position in the list, and its replica's local HTTP address; None if the machine is not listed."""
+        """This machine's position in the sorted list, and its replica's local HTTP address; None if the machine is not listed."""
         return None if self._me is None else (self._listed.index(self._me), local_http(self._me))
+
+    def is_named(self, name: str) -> bool:
+        """Whether an entry of the list, spelled as it was given, is this machine."""
+        return self._me in entries_in(name)
 
     def report_backup(self, failure: str) -> None:
         """Let the replica report why this machine's backups fail. An empty string ends the report."""

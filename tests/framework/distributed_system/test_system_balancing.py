@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 
 import pytest
 
@@ -132,6 +133,25 @@ async def test_the_overflow_does_not_go_to_a_server_that_has_stopped_responding(
         with pytest.raises(NodeRefused):
             await system.write(unique, 1)
     assert len(broken.seen) == 1
+
+
+async def test_the_overflow_reaches_a_server_that_has_just_restarted(still, cell, unique, servers):
+    """It is still ejected for refusing connections, but trying it loses nothing."""
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        [full], restarted = await servers(FULL), f"http://127.0.0.1:{listener.getsockname()[1]}"
+        async with AsyncDistributedSystem([full.url, restarted], cell) as system:
+            with pytest.raises(NodeRefused):
+                await system.write(unique, 1)
+            assert [node.state for node in system.nodes] == ["up", "failing"]
+
+            async def respond(reader, writer):
+                await reader.readuntil(b"\r\n\r\n")
+                writer.write(OK)
+                writer.close()
+
+            async with await asyncio.start_server(respond, sock=listener.dup()):
+                assert (await system.process_request(Request("read", unique))).node == restarted
 
 
 async def test_no_server_is_tried_after_the_lock_was_lost_at_a_full_one(cell, unique, servers):

@@ -97,6 +97,27 @@ async def test_a_worker_listens_although_the_variable_has_the_port_of_its_replic
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("_secret")
+async def test_a_worker_has_the_name_of_its_own_machine_whatever_the_order_of_the_list(tmp_path, monkeypatch):
+    """Weights and `rendezvous` go by that name."""
+    names = [f"127.0.0.1:{port}" for port in reversed(free_ports(9)[::3])]
+    async with contextlib.AsyncExitStack() as closing, asyncio.timeout(8 * PATIENCE_S):
+        starts = []
+        for number, name in enumerate(names):
+            monkeypatch.setenv("SYNOD_HOST", name)
+            directory = tmp_path / str(number)
+            system = AsyncDistributedSystem(names, join=True, data_dir=directory, handler=lambda *_, name=name: name)
+            starts.append(asyncio.create_task(closing.enter_async_context(system)))
+            await until((directory / "lock").exists)  # it has read the variable
+        await asyncio.gather(*starts)
+        machines = {}
+        while len(machines) < len(names):
+            outcome = await served(system, Request("read"))
+            machines[outcome.node] = outcome.value
+    assert machines == {name: name for name in names}
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("_secret")
 async def test_three_machines_share_values_and_locks_and_one_may_be_down(tmp_path, monkeypatch):
     names = [f"127.0.0.1:{port}" for port in free_ports(9)[::3]]
     systems = [AsyncDistributedSystem(names, data_dir=tmp_path / str(number)) for number in range(3)]

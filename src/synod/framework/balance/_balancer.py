@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Literal, Protocol
 from synod.base import SECOND, Micros, NotApplied, Rng, invariant
 
 from ._health import Health, HealthOptions, HealthState
-from ._view import Endpoint, LoadReport, Outcome, View
+from ._view import AliasedView, Endpoint, LoadReport, Outcome, View
 
 if TYPE_CHECKING:
     from ._rules import Rule
@@ -89,6 +89,7 @@ class Member:
     __slots__ = (
         "_failed",
         "_failed_at",
+        "alias",
         "asked_at",
         "endpoint",
         "health",
@@ -102,6 +103,7 @@ class Member:
 
     def __init__(self, endpoint: Endpoint, options: BalancerOptions) -> None:
         self.endpoint = endpoint
+        self.alias = endpoint.name  # see `AliasedView`
         self.health = Health(options.health)
         self.in_flight = 0
         self.unanswered = 0  # those in flight whose answer has not begun: an open stream is no sign of a hang
@@ -332,6 +334,7 @@ class Balancer:
         """
         known = self._members
         self._members = {}
+        aliases = view.aliases if isinstance(view, AliasedView) else {}
         for endpoint in view:
             member = known.get(endpoint.name)
             if member is None or member.endpoint.address != endpoint.address:
@@ -339,6 +342,7 @@ class Balancer:
                 if known and self._options.slow_start:  # if all are new, none can take their share
                     member.warm_since = now
             member.endpoint = endpoint
+            member.alias = aliases.get(endpoint.name, endpoint.name)
             self._members[endpoint.name] = member
         self._recount()
         self.rule.update(tuple(self._members.values()), self._rng)
@@ -402,15 +406,15 @@ class Balancer:
             for m in self._members.values()
         )
 
-    def last_resorts(self) -> set[str]:
-        """Return the names of the endpoints that are draining, or are ejected because they did not respond.
+    def unfit_for_overflow(self) -> set[str]:
+        """Return the names of the endpoints that must not get a request which a full endpoint has refused.
 
-        Such an endpoint is better than none, but worse than a full endpoint's clear refusal.
+        These are draining, or are ejected because they have lost a request. A clear refusal is better than another lost write.
         """
         return {
             name
             for name, member in self._members.items()
-            if member.endpoint.weight == 0 or not (member.health.is_open or member.health.has_responded)
+            if member.endpoint.weight == 0 or (member.health.loses_requests and not member.health.is_open)
         }
 
     def _is_quiet(self, member: Member, now: Micros) -> bool:

@@ -128,7 +128,7 @@ class Health:
         "ejections",
         "errors",
         "generation",
-        "has_responded",
+        "loses_requests",
         "on_trial_in_flight",
         "state",
         "succeeded_at",
@@ -149,7 +149,7 @@ class Health:
         self.ejections = 0  # since the last time that it was healthy for `ejection_max`
         self._healthy_since: Micros = 0
         self.ejected_until: Micros = 0
-        self.has_responded = False  # to the request that ejected it last
+        self.loses_requests = False  # the request that ejected it last was sent, and got no response
         self.on_trial_in_flight = False
         self.trial_until: Micros = 0
 
@@ -232,7 +232,7 @@ class Health:
             return False
         if self.state is HealthState.ON_TRIAL or self._proves(outcome, now, is_last=is_last, too_many=too_many):
             self._eject(now, rng)
-            self.has_responded = outcome is Outcome.ERROR
+            self.loses_requests = outcome not in (Outcome.ERROR, Outcome.REFUSED)
             return True
         return False
 

@@ -2,6 +2,6 @@
 
 from __future__ import annotations
 
-from ._view import AliasedEndpoint
+from ._view import AliasedView
 
-__all__ = ["AliasedEndpoint"]
+__all__ = ["AliasedView"]

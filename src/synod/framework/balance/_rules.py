@@ -16,7 +16,7 @@ import xxhash
 from synod.base import MILLISECOND, SECOND, BadArguments, Micros, Rng
 
 from ._balancer import Member
-from ._view import AliasedEndpoint, LoadReport, Outcome
+from ._view import LoadReport, Outcome
 
 _CYCLE_MAX: Final = 256
 """The longest cycle in which a weighted rotation looks for its starting point. It bounds the cost of the first choice."""
@@ -301,8 +301,6 @@ def _compare_load(one: Member, other: Member, now: Micros) -> int:
 
 
 def _score(member: Member, key: bytes) -> float:
-    endpoint = member.endpoint
-    name = endpoint.alias if isinstance(endpoint, AliasedEndpoint) else endpoint.name
-    digest = xxhash.xxh3_64_intdigest(name.encode("utf-8", "surrogatepass") + b"\0" + key)
+    digest = xxhash.xxh3_64_intdigest(member.alias.encode("utf-8", "surrogatepass") + b"\0" + key)
     chance = ((digest >> 11) + 0.5) / 2**53  # strictly between 0 and 1, exact in a double
-    return -endpoint.weight / math.log(chance)
+    return -member.endpoint.weight / math.log(chance)

@@ -5,7 +5,7 @@ This module does not know how endpoints are discovered, or how requests are sent
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final
@@ -51,17 +51,6 @@ class Endpoint:
 
 
 @dataclass(frozen=True, slots=True)
-class AliasedEndpoint(Endpoint):
-    """An endpoint whose name differs between callers or between its starts, as a position in a list does.
-
-    Attributes:
-        alias: What all callers know the instance by. `Rendezvous` hashes it instead of the name.
-    """
-
-    alias: str = field(kw_only=True)
-
-
-@dataclass(frozen=True, slots=True)
 class View:
     """All endpoints of a service at one moment. A view is immutable, and supports iteration and `len`.
 
@@ -95,6 +84,17 @@ class View:
 
     def __len__(self) -> int:
         return len(self.endpoints)
+
+
+@dataclass(frozen=True, slots=True)
+class AliasedView(View):
+    """A view whose names differ between callers or between starts, as positions in a list do.
+
+    Attributes:
+        aliases: What all callers know an endpoint by, for each name. `Rendezvous` hashes that instead of the name.
+    """
+
+    aliases: Mapping[str, str] = field(kw_only=True)
 
 
 class Outcome(Enum):

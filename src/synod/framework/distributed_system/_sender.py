@@ -286,8 +286,8 @@ class _HttpCall:
             message = f"{self._address} did not respond ({why}); the request may have been applied"
             if is_locked:
                 message += ". The server may still be running it when the key's next write starts"
-            if is_locked and isinstance(failure, TimeoutError):
-                message += ". Set request_timeout, and any timeout of the call, above your longest write"
+            if self._is_write and isinstance(failure, TimeoutError):
+                message += ". Set request_timeout above your longest write, and pass no timeout to the call"
             return NodeLost(message, outcome)
         return NodeUnreachable(f"{self._address} could not be reached: {why}; the request was not applied", outcome)
 

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from ._attempts import CONNECT_S, CONNECT_SOON_S, Attempts, needs_short_connect_timeout, outcome_of_status
+from ._attempts import CONNECT_S, CONNECT_SOON_S, Attempts, outcome_of_status
 from ._balancers import CONNECTIONS_MAX, PolicyChoice, make_balancer, now_micros
 
 __all__ = [
@@ -15,7 +15,6 @@ __all__ = [
     "Attempts",
     "PolicyChoice",
     "make_balancer",
-    "needs_short_connect_timeout",
     "now_micros",
     "outcome_of_status",
 ]

@@ -9,7 +9,7 @@ crashes the instances:
 - Only its first loss counts against an instance's health, so one request cannot eject several instances.
 
 An instance that is *full* responds with 503 and `synod-applied: no`. The request then goes to the other instances, except
-`Balancer.last_resorts`. If they do not take it either, the caller gets that 503. A plain 503 may come after the work, and a
+`Balancer.unfit_for_overflow`. If they do not take it either, the caller gets that 503. A plain 503 may come after the work, and a
 429 is about the caller, so neither is repeated.
 """
 
@@ -38,11 +38,12 @@ class Attempts:
         failure: the error of the latest attempt, which is raised if no other instance can be tried.
     """
 
-    __slots__ = ("failure", "losses", "tried")
+    __slots__ = ("_is_overflow", "failure", "losses", "tried")
 
     def __init__(self) -> None:
         self.tried: set[str] = set()
         self.losses = 0
+        self._is_overflow = False
         self.failure: Exception | None = None
 
     @property
@@ -54,6 +55,18 @@ class Attempts:
         """Count a loss, and return the outcome to report to the balancer."""
         self.losses += 1
         return outcome if self.losses == 1 else Outcome.UNRELATED
+
+    def record_full(self, unfit: set[str]) -> None:
+        """Note that an instance was full, and skip the instances with these names from now on."""
+        self._is_overflow = True
+        self.tried |= unfit
+
+    def needs_short_connect_timeout(self, pick: Pick) -> bool:
+        """Whether `CONNECT_SOON_S` is the timeout of a connection to the picked instance, in place of `CONNECT_S`."""
+        is_doubtful = pick.reason != "healthy"
+        if self._is_overflow and is_doubtful:  # a refusal should not wait long for an instance that is probably down
+            return True
+        return not pick.is_last and (self.failure is not None or is_doubtful)
 
 
 def outcome_of_status(status: int, *, is_chosen: bool = True) -> Outcome:
@@ -67,13 +80,3 @@ def outcome_of_status(status: int, *, is_chosen: bool = True) -> Outcome:
     """
     is_shed = is_chosen and status == HTTPStatus.TOO_MANY_REQUESTS
     return Outcome.ERROR if status >= 500 or is_shed else Outcome.SUCCESS
-
-
-def needs_short_connect_timeout(pick: Pick, *, has_failed: bool) -> bool:
-    """Whether `CONNECT_SOON_S` is the timeout of a connection, in place of `CONNECT_S`.
-
-    Args:
-        pick: the balancer's choice of the instance.
-        has_failed: whether the request has failed at another instance.
-    """
-    return not pick.is_last and (has_failed or pick.reason != "healthy")
