@@ -120,7 +120,7 @@ def test_a_copy_that_knows_the_time_badly_leaves_no_permits_on_top_of_a_burst():
     world = World(cell_jumps=True, errors_s=[(1.0, 0.0), (0.0, 0.0), (0.0, 0.0)])
     world.look(1, want=0)
     world.release(1)
-    world.now += 10
+    world.now += 5
     for copy, need in ((0, int(BURST)), (1, 1)):
         world.look(copy, need=need, want=0)
         world.take(copy, 1)
