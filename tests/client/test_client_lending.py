@@ -141,6 +141,19 @@ def test_a_slow_response_brings_no_permits_for_the_time_in_which_a_copy_held_the
     assert world.ledger.lending.owed_s == 0
 
 
+def test_owed_time_does_not_shorten_a_pause():
+    world = World(cell_jumps=True, errors_s=[(1.0, 0.0), (0.0, 0.0), (0.0, 0.0)])
+    world.look(1, need=int(BURST), want=0)
+    world.take(1, 1)
+    world.release(1)
+    world.now += 0.5
+    world.copies[0].pause(5.0, world.clock(0))
+    world.look(0, need=0, want=0)
+    assert world.ledger.lending.owed_s > 0
+    world.look(1, want=0)
+    assert world.copies[1].ready_in(1, world.clock(1)) == pytest.approx(5.0)
+
+
 def test_a_copy_that_knows_the_time_badly_lends_nothing_for_the_past():
     """It could not add a second's permits to the ledger, but its whole rate was its own in that second."""
     ledger = Ledger(RATE, BURST, free=0.0, mark=Mark(0.0, 0.0), copies={"lender": Portion(RATE, 1.0)})

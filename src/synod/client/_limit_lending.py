@@ -21,7 +21,8 @@ the bound. If it is set, the error is how far a writer's copy of the ledger's cl
 clock when it joins, so that is at most how far this wall clock is behind the others.
 
 Measuring from one writer's upper bound to the next writer's lower bound would lose a round trip's permits at each write, and a
-busy limit is written dozens of times per second. The ledger therefore notes those seconds as `owed_s`.
+busy limit is written dozens of times per second. The ledger therefore notes those seconds as `owed_s`, and the next writer adds their
+permits. Nothing is owed that the free permits would not have gained, had they been refilled without a gap.
 
 Releases up to 0.10 drop all of this from the ledger when they write, and do not count their calls. Lending then stops for some seconds.
 
@@ -130,20 +131,23 @@ class Lender:
 
     # -- reading the ledger ---------------------------------------------------------------------------------
 
-    def age_of(self, ledger: Ledger, now: float, clocks: Mark) -> float:
-        """Return for how many seconds the ledger's free permits may be refilled; 0 if this process does not know its clock."""
+    def refill_s(self, ledger: Ledger, now: float, clocks: Mark) -> float:
+        """Return for how many seconds the ledger's free permits may be refilled; 0 if this process does not know its clock.
+
+        This includes the owed time, so it can be more than the ledger's age. It must not end a pause or a share.
+        """
         lending = ledger.lending
         if lending is None or ledger.mark is None or not self._knows_clock(lending, now):
             return 0.0
         return min(now + self._clock_ahead - lending.time, clocks.cell - ledger.mark.cell) + lending.owed_s
 
-    def read(self, ledger: Ledger, version: int, age: float, now: float, *, clocks: Mark, stamp: Mark) -> Lending:
+    def read(self, ledger: Ledger, version: int, refill_s: float, now: float, *, clocks: Mark, stamp: Mark) -> Lending:
         """Return the ledger's lending as it is now, including the calls of this process, and set `is_calm`.
 
         Args:
             ledger: as it was read.
             version: of the znode that was read.
-            age: the seconds for which its free permits are refilled.
+            refill_s: the seconds for which its free permits are refilled.
             now: the time.
             clocks: lower bounds of the wall clocks.
             stamp: their upper bounds.
@@ -156,9 +160,9 @@ class Lender:
             lending = Lending(version, backlog=calm_backlog + OLD_RELEASE_S * ledger.rate)
         else:
             lending = ledger.lending
-            owed_s = max(0.0, min(stamp.cell - ledger.mark.cell + lending.owed_s - age, stamp.cell - clocks.cell))
+            owed_s = max(0.0, min(stamp.cell - ledger.mark.cell + lending.owed_s - refill_s, stamp.cell - clocks.cell))
         wall_age = 0.0 if ledger.mark is None else clocks.own - ledger.mark.own
-        time = self._follow_clock(lending, now, age=age, wall_age=wall_age)
+        time = self._follow_clock(lending, now, refill_s=refill_s, wall_age=wall_age)
 
         left = max(0.0, lending.backlog - CALM_LOAD * ledger.rate * (time - lending.time))
         backlog_max = max(left, calm_backlog + RECOVERY_S * ledger.rate)
@@ -173,12 +177,12 @@ class Lender:
     def _knows_clock(self, lending: Lending, now: float) -> bool:
         return lending.epoch == self._epoch and now - self._clock_read_at < KEEP_S
 
-    def _follow_clock(self, lending: Lending, now: float, *, age: float, wall_age: float) -> float:
+    def _follow_clock(self, lending: Lending, now: float, *, refill_s: float, wall_age: float) -> float:
         """Return the time on the ledger's clock. It is never earlier than that of the last write."""
-        passed = max(0.0, age - lending.owed_s)
+        passed = max(0.0, refill_s - lending.owed_s)
         if self._knows_clock(lending, now):
             self._clock_ahead = max(self._clock_ahead, lending.time + passed - now)
-        else:  # `age` is too short if the cell's clock was set back, and only a clock that lags is unsafe
+        else:  # `passed` is too short if the cell's clock was set back, and only a clock that lags is unsafe
             self._clock_ahead = lending.time + max(passed, wall_age) - now
         self._epoch, self._clock_read_at = lending.epoch, now
         return now + self._clock_ahead
