@@ -18,7 +18,7 @@ before it sends that write, and resumes only after the end. So no rate is used t
 
 The shorter time counts, and a loan ends as soon as either clock says so. While the cell's clock runs steadily, it alone keeps
 the bound. If it is set, the error is how far a writer's copy of the ledger's clock lags. A process sets its copy by its own wall
-clock when it joins, so that is at most how far this wall clock is behind the others.
+clock when it joins, so it lags only if this wall clock is behind the others, or was set back as well.
 
 Measuring from one writer's upper bound to the next writer's lower bound would lose a round trip's permits at each write, and a
 busy limit is written dozens of times per second. The ledger therefore notes those seconds as `owed_s`, and the next writer adds their
@@ -35,7 +35,7 @@ import math
 from dataclasses import replace
 from typing import Final
 
-from ._limit_ledger import DRIFT, KEEP_S, Ledger, Lending, Loan, Mark, Portion, round_down
+from ._limit_ledger import DRIFT, Ledger, Lending, Loan, Mark, Portion, round_down
 
 LOAN_S: Final = 1.25
 """Seconds for which a loan lasts: a little more than the time between two polls."""
@@ -57,6 +57,15 @@ RECOVERY_S: Final = 1.0
 
 OLD_RELEASE_S: Final = 5.0
 """Seconds of the rate that a write by an older release adds to a calm backlog: twice the time between its writes."""
+
+OWED_S_MAX: Final = 0.05
+"""The most time that a ledger owes: a slow round trip. After a freeze, a jump of the cell's clock would look like owed time."""
+
+CLOCK_KEPT_S: Final = 2.0
+"""Seconds after its last read in which a process trusts its copy of the ledger's clock: two polls."""
+
+SET_BACK_S: Final = 0.005
+"""If a process's wall clock loses more than this between two reads, it was set back, perhaps together with the cell's."""
 
 WAIT_FACTOR: Final = 1.5
 """While a call waits, a process asks for at least this multiple of its share's rate. Callers that wait for each permit
@@ -90,7 +99,7 @@ class Lender:
         self._wait_factor, self._wait_counted_at = 0.0, 0.0
         self._epoch: int | None = None  # of the ledger's clock
         self._clock_ahead = 0.0  # of the own clock
-        self._clock_read_at = -math.inf
+        self._clock_read_at, self._wall_ahead = -math.inf, 0.0  # the wall clock was then so far ahead of the own clock
         self._lent, self._lent_until = 0.0, -math.inf
         self._offered = 0.0  # the rate that the last write lends
 
@@ -137,7 +146,7 @@ class Lender:
         This includes the owed time, so it can be more than the ledger's age. It must not end a pause or a share.
         """
         lending = ledger.lending
-        if lending is None or ledger.mark is None or not self._knows_clock(lending, now):
+        if lending is None or ledger.mark is None or not self._knows_clock(lending, now, clocks):
             return 0.0
         return min(now + self._clock_ahead - lending.time, clocks.cell - ledger.mark.cell) + lending.owed_s
 
@@ -160,9 +169,12 @@ class Lender:
             lending = Lending(version, backlog=calm_backlog + OLD_RELEASE_S * ledger.rate)
         else:
             lending = ledger.lending
-            owed_s = max(0.0, min(stamp.cell - ledger.mark.cell + lending.owed_s - refill_s, stamp.cell - clocks.cell))
+            owed_s = max(
+                0.0,
+                min(stamp.cell - ledger.mark.cell + lending.owed_s - refill_s, stamp.cell - clocks.cell, OWED_S_MAX),
+            )
         wall_age = 0.0 if ledger.mark is None else clocks.own - ledger.mark.own
-        time = self._follow_clock(lending, now, refill_s=refill_s, wall_age=wall_age)
+        time = self._follow_clock(lending, now, clocks, refill_s=refill_s, wall_age=wall_age)
 
         left = max(0.0, lending.backlog - CALM_LOAD * ledger.rate * (time - lending.time))
         backlog_max = max(left, calm_backlog + RECOVERY_S * ledger.rate)
@@ -174,17 +186,19 @@ class Lender:
         loans = {name: loan for name, loan in lending.loans.items() if loan.left(time, stamp.cell)}
         return Lending(lending.epoch, time, owed_s, backlog, loans)
 
-    def _knows_clock(self, lending: Lending, now: float) -> bool:
-        return lending.epoch == self._epoch and now - self._clock_read_at < KEEP_S
+    def _knows_clock(self, lending: Lending, now: float, clocks: Mark) -> bool:
+        """Whether its copy is still that of the others. Those that have joined meanwhile have set theirs by their wall clocks."""
+        is_set_back = clocks.own - now < self._wall_ahead - SET_BACK_S
+        return lending.epoch == self._epoch and now - self._clock_read_at < CLOCK_KEPT_S and not is_set_back
 
-    def _follow_clock(self, lending: Lending, now: float, *, refill_s: float, wall_age: float) -> float:
+    def _follow_clock(self, lending: Lending, now: float, clocks: Mark, *, refill_s: float, wall_age: float) -> float:
         """Return the time on the ledger's clock. It is never earlier than that of the last write."""
         passed = max(0.0, refill_s - lending.owed_s)
-        if self._knows_clock(lending, now):
+        if self._knows_clock(lending, now, clocks):
             self._clock_ahead = max(self._clock_ahead, lending.time + passed - now)
         else:  # `passed` is too short if the cell's clock was set back, and only a clock that lags is unsafe
             self._clock_ahead = lending.time + max(passed, wall_age) - now
-        self._epoch, self._clock_read_at = lending.epoch, now
+        self._epoch, self._clock_read_at, self._wall_ahead = lending.epoch, now, clocks.own - now
         return now + self._clock_ahead
 
     def start_over(self) -> None:
