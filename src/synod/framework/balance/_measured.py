@@ -115,8 +115,8 @@ class Weighted(WeightedRoundRobin):
     least `UTILIZATION_BUSY`, and fade out below that.
 
     Ref: gRPC A58 (requests per second over utilization plus the error penalty; periods above); Envoy's weight / (active
-    + 1) with bias 1. Differs: A58 ignores latency, and replaces the registered weights. Here they are multiplied, so
-    that the operator's weights apply from the start.
+    + 1) with bias 1. Differs: A58 ignores latency, and has no registered weights. Here those apply until the
+    reports count fully, which then cancel them.
     """
 
     name = "weighted"
