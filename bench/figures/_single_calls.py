@@ -15,7 +15,14 @@ from ._increments import Counters
 from ._requests import raft_addresses, warm
 from ._rounds import Effort, Result, require, take_turns
 
-CALLS: Final = {"Write": "write", "Read": "read", "Lock and unlock": "lock"}
+CALLS: Final = {
+    "Write": "write",
+    "Read": "read",
+    "Lock and unlock, one key": "lock",
+    "Lock and unlock, a new key each time": "lock_new",
+    "Locked write, one key": "locked_write",
+    "Locked write, a new key each time": "locked_write_new",
+}
 SYSTEMS: Final = ("synod in process", "synod on a cell", "kazoo on ZooKeeper", "Redis", "PySyncObj")
 
 
@@ -25,7 +32,7 @@ class SingleCallers(Counters):
     module = "bench._single_calls_app"
 
     def repeat(self, servers: Peer, call: str, seconds: float) -> dict[str, float]:
-        return self.turn(servers, call, processes=1, threads=1, seconds=seconds, step=1 if call == "write" else 0)
+        return self.turn(servers, call, processes=1, threads=1, seconds=seconds, step=1 if "write" in call else 0)
 
 
 def compare(directory: Path, effort: Effort) -> Result:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import math
 import random
+import secrets
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from typing import Final, NamedTuple
 
@@ -17,6 +18,9 @@ from ._subjects import Subject
 PATIENT_S: Final = 30
 _CALLERS_MAX: Final = 400
 
+KeyOf = Callable[[int], str | None]
+"""Returns the key that the next call of a thread locks, or None for a call without a lock."""
+
 
 class Call(NamedTuple):
     """A call of an open loop, with times since the loop's start. A call that failed or was late has no node, and never ends."""
@@ -26,13 +30,25 @@ class Call(NamedTuple):
     node: str | None = None
 
 
-def closed_loop(subject: Subject, job: Job, *, threads: int, is_locked: bool, seconds: float) -> dict[str, float]:
-    """Return the rate, and the CPU time of a call. Each thread locks a key of its own."""
+def no_key(_thread: int) -> None:
+    return None
+
+
+def own_key(thread: int) -> str:
+    return f"key{thread}"
+
+
+def new_key(_thread: int) -> str:
+    return secrets.token_hex(8)
+
+
+def closed_loop(subject: Subject, job: Job, *, threads: int, key_of: KeyOf, seconds: float) -> dict[str, float]:
+    """Return the rate, and the CPU time of a call."""
 
     def repeat(thread: int) -> int:
-        count, key = 0, f"key{thread}" if is_locked else None
+        count = 0
         while time.monotonic() < began + seconds:
-            count += subject.call(job, key, PATIENT_S) in NODES
+            count += subject.call(job, key_of(thread), PATIENT_S) in NODES
         return count
 
     with ThreadPoolExecutor(threads) as pool:

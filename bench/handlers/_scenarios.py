@@ -9,7 +9,17 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final, NamedTuple
 
 from ._job import NODES, UNEQUAL, UNEQUAL_S
-from ._loads import PATIENT_S, closed_loop, open_loop, random_arrivals, regular_arrivals
+from ._loads import (
+    PATIENT_S,
+    KeyOf,
+    closed_loop,
+    new_key,
+    no_key,
+    open_loop,
+    own_key,
+    random_arrivals,
+    regular_arrivals,
+)
 from ._subjects import Subject
 
 
@@ -17,17 +27,20 @@ class Cost(NamedTuple):
     """A closed loop of calls that do no work."""
 
     threads: int
-    is_locked: bool = False
+    key_of: KeyOf = no_key
     text_bytes: int = 0
 
 
 COSTS: Final = {
     "Empty read, 1 thread": Cost(1),
     "Empty read, 16 threads": Cost(16),
-    "Locked write, 1 thread": Cost(1, is_locked=True),
-    "Locked write, 16 threads": Cost(16, is_locked=True),
     "Request of 1 MB, 1 thread": Cost(1, text_bytes=1_000_000),
+    "Locked write, 1 thread": Cost(1, own_key),
+    "Locked write, 16 threads": Cost(16, own_key),
+    "Locked write to a new key, 1 thread": Cost(1, new_key),
+    "Locked write to a new key, 16 threads": Cost(16, new_key),
 }
+"""New keys come last, so that a subject's later cleanup of their locks does not count for another row."""
 COST_S: Final = 2.5
 _SETTLE_S_MAX: Final = 40
 
@@ -38,9 +51,7 @@ def measure(subject: Subject, scale: float) -> dict[str, dict[str, float]]:
     figures = {}
     for title, cost in COSTS.items():
         text = secrets.token_hex(cost.text_bytes // 2)
-        figures[title] = closed_loop(
-            subject, text, threads=cost.threads, is_locked=cost.is_locked, seconds=COST_S * scale
-        )
+        figures[title] = closed_loop(subject, text, threads=cost.threads, key_of=cost.key_of, seconds=COST_S * scale)
     figures["unequal"] = _unequal_workers(subject, scale)
     _settle(subject)
     figures["overload"] = _overload(subject, scale)
@@ -57,7 +68,7 @@ def _warm_up(subject: Subject) -> None:
             break
         time.sleep(0.05)
     _settle(subject)
-    closed_loop(subject, "", threads=16, is_locked=True, seconds=1)
+    closed_loop(subject, "", threads=16, key_of=own_key, seconds=1)
     time.sleep(1)
 
 

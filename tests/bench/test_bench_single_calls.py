@@ -24,4 +24,5 @@ def test_each_measured_write_and_lock_reaches_the_cell(tmp_path):
         ) as callers,
     ):
         assert callers.repeat(cell, "write", seconds=0.1)["transactions"] >= 1
-        assert callers.repeat(cell, "lock", seconds=0.1)["transactions"] >= 2
+        for call in ("lock", "lock_new", "locked_write", "locked_write_new"):
+            assert callers.repeat(cell, call, seconds=0.1)["transactions"] >= 2
