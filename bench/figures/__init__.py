@@ -1,7 +1,7 @@
 """The published figures: `python -m bench.figures measure` writes bench/results, and `render` writes the pages from it.
 
 `_parts` lists what is measured. `_results` is the stored format, `_tables` and `_readme` choose the figures, and `_pages` puts
-them between the marks of the pages, with the translations of zh.toml.
+them between the marks of the pages, with the translations of zh.toml. `_plan_costs` writes the costs that `synod plan` assumes.
 
 Measuring needs root and all peers. `make figures` installs the compiled build and the Python packages. On Debian, add:
 

@@ -19,7 +19,9 @@ def main() -> None:
         prog="python -m bench.figures", description=description, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     commands = parser.add_subparsers(dest="command", required=True)
-    commands.add_parser("render", help="rewrite the pages and the chart from the stored results")
+    commands.add_parser(
+        "render", help="rewrite the pages, the charts and the costs of `synod plan` from the stored results"
+    )
     measuring = commands.add_parser("measure", help="measure all parts, or some")
     measuring.add_argument("parts", nargs="*", metavar="PART", help=", ".join(PARTS))
     measuring.add_argument("--smoke", action="store_true", help="only check that everything can be measured")

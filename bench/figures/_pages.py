@@ -11,12 +11,14 @@ from typing import Final
 from bench._report import table, two_digits
 
 from ._overload_chart import OVERLOAD_CHART, overload_chart
+from ._plan_costs import PLAN_COSTS, plan_costs
 from ._readme import CHART, PARAGRAPH, headline, readme_chart
-from ._results import Part, load
+from ._results import Part, load, release
 from ._tables import Table, Verbatim, tables
 
 ROOT: Final = Path(__file__).parents[2]
 _SMOKE: Final = "> **Warning:** Some of these figures come from a smoke test, and are not measurements."
+_RELEASE: Final = "All tables on this page were measured with synod {release}."
 _IN_THE_MANUAL: Final = frozenset(
     {
         "throughput",
@@ -32,7 +34,6 @@ _IN_THE_MANUAL: Final = frozenset(
         "increments",
         "cost of handlers",
         "handlers under load",
-        "conditions of handlers",
         "conditions",
     }
 )
@@ -43,7 +44,11 @@ def render(parts: Mapping[str, Part], root: Path = ROOT) -> dict[str, str]:
     """Return the text of each file that has figures, by its path in the checkout."""
     chinese = tomllib.loads(Path(__file__).with_name("zh.toml").read_text())
     texts = {PARAGRAPH: chinese["readme"]} | {name: name for name in chinese["names"]} | chinese["texts"]
-    files = {CHART: readme_chart(parts), OVERLOAD_CHART: overload_chart(parts["overload"])}
+    files = {
+        CHART: readme_chart(parts),
+        OVERLOAD_CHART: overload_chart(parts["overload"]),
+        PLAN_COSTS: plan_costs(parts),
+    }
     is_smoke = any(part.conditions["is_smoke"] for part in parts.values())
     all_tables = tables(parts)
     for readme, page, translate in (
@@ -52,11 +57,13 @@ def render(parts: Mapping[str, Part], root: Path = ROOT) -> dict[str, str]:
     ):
         warning = f"{translate(_SMOKE)}\n\n" * is_smoke
         blocks = {name: _formatted(all_tables[name], translate) for name in sorted(_IN_THE_MANUAL)}
-        files[page] = _filled(root / page, blocks | {"tables in the cell": warning + blocks["tables in the cell"]})
+        blocks["release"] = warning + translate(_RELEASE).format(release=release(parts))
+        files[page] = _filled(root / page, blocks)
         files[readme] = _filled(
             root / readme, {"performance": warning + translate(PARAGRAPH).format_map(headline(parts))}
         )
     others = {name: _formatted(rows, str) for name, rows in all_tables.items() if name not in _IN_THE_MANUAL}
+    others["release"] = _RELEASE.format(release=release(parts))
     return files | {"bench/README.md": _filled(root / "bench" / "README.md", others)}
 
 

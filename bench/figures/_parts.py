@@ -58,7 +58,7 @@ PARTS: Final = {
     "lists": (_lists.compare, Effort(turns=5, turn_s=0.6, size=200_000)),
     "timers": (_services.stored_calls, Effort(turns=3, turn_s=3, size=10_000)),
     "requests": (_requests.compare, Effort(turns=5, turn_s=0.4, jvm_warm_s=20)),
-    "single": (_single_calls.compare, Effort(turns=11, turn_s=0.7, jvm_warm_s=30)),
+    "single": (_single_calls.compare, Effort(turns=11, turn_s=0.6, jvm_warm_s=30)),
     "reads": (_reads.compare, Effort(turns=7, turn_s=0.7, jvm_warm_s=30, size=1_000)),
     "increments": (_increments.compare, Effort(turns=7, turn_s=0.8, jvm_warm_s=30)),
     "handlers": (_handlers.compare, Effort(turns=3, turn_s=COST_S)),
@@ -68,7 +68,7 @@ PARTS: Final = {
     "join": (_services.joining, Effort(turns=1, size=10_000)),
     "memory": (_cell.memory, Effort(turns=1, size=100_000)),
 }
-ANY_BUILD: Final = {"transfers", "lists", "edge", "roundtrips", "handlers"}
+ANY_BUILD: Final = {"transfers", "lists", "edge", "roundtrips"}
 """The parts whose table names the build, or does not depend on it. The others are published only for the compiled build."""
 PART_S_MAX: Final = 1_500
 

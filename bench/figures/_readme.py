@@ -11,11 +11,11 @@ from bench._report import two_digits
 from ._cell import SYSTEMS
 from ._chart import Panel, chart
 from ._overload import LOADS, OURS, WAITING
-from ._results import Part
+from ._results import Part, release
 
 CHART: Final = "docs/images/performance.svg"
 PARAGRAPH: Final = """\
-These figures are for the [compiled build](docs/operations/deploy.md#choose-a-build), which `pip install .` does not give you.
+These figures are for the [compiled build](docs/operations/deploy.md#choose-a-build) of {release}. `pip install .` is uncompiled.
 With everything on {cores} cores, three instances and three replicas serve {transfers} transfers like the one above per second. On one
 PostgreSQL server, the same route serves {orm} with SQLAlchemy, and {sql} with plain SQL. synod stores three copies of the data, and that server stores one.
 
@@ -51,7 +51,7 @@ def headline(parts: Mapping[str, Part]) -> dict[str, str]:
     }
     cores = str(parts["cell"].conditions["machine"]["cores"])
     conditions = {"chart": CHART, "cores": cores, "load": f"{max(LOADS):g}", "patience": f"{PATIENCE_S:g}"}
-    return conditions | {name: two_digits(value) for name, value in figures.items()}
+    return conditions | {"release": release(parts)} | {name: two_digits(value) for name, value in figures.items()}
 
 
 def readme_chart(parts: Mapping[str, Part]) -> str:

@@ -45,5 +45,15 @@ class Part:
         return median(a / b for a, b in zip(self.cases[case][figure], self.cases[base][figure], strict=True))
 
 
+def release(parts: Mapping[str, Part]) -> str:
+    """Return the release of synod that was measured. If the parts differ, follow each release with the names of its parts."""
+    names: dict[str, list[str]] = {}
+    for name, part in parts.items():
+        names.setdefault(part.conditions["versions"]["synod"], []).append(name)
+    if len(names) == 1:
+        return next(iter(names))
+    return ", ".join(f"{version} ({', '.join(names[version])})" for version in sorted(names))
+
+
 def load(directory: Path = RESULTS) -> dict[str, Part]:
     return {path.stem: Part(path) for path in sorted(directory.glob("*.json"))}

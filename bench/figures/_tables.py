@@ -50,11 +50,11 @@ def tables(parts: Mapping[str, Part]) -> dict[str, Table]:
         "single calls": _one_thread(parts["single"]),
         "reads": _reads_and_bulk_calls(parts["reads"]),
         **_one_counter(parts["increments"]),
-        **_handlers(parts.get("handlers")),
+        **_handlers(parts["handlers"]),
         "balancing": _relative(parts["balancing"], "Policy", {"mean_ms": "Mean latency, ms", "p95_ms": "p95, ms"}),
         "edge": _edge(parts["edge"]),
         "join": _join(parts["join"]),
-        "conditions": _conditions({name: part for name, part in parts.items() if name != "handlers"}),
+        "conditions": _conditions(parts),
     }
 
 
@@ -333,11 +333,7 @@ def _one_counter(part: Part) -> dict[str, Table]:
     }
 
 
-def _handlers(part: Part | None) -> dict[str, Table]:
-    if part is None:
-        names = ("cost of handlers", "handlers under load", "conditions of handlers")
-        return {name: [[_NOT_MEASURED]] for name in names}
-
+def _handlers(part: Part) -> dict[str, Table]:
     def medians(scenario: str, figure: str) -> list[float]:
         return [part.median(f"{scenario}: {subject}", figure) for subject in SUBJECTS]
 
@@ -345,7 +341,6 @@ def _handlers(part: Part | None) -> dict[str, Table]:
         best = min(PEERS, key=lambda peer: part.median(f"{title}: {peer}", "cpu_ms"))
         return [title, *medians(title, "cpu_ms"), part.ratio(f"{title}: {best}", f"{title}: {OURS}", "cpu_ms")]
 
-    machine = part.conditions["machine"]
     p95s = ["timeout" if math.isinf(seconds) else seconds for seconds in medians("unequal", "p95_s")]
     return {
         "cost of handlers": [
@@ -357,16 +352,6 @@ def _handlers(part: Part | None) -> dict[str, Table]:
             ["Unequal workers: p95, s", *p95s],
             ["Overload: share of the capacity served in time", *medians("overload", "share")],
             ["Killed coordinator: failed calls", *map(_count, medians("killed", "failed"))],
-        ],
-        "conditions of handlers": [
-            ["Condition", "Value"],
-            ["Date", Verbatim(machine["date"])],
-            ["Processor", Verbatim(machine["cpu"])],
-            ["Cores", _count(machine["cores"])],
-            ["Small disk sync, µs", machine["sync_us"]],
-            ["Python", Verbatim(machine["python"])],
-            ["Build of synod", "Compiled" if part.conditions["is_compiled"] else "Pure Python"],
-            ["Versions", _listed(" ".join(version) for version in part.conditions["versions"].items())],
         ],
     }
 

@@ -12,8 +12,11 @@ from bench.figures import __main__ as command
 from bench.figures._chart import Panel, chart
 from bench.figures._pages import render
 from bench.figures._parts import measure
-from bench.figures._results import Part, load, store
+from bench.figures._plan_costs import PLAN_COSTS
+from bench.figures._results import Part, load, release, store
 from bench.figures._rounds import Result
+
+from bench import tables
 
 NEEDS_ALL_PEERS = [
     pytest.mark.requires("zookeeper", "pysyncobj"),
@@ -38,7 +41,7 @@ def test_a_new_figure_stands_once_in_every_page_and_in_the_chart():
     rates = parts["cell"].cases["Writes, 64 clients: synod"]["rate"]
     rates[:] = [7_712_345] * len(rates)
     counts = {name: text.count("7,700,000") for name, text in render(parts).items()}
-    assert counts.pop("bench/README.md") == counts.pop("docs/images/overload.svg") == 0
+    assert counts.pop(PLAN_COSTS) == counts.pop("bench/README.md") == counts.pop("docs/images/overload.svg") == 0
     assert list(counts.values()) == [1] * 5
 
 
@@ -48,6 +51,36 @@ def test_figures_of_a_smoke_test_are_marked(smoke_part):
     for name, part in parts.items():
         part.conditions["is_smoke"] = name == smoke_part
     assert ("come from a smoke test" in render(parts)["README.md"]) == bool(smoke_part)
+
+
+@pytest.mark.parametrize(("of_lock", "told"), [("7.1.0", "7.1.0"), ("7.0.0", "7.0.0 (lock), 7.1.0 (balancing, cell,")])
+def test_each_page_names_the_release_and_the_parts_of_another_release(of_lock, told):
+    parts = load()
+    for name, part in parts.items():
+        part.conditions["versions"]["synod"] = of_lock if name == "lock" else "7.1.0"
+    pages = [text for name, text in render(parts).items() if name.endswith(".md")]
+    assert [told in text for text in pages] == [True] * 5
+
+
+def test_all_stored_results_are_from_one_release():
+    """That release may be older than `synod.__version__`: the pages name it, and a new version need not wait for an hour."""
+    parts = load()
+    versions = {part.conditions["versions"]["synod"] for part in parts.values()}
+    assert len(versions) == 1, f"bench/results mixes {release(parts)}. Measure the older parts with `make figures`."
+
+
+@pytest.mark.parametrize("system", [tables.IN_CELL, tables.IN_POSTGRES])
+def test_the_results_support_the_comparisons_of_the_readme(system):
+    """If new results do not, change the sentences in `_readme.PARAGRAPH` and zh.toml, and this test."""
+    part = load()["tables"]
+
+    def slower_than(peer):
+        return {row for row in tables.ROWS if part.ratio(f"{row}: {system}", f"{row}: {peer}") < 1}
+
+    sign_up = "Sign-up with a unique address"
+    with_query = {row for row in tables.ROWS if row.startswith(("Borrow", "Book", "Count"))}
+    assert slower_than("SQL") == set(tables.ROWS)
+    assert {sign_up} < slower_than("SQLAlchemy") <= {sign_up, *with_query}
 
 
 def test_a_page_without_its_marks_is_refused(tmp_path):

@@ -12,7 +12,7 @@ from bench.figures._results import Part, load, store
 from bench.figures._rounds import Result
 from bench.figures._tables import tables
 from bench.handlers._isolation import ROOT, run_isolated
-from bench.handlers._loads import open_loop
+from bench.handlers._loads import closed_loop, open_loop
 from bench.handlers._scenarios import COSTS
 from bench.handlers._subjects import SUBJECTS
 
@@ -48,17 +48,29 @@ def test_a_failed_or_late_call_does_not_count():
     assert [(call.node, call.ended_s == math.inf) for call in calls] == [("a", False), (None, True), (None, True)]
 
 
-def test_the_tables_compare_with_the_best_peer_and_name_their_own_machine(tmp_path):
+@pytest.mark.parametrize("title", [title for title in COSTS if "Locked" in title])
+def test_only_the_rows_of_new_keys_never_repeat_a_key(title):
+    class RecordsKeys:
+        def call(self, job, key, timeout_s):
+            keys.append(key)
+            return "a"
+
+    keys, cost = [], COSTS[title]
+    while len(keys) <= cost.threads:
+        closed_loop(RecordsKeys(), "", threads=cost.threads, key_of=cost.key_of, seconds=0.2)
+    assert None not in keys
+    assert (len(set(keys)) == len(keys)) == ("new key" in title)
+
+
+def test_the_tables_compare_with_the_best_peer(tmp_path):
     parts = load()
     turns = {
         f"{scenario}: {subject}": [{"cpu_ms": cpu_ms, "p95_s": math.inf, "share": 1, "failed": 0}]
         for scenario in (*COSTS, "unequal", "overload", "killed")
         for subject, cpu_ms in zip(SUBJECTS, (2, 9, 5, 7), strict=True)
     }
-    machine = parts["cell"].conditions["machine"] | {"cpu": "Another processor"}
-    store(tmp_path / "handlers.json", Result(turns), {"machine": machine, "is_compiled": False})
+    store(tmp_path / "handlers.json", Result(turns, {"Ray": "1.2.3"}), parts["cell"].conditions)
     found = tables(parts | {"handlers": Part(tmp_path / "handlers.json")})
     assert found["cost of handlers"][1][1:] == [2, 9, 5, 7, 2.5]
     assert found["handlers under load"][1][1] == "timeout"
-    assert ["Processor", "Another processor"] in found["conditions of handlers"]
-    assert "Another processor" not in str(found["conditions"])
+    assert "Ray 1.2.3" in str(found["conditions"])

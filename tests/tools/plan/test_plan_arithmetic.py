@@ -13,6 +13,7 @@ from synod.base import UserError
 from synod.core.paxos import PaxosOptions
 from synod.core.tree._limits import SESSIONS_MAX
 from synod.tools.plan import ContendedLock, Requirements, as_text, availability, make_plan
+from synod.tools.plan._measured import READ_US
 
 DAY = 86_400.0
 THREE = {("A", "B"): 10.0, ("A", "C"): 40.0, ("B", "C"): 36.0}
@@ -72,7 +73,7 @@ def test_a_majority_at_one_site_is_warned_of():
 def test_more_writes_than_requests_allow_are_warned_of():
     """One request at a time cannot bring 2,000 writes a second, however idle the processor is."""
     for requests, warned in ((1, True), (64, False)):
-        plan = make_plan(Requirements(writes_per_s=2_000.0, open_requests=requests))
+        plan = make_plan(Requirements(writes_per_s=2_000.0, open_requests=requests, own_ms=1.5))
         assert any("need more concurrent requests" in warning for warning in plan.warnings) == warned
 
 
@@ -96,7 +97,11 @@ def test_a_lone_request_waits_for_no_other():
 
 def test_observers_share_the_reads():
     """The plan has as many as keep each replica below 60 % of a core, and spreads them over the sites."""
-    few, many = (make_plan(Requirements(sites=tuple("ABC"), round_trips_ms=THREE, reads_per_s=n)) for n in (2e4, 7.7e4))
+    per_replica = 0.6e6 / READ_US
+    few, many = (
+        make_plan(Requirements(sites=tuple("ABC"), round_trips_ms=THREE, reads_per_s=replicas * per_replica))
+        for replicas in (2, 7.7)
+    )
     assert [site.observers for site in few.sites] == [0, 0, 0]
     assert sorted(site.observers for site in many.sites) == [1, 2, 2]
     assert many.load.core_share <= 0.6

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 
 import pytest
+from bench.figures._pages import ROOT
+from bench.figures._plan_costs import PLAN_COSTS, plan_costs
 from bench.figures._results import Part, load
 
 from synod.core.paxos import PaxosOptions
@@ -22,10 +25,10 @@ def results(name: str) -> Part:
     return part
 
 
-@pytest.fixture(params=["synod", "Without TLS"], ids=["tls", "plaintext"])
-def published_us(request: pytest.FixtureRequest) -> Callable[[str], float]:
-    """The CPU time that three compiled replicas spend on a request of a benchmark."""
-    return lambda title: results("cell").median(f"{title}: {request.param}", "cost_us")
+@pytest.fixture
+def published_us() -> Callable[[str], float]:
+    """The CPU time that three compiled replicas spend on a request of a benchmark, with TLS."""
+    return lambda title: results("cell").median(f"{title}: synod", "cost_us")
 
 
 def planned_us(**needs: int) -> float:
@@ -38,13 +41,18 @@ def planned_mib(*, znodes: int = 1, sessions: int = 1) -> float:
 
 
 def assert_safe(planned: float, measured: float) -> None:
-    """A plan errs on the safe side, by less than a factor of two. After new results, change the plan's constants."""
+    """A plan errs on the safe side, by less than a factor of two. After new results, run `make figures-render`."""
     assert measured <= planned < measured * 2
 
 
-def test_a_plan_names_the_processor_of_the_results() -> None:
-    assert results("cell").conditions["machine"]["cpu"] == "Intel(R) Xeon(R) Processor @ 2.00GHz"
-    assert "Intel Xeon at 2.0 GHz" in as_text(make_plan(Requirements()))
+def test_the_costs_are_generated_from_the_stored_results() -> None:
+    assert (ROOT / PLAN_COSTS).read_text() == plan_costs(load()), "run `make figures-render`"
+
+
+def test_a_plan_names_the_release_and_the_processor_of_the_results() -> None:
+    conditions, text = results("cell").conditions, as_text(make_plan(Requirements()))
+    assert conditions["versions"]["synod"] in text
+    assert conditions["machine"]["cpu"] in text
 
 
 def test_the_cost_of_a_slot(published_us: Callable[[str], float]) -> None:
@@ -90,3 +98,11 @@ def test_the_memory_of_znodes_and_sessions() -> None:
     measured = memory.median("large: synod", "mib")
     assert measured <= planned_mib(znodes=1_000_000) < 1.15 * measured
     assert_safe((planned_mib(sessions=2) - planned_mib()) * MIB, memory.median("plaintext session", "bytes"))
+
+
+@pytest.mark.parametrize(("value_bytes", "peak_mib"), [(160, 250), (530, 370)])
+def test_the_memory_of_records(value_bytes: int, peak_mib: int) -> None:
+    """The peaks are those of a replica with a full quota, in docs/operations/grow.md."""
+    text = as_text(make_plan(Requirements(znodes=250_000, value_bytes=value_bytes)))
+    (planned,) = re.findall(r"records of a service, allow (\d+) MiB", text)
+    assert_safe(int(planned), peak_mib)

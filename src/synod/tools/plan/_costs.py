@@ -1,7 +1,7 @@
 """The CPU and memory that a replica needs: measured costs of this implementation, and formulas based on them.
 
-The CPU times are those of the compiled build with TLS in bench/results, rounded up. They count the leader as two fifths of
-what three replicas spend on a write. A test checks that no cost is below the results, with or without TLS, or twice as high.
+The costs are in `_measured`, which is generated from bench/results and rounded up. The CPU times are those of the compiled build
+with TLS, and count the leader as two fifths of what three replicas spend on a write.
 They assume that all reads are small, that network and disk bandwidth are not a limit, and that each client waits for a
 response before it sends its next request. With many concurrent requests per connection, a write takes a fraction of that
 CPU time.
@@ -19,29 +19,25 @@ from typing import Final
 from synod.base import MILLISECOND
 from synod.core.paxos import PaxosOptions, slots_for
 
+from ._measured import (
+    BYTE_US,
+    EMPTY_BYTES,
+    MEASURED_VALUE_BYTES,
+    READ_US,
+    RECORD_BYTES,
+    SESSION_BYTES,
+    SLOT_US,
+    WRITE_US,
+    ZNODE_BYTES,
+)
 from ._requirements import ContendedLock, Requirements
-
-PROCESSOR: Final = "Intel Xeon at 2.0 GHz"
-"""The processor on which the CPU times were measured."""
-
-SLOT_US: Final = 650.0
-WRITE_US: Final = 50.0
-READ_US: Final = 60.0
-"""CPU time of the leader for a slot, for a write, and for a read by one of its own clients."""
-
-BYTE_US: Final = 0.011
-MEASURED_VALUE_BYTES: Final = 100
-"""CPU time of the leader for each byte of a written value beyond the size with which `WRITE_US` was measured."""
 
 CORE_SHARE_MAX: Final = 0.6
 """The share of a core above which a replica has too little headroom for bursts."""
 
-EMPTY_BYTES: Final = 48 << 20
 LOG_BYTES: Final = 36 << 20
-ZNODE_BYTES: Final = 440
-SESSION_BYTES: Final = 2_300
-"""Memory of a replica: of an empty one, for the end of the log, for each znode besides its value, and for each session. Each
-replica keeps the last 32 MiB that were written (`PaxosOptions.cache_bytes_max`), so that a peer that lags a little needs no disk."""
+"""Memory for the end of the log. Each replica keeps the last 32 MiB that were written (`PaxosOptions.cache_bytes_max`), so that
+a peer that lags a little needs no disk."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +58,14 @@ class Load:
 def memory_bytes(needs: Requirements) -> int:
     """Return the memory of one replica. It takes twice that while it takes over a snapshot."""
     return EMPTY_BYTES + LOG_BYTES + needs.znodes * (ZNODE_BYTES + needs.value_bytes) + needs.sessions * SESSION_BYTES
+
+
+def records_memory_bytes(needs: Requirements) -> int:
+    """Return the memory of one replica if its znodes are records of a service.
+
+    A record has a longer path than a plain znode, and its znode wraps the value with the ID of the last write.
+    """
+    return memory_bytes(needs) + needs.znodes * (RECORD_BYTES - ZNODE_BYTES)
 
 
 def observers_for_reads(needs: Requirements, *, quorum_ms: float, replicas: int) -> int:

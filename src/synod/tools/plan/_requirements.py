@@ -10,6 +10,8 @@ from typing import Final
 from synod.base import UserError
 from synod.wire import VALUE_BYTES_MAX
 
+from ._measured import OWN_MS
+
 SITES_MAX: Final = 9
 """Maximum number of sites. All ways to place the voters are compared, and with more there would be too many."""
 
@@ -72,7 +74,7 @@ class Requirements:
     reads_per_s: float = 0.0
     open_requests: int = 64
     lock: ContendedLock | None = None
-    own_ms: float = 1.5
+    own_ms: float = OWN_MS
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "round_trips_ms", _both_ways(dict(self.round_trips_ms)))

@@ -7,7 +7,8 @@ import math
 from synod.base import counted
 
 from ._availability import YEAR_S
-from ._costs import PROCESSOR
+from ._costs import records_memory_bytes
+from ._measured import PROCESSOR, PURE_PYTHON_FACTOR, RELEASE
 from ._planner import Plan, Site
 
 _UNITS = ((YEAR_S, "year"), (86_400.0, "day"), (3_600.0, "hour"), (60.0, "minute"), (1.0, "second"))
@@ -111,13 +112,15 @@ def _sizes(plan: Plan) -> list[str]:
     session_s = plan.session_timeout_ms / 1_000
     lines = [
         f"Memory: {memory} per replica, and twice that while it installs a snapshot.",
+        f"If the znodes are records of a service, allow {records_memory_bytes(needs) / 2**20:,.0f} MiB instead.",
         (
             f"Throughput: at most {load.writes_per_s_max:,.0f} writes per second with "
             f"{counted(needs.open_requests, 'concurrent request')}.{busy}"
         ),
         "A write here changes one znode. A service's transaction costs more: see docs/reference/performance.md.",
-        f"The CPU estimates are for the compiled build with TLS, on one core of an {PROCESSOR}, and are rounded up.",
-        "Pure Python takes about twice the CPU time per write.",
+        f"The CPU estimates are for the compiled build of synod {RELEASE} with TLS, and are rounded up.",
+        f"They were measured on this processor: {PROCESSOR}.",
+        f"Pure Python takes about {PURE_PYTHON_FACTOR} times the CPU time per write.",
         (
             f"Timeouts: timing.election_timeout_ms = {plan.election_timeout_ms}, and a session timeout of at least "
             f"{session_s:g} s."
