@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 import uvloop
 
 from bench import _overload_app
+from bench._bench import TRIES
 from bench._overload_load import capacity, offer
 from bench._proc import descendants, sessions_allowed
 from bench._timers_systems import patient_cell, request
@@ -147,13 +148,15 @@ def compare(directory: Path, effort: Effort) -> Result:
                 capacities[workload] = uvloop.run(measuring)
 
         def turn(group: Sequence[tuple[Workload, str]], load: float) -> dict[str, dict[str, float]]:
-            with start(group) as servers:
-                points = uvloop.run(_offer_to_all(servers, capacities, load, math.ceil(effort.turn_s)))
-            if (lag_ms := max(point["lag_ms"] for point in points.values())) > _LAG_MS_MAX:
-                raise RuntimeError(
-                    f"the load generator fell {lag_ms:.0f} ms behind. Nothing was stored. Repeat on an idle machine."
-                )
-            return points
+            for _ in range(TRIES):  # one stall of the machine should not cost all other points
+                with start(group) as servers:
+                    points = uvloop.run(_offer_to_all(servers, capacities, load, math.ceil(effort.turn_s)))
+                if (lag_ms := max(point["lag_ms"] for point in points.values())) <= _LAG_MS_MAX:
+                    return points
+                print(f"the load generator fell {lag_ms:.0f} ms behind in {list(points)}", file=sys.stderr)
+            raise RuntimeError(
+                "the load generator keeps falling behind. Nothing was stored. Repeat on an idle machine."
+            )
 
         # Servers that wait can share the cores. A server that computes runs alone.
         groups = [[(workload, name) for workload in WAITING for name in (OURS, workload.peer)]]
