@@ -1,12 +1,14 @@
-"""`add` does not read a key whose ID `uuid4` has just made. The commit checks that it is absent."""
+"""`add` does not read a key whose ID a default has just drawn at random. The commit checks that it is absent."""
 
 # ruff: noqa: F401, F811 -- imported fixtures
 
 import contextlib
+import dataclasses
+from contextvars import ContextVar
 from uuid import UUID, uuid4
 
 import pytest
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, Field, create_model
 
 import synod
 from framework.state.state_databases import server, url
@@ -50,6 +52,80 @@ async def test_only_a_generated_id_is_not_read(library, monkeypatch):
     for card in (generated, given):
         await library.apart(lambda card=card: library.cards.add(card))
     assert (keys, await library.cards.count()) == ([f"/cards/{given.id}"], 2)
+
+
+TENANT = ContextVar("tenant")
+
+
+def model_with(factory):
+    return create_model("Order", id=(str, Field(default_factory=factory)))
+
+
+def uuid7():
+    digits = uuid4().hex
+    return str(UUID(f"{digits[:12]}7{digits[13:]}"))
+
+
+async def test_a_generated_id_is_not_read_in_any_spelling(options, monkeypatch):
+    library, prefix = Library(**options), uuid4()
+    factories = [lambda: str(uuid4()), lambda: uuid4().hex.upper(), lambda: f"ord_{uuid4().hex}", uuid7]
+    models = [*map(model_with, [*factories, lambda: f"{prefix}.{uuid4()}"])]
+    tables = {model: library.app.table(f"/orders{number}/{{id}}", model) for number, model in enumerate(models)}
+    read, keys = Committer.read, []
+    monkeypatch.setattr(Committer, "read", lambda committer, key: keys.append(key) or read(committer, key))
+    async with library.app:
+        for model in models * 2:
+            await library.apart(lambda model=model: tables[model].add(model()))
+        assert (keys, [await table.count() for table in tables.values()]) == ([], [2] * len(models))
+
+
+async def duplicates_that_pass_add(options, model, make, *, first=()):
+    """One instance adds `first`, and another stores the record of `make`. Return how often the former then gets past `add`."""
+    instances, passed = [Library(**options), Library(**options)], []
+    here, there = (instance.app.table("/orders/{id}", model) for instance in instances)
+
+    async def add_duplicate():
+        await here.add(make())
+        passed.append(True)
+
+    async with instances[0].app, instances[1].app.connect():
+        for order in first:
+            await instances[0].transact(lambda order=order: here.add(order))
+        await instances[1].transact(lambda: there.put(make()))
+        for _ in range(3):
+            with pytest.raises(synod.Taken):
+                await instances[0].transact(add_duplicate)
+    return len(passed)
+
+
+@pytest.mark.parametrize("default", ["constant", "context", "context that has ended", "dataclass"])
+async def test_a_duplicate_of_an_existing_uuid_stops_at_add(options, default):
+    existing = uuid4().hex
+    model = make = model_with((lambda: f"ord_{existing}") if default == "constant" else TENANT.get)
+    if default == "dataclass":
+        model = dataclasses.make_dataclass("Order", [("id", str, dataclasses.field(default_factory=uuid7))])
+        make = lambda: model(existing)  # noqa: E731 -- like the other cases
+    token = TENANT.set(existing)
+    if default == "context that has ended":
+        make = model().model_copy
+        TENANT.reset(token)
+    assert await duplicates_that_pass_add(options, model, make) == 0
+
+
+async def test_a_default_that_begins_to_repeat_itself_is_mistaken_only_once(options):
+    model = model_with(lambda: TENANT.get(uuid4().hex))
+    existing = uuid4().hex
+
+    def make():
+        TENANT.set(existing)
+        return model()
+
+    assert await duplicates_that_pass_add(options, model, make, first=[model()]) <= 1
+
+
+async def test_an_id_that_was_added_recently_is_read(options):
+    order = (model := model_with(uuid7))()
+    assert await duplicates_that_pass_add(options, model, order.model_copy, first=[order]) == 0
 
 
 @pytest.mark.parametrize("fields", [{}, {"code": "x"}], ids=["plain", "with-its-unique-value"])
