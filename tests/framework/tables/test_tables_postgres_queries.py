@@ -275,7 +275,7 @@ async def test_the_commit_uses_the_indexes_of_its_queries(options, url, monkeypa
         sql(url, fill)
         await runs_of(library, queries)
     query, checks = calls[0]
-    plan = sql(url, "EXPLAIN " + query.replace("($1 ->", f"('{checks}'::jsonb ->"))
+    plan = sql(url, "EXPLAIN " + query.replace("current_setting('synod.checks')", f"'{checks}'"))
     scans = [line for [line] in plan if " on synod_state" in line]
     assert scans
     assert [line for line in scans if "Seq Scan" in line] == []

@@ -17,6 +17,7 @@ import ssl
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from synod.base import NotApplied, OutcomeUnknown, SynodError, UserError
 from synod.client import Unavailable
@@ -24,7 +25,8 @@ from synod.client import Unavailable
 from ._postgres_connections import Connections, NearlyFull, is_full, reason_of
 from ._postgres_hosts import Hosts, ReadOnly, accepts_writes
 from ._postgres_plans import PLANNER_SETTINGS
-from ._postgres_pooler import IS_WRITABLE, begin_script, is_direct, is_pooler_error
+from ._postgres_pooler import IS_WRITABLE, WRONG_PREPARED_STATEMENT, begin_script, is_direct, is_pooler_error
+from ._postgres_prepared import PreparedQueries, QueryText
 from ._postgres_url import Address, DatabaseUrl
 
 _log = logging.getLogger("synod.state")
@@ -67,6 +69,10 @@ _SPARE_S: Final = 1.0
 
 class _Interrupted(Unavailable):
     """A connection became unusable before its transaction was told to commit."""
+
+
+class _Deallocated(_Interrupted):
+    """A session has lost its prepared statements, as after DISCARD ALL. The server has rolled the statement back."""
 
 
 class RejectedStatement(NotApplied):
@@ -125,6 +131,7 @@ class Database:
         self._is_pooled: bool | None = self._url.is_pooled or None  # None until the first connection shows it
         self._password: str | None = None  # overrides the URL's
         self._unreplicated: set[Any] = set()
+        self._prepared: WeakKeyDictionary[Any, PreparedQueries] = WeakKeyDictionary()  # by connection
         self._has_warned_of_limit = False
         self.abandoned: deque[int] = deque(maxlen=2 * CONNECTIONS_MAX)
         self.before_write: Callable[[], Awaitable[None]] | None = None
@@ -179,7 +186,10 @@ class Database:
         if self.before_write is not None:
             await self.before_write()
         try:
-            return await self._send(sql, values)
+            try:
+                return await self._send(sql, values)
+            except _Deallocated:  # the first attempt is known to have failed, so this is no duplicate
+                return await self._send(sql, values)
         except RejectedStatement as error:
             if error.sqlstate in TIMEOUTS:
                 self._count(
@@ -194,15 +204,17 @@ class Database:
     async def _send(self, sql: str, values: tuple[object, ...]) -> list[Any]:
         connection = await self._acquire()
         pid = connection.get_server_pid()
-        is_usable, may_commit = False, not self._is_pooled
+        is_usable, may_commit = False, False
         try:
             async with asyncio.timeout(self._statement_s + _RESPONSE_MARGIN_S):
-                if may_commit:
-                    rows = await _run(connection, sql, values)
-                else:
+                if self._is_pooled:
                     rows = await self._run_uncommitted(connection, sql, values)
                     may_commit = True
                     await connection.execute("COMMIT")
+                else:
+                    values = await self._prepare_queries(connection, values)
+                    may_commit = True
+                    rows = await _run(connection, sql, values)
             if connection in self._unreplicated:
                 raise ConnectionError("the wait for the synchronous standby was canceled")
             is_usable = True
@@ -211,6 +223,9 @@ class Database:
             raise
         except Exception as error:  # noqa: BLE001 -- a broken connection also shows as the driver's internal errors
             sqlstate = getattr(error, "sqlstate", None) or ""
+            if sqlstate in WRONG_PREPARED_STATEMENT:
+                self._connections.drop_idle()
+                raise _Deallocated(self._describe("has lost a prepared statement", error)) from None
             is_usable = bool(sqlstate) and not sqlstate.startswith((*_UNCERTAIN, "25"))  # 25: it has become read-only
             if not is_usable:
                 self._connections.drop_idle()
@@ -228,6 +243,15 @@ class Database:
             self._connections.give_back(connection)
         self.successes += 1
         return rows
+
+    async def _prepare_queries(self, connection: Any, values: tuple[object, ...]) -> tuple[object, ...]:  # noqa: ANN401 -- asyncpg has no types
+        """Return the parameters of a statement, with a prepared query in place of each `QueryText`."""
+        if QueryText not in map(type, values):
+            return values
+        prepared = self._prepared.setdefault(connection, PreparedQueries())
+        return tuple(
+            [await prepared.command_for(connection, value) if type(value) is QueryText else value for value in values]
+        )
 
     async def stream(self, sql: str, *values: object, page_rows: int) -> AsyncGenerator[list[Any], None]:
         """Yield the rows of one query in pages, which all show the same moment. The time limit applies to each page.

@@ -19,7 +19,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-_WRONG_PREPARED_STATEMENT: Final = ("26000", "42P05")
+WRONG_PREPARED_STATEMENT: Final = ("26000", "42P05")
+"""The error codes of a prepared statement that is missing, and of one that exists already."""
 
 IS_WRITABLE: Final = "SELECT 1"
 """The status of `begin_script` on a primary."""
@@ -27,7 +28,7 @@ IS_WRITABLE: Final = "SELECT 1"
 
 def is_pooler_error(error: Exception) -> bool:
     """Return whether a connection has failed because it treated a pooler as a server."""
-    return "startup parameter" in str(error) or getattr(error, "sqlstate", None) in _WRONG_PREPARED_STATEMENT
+    return "startup parameter" in str(error) or getattr(error, "sqlstate", None) in WRONG_PREPARED_STATEMENT
 
 
 async def is_direct(connection: Any) -> bool:  # noqa: ANN401 -- asyncpg has no annotations

@@ -40,7 +40,7 @@ from synod.framework.state.commit import (
 )
 from synod.framework.state.models import EMPTY
 
-from ._postgres_checks import CREATE_FUNCTIONS, HAS_FUNCTIONS, arguments_of
+from ._postgres_checks import CALL_CHANGED, CREATE_FUNCTIONS, HAS_FUNCTIONS, TABLE_BYTES, arguments_of
 from ._postgres_guards import Version
 from ._postgres_save import ABSENT, ROW_CHANGED, TOO_SLOW
 from ._postgres_store import IS_HERE, PostgresStore
@@ -57,7 +57,7 @@ _SLOW_FORM_S: Final = 60.0
 
 _INSTALL_AGAIN_S: Final = 60.0
 
-_REPEAT: Final = f"SELECT coalesce(synod_v3_changed($3, $4::text::jsonb), '{{{TOO_SLOW}}}') {IS_HERE}"
+_REPEAT: Final = f"SELECT coalesce({CALL_CHANGED.format('$3', '$4')}, '{{{TOO_SLOW}}}'), {TABLE_BYTES} {IS_HERE}"
 _COUNT_KEY: Final = (
     f"SELECT count(*) FROM synod_state WHERE name = $1 AND id = $2 AND {IS_LIVE} AND $3 IN ('', write_id)"
 )
@@ -74,12 +74,14 @@ class PostgresQueries:
         versions: reads guards.
         known: the latest known version of some guards. A query that begins later holds at that version.
         has_functions: whether the database has those of `_postgres_checks`. None until `install` has looked.
+        table_bytes: the size of `synod_state`, as of the latest statement that had queries to repeat.
     """
 
     def __init__(self, backend: Backend, store: PostgresStore, read: ReadGuards) -> None:
         self._backend, self._store, self.versions = backend, store, read
         self.known: dict[int, Version] = {}
         self.has_functions: bool | None = None
+        self.table_bytes = 0
         self._next_install_at = math.inf
         self._slow_until: dict[str, float] = {}  # by the text of a statement
 
@@ -182,7 +184,7 @@ class PostgresQueries:
 
     def under_lock(self, repeated: Mapping[Search, Statement]) -> tuple[str, str]:
         """Return the arguments with which `synod_v3_changed` checks queries while their guards are locked."""
-        return arguments_of(enumerate(repeated.values()), LOCKED_S)
+        return arguments_of(enumerate(repeated.values()), LOCKED_S, self.table_bytes)
 
     def in_snapshot(self, reads: Mapping[str, Versioned], repeated: Mapping[Search, Statement]) -> tuple[str, str]:
         """Return the arguments with which `synod_v3_changed` checks that keys and queries hold at one moment."""
@@ -192,11 +194,12 @@ class PostgresQueries:
             statements.append(
                 (ROW_CHANGED, Statement(_COUNT_KEY, (self._store.rows.name, id_of(key), write_id), count))
             )
-        return arguments_of(statements, UNLOCKED_S)
+        return arguments_of(statements, UNLOCKED_S, self.table_bytes)
 
     async def _repeat(self, reads: Mapping[str, Versioned], repeated: Mapping[Search, Statement]) -> None:
+        arguments = self.in_snapshot(reads, repeated)
         try:
-            [[refusal]] = await self._store.fetch("a table", _REPEAT, *self.in_snapshot(reads, repeated))
+            [[refusal, self.table_bytes]] = await self._store.fetch("a table", _REPEAT, *arguments)
         except NotApplied as error:
             self.note_failure(error)
             raise
