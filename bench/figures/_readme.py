@@ -15,7 +15,7 @@ from ._results import Part, release
 
 CHART: Final = "docs/images/performance.svg"
 PARAGRAPH: Final = """\
-These figures are for the [compiled build](docs/operations/deploy.md#choose-a-build) of {release}. `pip install .` is uncompiled.
+These figures are for the [compiled build](docs/operations/deploy.md#choose-a-build) of {release}. `pip install .` does not compile.
 With everything on {cores} cores, three instances and three replicas serve {transfers} transfers like the one above per second. On one
 PostgreSQL server, the same route serves {orm} with SQLAlchemy, and {sql} with plain SQL. synod stores three copies of the data, and that server stores one.
 

@@ -23,7 +23,8 @@ def test_the_command_and_the_pages_show_the_same_ratios(tmp_path):
     line = "| Read | Tables in the cell | 250 | 0.25 | 2.0 | 800 | 0.50 | 3.0 | 70 | 0 | 1.50 |"
     assert line in tables.markdown(result)
     parts = load()
-    store(tmp_path / "tables.json", result, {name: parts["cell"].conditions[name] for name in ("machine", "is_smoke")})
+    conditions = {name: parts["cell"].conditions[name] for name in ("machine", "is_smoke")}
+    store(tmp_path / "tables.json", result._replace(versions=parts["cell"].conditions["versions"]), conditions)
     pages = render(parts | {"tables": Part(tmp_path / "tables.json")})
     for page in ("docs/reference/performance.md", "docs/zh/reference/performance.md"):
         assert pages[page].count("| 250 | 0.25 | 2.0 | 0.50 | 3.0 | 70 | 1.5 |") == 2 * len(tables.ROWS)
