@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from ._background import start_own_loop
 from ._hold_reaper import HoldReaper
-from ._waiting import watch_for_deletion
+from ._waiting import WATCH_AFTER_S, watch_for_deletion
 
 if TYPE_CHECKING:
     from ._cell import Cell
@@ -49,10 +49,7 @@ class Hold:
         self.fencing_token = fencing_token
         self._cell = cell
         self._reaper = HoldReaper(cell, lease, delete)
-        # If this loop fails and starts again, the lease continues. The fencing token protects the resource meanwhile.
-        self._watch = start_own_loop(
-            cell, "the watch on a held lock", partial(watch_for_deletion, cell, path, fencing_token, lease)
-        )
+        self._watch = _DeletionWatch(cell, lease, path, fencing_token)
         self._is_open = True
 
     @property
@@ -110,6 +107,23 @@ class Hold:
         """Delete the znode if the hold was lost and the application dropped it without a release."""
         if self._is_open:
             self._reaper.dropped()
+
+
+class _DeletionWatch:
+    """Runs `watch_for_deletion` for a hold that lasts. Most holds end sooner, and a timer costs them less than a task."""
+
+    def __init__(self, cell: Cell, lease: Lease, path: str, czxid: int) -> None:
+        self._cell = cell
+        self._run = partial(watch_for_deletion, cell, path, czxid, lease, after_s=0)
+        self._pending: asyncio.TimerHandle | asyncio.Task[None]
+        self._pending = asyncio.get_running_loop().call_later(WATCH_AFTER_S, self._start)
+
+    def _start(self) -> None:
+        # If this loop fails and starts again, the lease continues. The fencing token protects the resource meanwhile.
+        self._pending = start_own_loop(self._cell, "the watch on a held lock", self._run)
+
+    def cancel(self) -> None:
+        self._pending.cancel()
 
 
 def _retrieve_error(task: asyncio.Task[None]) -> None:

@@ -163,12 +163,14 @@ async def wait_gone(cell: Cell, path: str) -> None:
             await cell.wait_connected()
 
 
-async def watch_for_deletion(cell: Cell, path: str, czxid: int, lease: Lease) -> None:
+async def watch_for_deletion(
+    cell: Cell, path: str, czxid: int, lease: Lease, *, after_s: float = WATCH_AFTER_S
+) -> None:
     """End the lease if another client deletes the znode of a hold. Run this in a separate task.
 
     A znode at the same path with a different `czxid` belongs to another holder, and counts as a deletion.
     """
-    await asyncio.sleep(WATCH_AFTER_S)
+    await asyncio.sleep(after_s)
     with contextlib.suppress(NotApplied):  # the session is over or the client closed: that ends the lease by itself
         while not lease.lost.is_set():
             with event_queue(cell, path) as events:
