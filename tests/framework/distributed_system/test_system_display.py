@@ -195,7 +195,7 @@ def test_the_trace_shows_why_a_new_lock_takes_several_slots(capsys):
     with DistributedSystem([1], trace=True) as system:
         assert system.get_lock("k")
         steps = "; ".join(re.findall(r"proposes slot \d+: (.*)", capsys.readouterr().out))
-    assert steps.startswith("try to join the lock queue of 'k'; ")
+    assert steps.startswith("try to create the missing lock queue of 'k'; try to join the lock queue of 'k'; ")
     assert steps.endswith("create the missing lock queue of 'k'; try to join the lock queue of 'k'")
 
 

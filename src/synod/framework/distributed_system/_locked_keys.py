@@ -1,21 +1,22 @@
 """Changes values of named nodes under their locks: acquire, load, and save. Every write except a direct one goes through here.
 
-Without a rival, that takes two round trips. The key's read is sent behind the listing of the lock's queue, and the commit also
-deletes the lock. The last listing shows no earlier holder, so the read behind it has every earlier write.
+Without a rival, that takes two round trips: the key is read together with its lock (`locks._early_reads`), and the commit also
+deletes the lock. A lock of the program or of a handler needs a third round trip for its release.
+
+Such a lock may have been held for long, and lost unnoticed, so its early read is *unconfirmed*. A commit checks the lock and the
+key's version. A call that ends without a commit must read the key again before it tells its caller anything.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from typing import Any
 
-from synod.base import NotApplied, OutcomeUnknown, SynodError, UserError
+from synod.base import NotApplied, OutcomeUnknown, UserError
 from synod.framework.key_locks import Key
 from synod.framework.state import TooLarge
-from synod.framework.state.cell import CellCommits
 from synod.framework.state.commit import COMMIT_BYTES_MAX, Collision, Commit, Versioned
 from synod.framework.state.location import LocatedStore
 from synod.framework.state.models import EMPTY, decode
@@ -28,42 +29,39 @@ from .replicas import check_replaceable, state_key
 from .requests import WriteOptions
 
 
-class _EarlyRead:
-    """Reads a key behind each listing of its lock."""
-
-    def __init__(self, store: LocatedStore, name: str) -> None:
-        self._committer, self._name = store.committer, name
-        self._result: Callable[[], Awaitable[Versioned | None]] | None = None
-
-    def send(self) -> None:
-        assert isinstance(self._committer.backend, CellCommits)
-        self._result = None
-        with contextlib.suppress(SynodError):  # the ordinary load then reports it
-            self._result = self._committer.backend.send_read(self._name)
-
-    async def result(self) -> Versioned | None:
-        """Return the state, unless a former holder's abandoned write is still in this process's queue."""
-        result, self._result = self._result, None
-        return None if result is None or self._name in self._committer.pending else await result()
-
-
 class LockedKey:
     """A key with its lock. After `load`, `versioned` is its stored state."""
 
-    def __init__(self, system: SystemConnection, lock: HeldLock, early_read: _EarlyRead | None = None) -> None:
+    def __init__(self, system: SystemConnection, lock: HeldLock) -> None:
         self.lock, self.name = lock, state_key(lock.key)
         self.versioned = Versioned(EMPTY)
-        self._system, self._early_read = system, early_read
+        self.is_unconfirmed = False
+        self._system = system
 
     async def load(self) -> dict[str, Any]:
         """Return the key's state, or raise `UserError` if it is not a value of named nodes."""
-        versioned = None if self._early_read is None else await self._early_read.result()
+        versioned = await self.lock.begin_load()
+        if (cell := self._system.cell) is None or cell.state != "connected":
+            versioned = None  # a load that fails is certain to have changed nothing, unlike a commit
+        self.is_unconfirmed = versioned is not None and not self.lock.ends_with_request
         if versioned is None:
             versioned = (await self._system.store().load(self.name, self.lock, None)).versioned
             assert versioned is not None
         self.versioned, state = versioned, decode(versioned.state)
         check_replaceable(state, self.name)
         return state
+
+    async def confirm(self) -> None:
+        """Read an unconfirmed key again. If it has changed, raise `LockLost` or `KeyExpired`."""
+        if not self.is_unconfirmed:
+            return
+        expected = self.versioned.state
+        await self.load()
+        if self.versioned.state != expected:
+            if (cell := self._system.cell) is not None:
+                await self.lock.is_lost(cell)
+            self.lock.check()
+            raise _key_expired(self.name)
 
     @property
     def has_own_lifetime(self) -> bool:
@@ -85,9 +83,9 @@ async def lock_key(
     system: SystemConnection, key: Key, seconds: float, owner: object, turn: Turn | None = None
 ) -> LockedKey | Refusal:
     """Acquire a key's lock for one request. The caller must pass that lock to `Locks.force_release`."""
-    locks, read = system.locks, _EarlyRead(system.store(), state_key(key))
-    lock = await locks.acquire(key, seconds, owner, ends_with_request=True, turn=turn, after_listing=read.send)
-    return lock if isinstance(lock, Refusal) else LockedKey(system, lock, read)
+    system.check_loop()
+    lock = await system.locks.acquire(key, seconds, owner, ends_with_request=True, turn=turn)
+    return lock if isinstance(lock, Refusal) else LockedKey(system, lock)
 
 
 async def lock_for_update(system: SystemConnection, key: Key, seconds: float, owner: object) -> LockedKey | Refusal:
@@ -107,6 +105,11 @@ async def lock_for_update(system: SystemConnection, key: Key, seconds: float, ow
 
 class KeyExpired(NotApplied):
     """A locked key has changed since its load, which normally only its expiry can cause."""
+
+
+def _key_expired(name: str) -> KeyExpired:
+    what = repr(name) if name else "a key"
+    return KeyExpired(f"{what} expired or was changed during the call. Nothing was saved. Try again.")
 
 
 async def save_keys(
@@ -146,8 +149,7 @@ async def save_keys(
         if not isinstance(error, Collision):
             raise
         if outer == write_options.fences.locks():
-            what = repr(error.key) if error.key else "a key"
-            raise KeyExpired(f"{what} expired or was changed during the call. Nothing was saved. Try again.") from None
+            raise _key_expired(error.key) from None
         # A block has ended while its task was writing.
         await save_keys(system, states, write_options, released=released)
 

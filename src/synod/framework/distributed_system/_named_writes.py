@@ -141,7 +141,7 @@ async def write_under(
         attempt.note_result(value_in(stored))
     assert dispatcher.outcome is not None
     try:
-        await confirmed(_replace(system, key, state, write_options, releases=releases), deadline)
+        await _replace(system, key, state, deadline, write_options, releases=releases)
     except LockLost:
         if write_options.fences.lost() not in (None, key.lock):
             return fenced_off(key.lock.key, write_options.fences)
@@ -160,23 +160,35 @@ async def write_state_under(
 ) -> None:
     """Do what `write_under` does, in the manner of `write_state`."""
     await loaded(key.load(), key.name, deadline)
-    await confirmed(_replace(system, key, state, write_options, releases=releases), deadline)
+    await _replace(system, key, state, deadline, write_options, releases=releases)
 
 
 async def _replace(
-    system: SystemConnection, key: LockedKey, state: bytes | None, write_options: WriteOptions, *, releases: bool
+    system: SystemConnection,
+    key: LockedKey,
+    state: bytes | None,
+    deadline: RequestDeadline,
+    write_options: WriteOptions,
+    *,
+    releases: bool,
 ) -> None:
     """Save a state, or check only the locks for None. An equal state is saved only to set or remove the key's own lifetime."""
+    released = [key] if releases else []
+
+    def state_to_save() -> bytes | None:
+        is_change = state != key.versioned.state or write_options.lifetimes is not None or key.has_own_lifetime
+        return state if is_change else None
 
     async def save() -> None:
-        is_change = state != key.versioned.state or write_options.lifetimes is not None or key.has_own_lifetime
-        await save_keys(system, {key: state if is_change else None}, write_options, released=[key] if releases else [])
+        try:
+            await save_keys(system, {key: state_to_save()}, write_options, released=released)
+        except KeyExpired:  # a write does not depend on the earlier value
+            await key.load()
+            await save_keys(system, {key: state_to_save()}, write_options, released=released)
 
-    try:
-        await save()
-    except KeyExpired:  # a write does not depend on the earlier value
-        await key.load()
-        await save()
+    if key.is_unconfirmed and state_to_save() is None:
+        await loaded(key.load(), key.name, deadline)
+    await confirmed(save(), deadline)
 
 
 def _encoded(key: str, request: Any) -> tuple[bytes | None, dict[str, Any]]:  # noqa: ANN401 - any object with type and key

@@ -33,6 +33,7 @@ from synod.framework.state.location import LocatedStore
 from synod.runtime.background import log_failure
 
 from ._direct_commits import OUTCOME_S, UNCONFIRMED, DirectCommits, Plan, Rejected, Value
+from ._lock_directories import LockDirectories
 from ._recent import Recent
 
 _PATIENCE_S: Final = 0.05  # several writes under a lock
@@ -97,8 +98,9 @@ class _Line:
 class KeyTurns:
     """The lines of one system's keys. Every `enter` needs a `leave`."""
 
-    def __init__(self, located: LocatedStore) -> None:
+    def __init__(self, located: LocatedStore, directories: LockDirectories) -> None:
         assert isinstance(located.store, CellStore)
+        self.directories = directories
         self._cell = located.store.cell
         self._key_path = lru_cache(1024)(located.store.layout.key_path)
         self._commits = DirectCommits(located, located.store)
@@ -187,6 +189,7 @@ class KeyTurns:
                 return
             else:
                 line.direct = turn
+                self.directories.forget(line.lock_path)
                 self._ready.append((turn, turn.value))
                 self._sender = self._sender or self._loop.create_task(self._send_all())
             line.waiting.popleft()

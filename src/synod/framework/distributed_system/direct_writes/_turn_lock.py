@@ -8,19 +8,19 @@ from collections.abc import Callable, Iterator
 
 from synod.base import LockNotAcquired, hook
 from synod.client import Cell, Contender
-from synod.client.recipes import Lock
 
 from ._direct_commits import DISPOSABLE
 from ._key_turns import KeyTurns, Turn
+from ._lock_directories import SystemLock
 
 
-class TurnLock(Lock):
+class TurnLock(SystemLock):
     """Lets the next turn proceed once it is in the queue, and lets direct writes delete a directory that it creates."""
 
     def __init__(
         self, cell: Cell, turns: KeyTurns, turn: Turn, identifier: str, after_listing: Callable[[], None] | None
     ) -> None:
-        super().__init__(cell, turn.line.lock_path, identifier=identifier)
+        super().__init__(cell, turn.line.lock_path, identifier, turns.directories)
         self._turns, self._turn = turns, turn
         self._after_listing = after_listing
         self._expects_deletion = self._has_unmeasured_loss = False
@@ -43,10 +43,6 @@ class TurnLock(Lock):
         self._has_unmeasured_loss = self._expects_deletion
         if not self._expects_deletion:
             super()._measure_loss()
-
-    @property
-    def _what(self) -> str:
-        return f"lock {self.path}"
 
     def _new_contender(self) -> Contender:
         contender = super()._new_contender()

@@ -1,0 +1,65 @@
+"""Saves a round trip for the lock of a key that is not in constant use.
+
+A lock's queue is a directory, which exists only while the lock is used. A contender can create that directory in the same round
+trip as its own znode. That is never wrong, but costs a rejected transaction if the directory exists. So a system creates the
+directory unless it has just seen it:
+
+    the wrong guess                 its cost
+    ------------------------------  ------------------------------------------------
+    an unexpected directory exists  a rejected transaction
+    an expected one is missing      a rejected transaction, and a second round trip
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from synod.client import Cell, Contender
+from synod.client.recipes import Lock
+
+from ._recent import Recent
+
+_EXPECTED_S: Final = 0.25
+"""Short, because the cell deletes empty directories every few seconds, and so does any system's direct write to the key."""
+
+
+class LockDirectories:
+    """The directories that one system expects to exist."""
+
+    def __init__(self) -> None:
+        self._clock = asyncio.get_running_loop().time
+        self._seen: Recent[bool] = Recent(_EXPECTED_S)
+
+    def is_expected(self, lock_path: str) -> bool:
+        """Whether a lock probably has its directory."""
+        return bool(self._seen.get(lock_path, self._clock()))
+
+    def note_seen(self, lock_path: str) -> None:
+        """Note that this system has a znode in the directory."""
+        self._seen.put(lock_path, value=True, now=self._clock())
+
+    def forget(self, lock_path: str) -> None:
+        """Note that this system is about to delete the directory."""
+        self._seen.discard(lock_path)
+
+
+class SystemLock(Lock):
+    """The `Lock` of a key, which creates its directory right away unless the system expects one."""
+
+    def __init__(self, cell: Cell, path: str, identifier: str, directories: LockDirectories) -> None:
+        super().__init__(cell, path, identifier=identifier)
+        self._directories = directories
+
+    @property
+    def _what(self) -> str:
+        return f"lock {self.path}"
+
+    def _new_contender(self) -> Contender:
+        contender = super()._new_contender()
+        contender.expects_directory = self._directories.is_expected(self.path)
+        return contender
+
+    def _blocker_of(self, contender: Contender, names: list[str]) -> str | None:
+        self._directories.note_seen(self.path)
+        return super()._blocker_of(contender, names)
