@@ -4,6 +4,7 @@
 
 import contextlib
 import dataclasses
+import itertools
 from contextvars import ContextVar
 from uuid import UUID, uuid4
 
@@ -74,9 +75,22 @@ async def test_a_generated_id_is_not_read_in_any_spelling(options, monkeypatch):
     read, keys = Committer.read, []
     monkeypatch.setattr(Committer, "read", lambda committer, key: keys.append(key) or read(committer, key))
     async with library.app:
-        for model in models * 2:
+        for model in models * 3:
             await library.apart(lambda model=model: tables[model].add(model()))
-        assert (keys, [await table.count() for table in tables.values()]) == ([], [2] * len(models))
+        assert len(keys) == len(models)  # the first ID of each factory
+        assert [await table.count() for table in tables.values()] == [3] * len(models)
+
+
+async def test_add_does_not_call_the_factory_of_an_id(options):
+    library, numbers = Library(**options), itertools.count()
+    model = model_with(lambda: f"{next(numbers)}-{uuid4()}")
+    orders = library.app.table("/orders/{id}", model)
+    async with library.app:
+        await library.apart(lambda: orders.add(model()))  # the first save examines the model
+        made, before = [model(), model(), model()], next(numbers)
+        for order in made:
+            await library.apart(lambda order=order: orders.add(order))
+    assert next(numbers) == before + 1
 
 
 async def duplicates_that_pass_add(options, model, make, *, first=()):
@@ -114,13 +128,22 @@ async def test_a_duplicate_of_an_existing_uuid_stops_at_add(options, default):
 
 async def test_a_default_that_begins_to_repeat_itself_is_mistaken_only_once(options):
     model = model_with(lambda: TENANT.get(uuid4().hex))
-    existing = uuid4().hex
+    first, passed = model(), []
+    instances = [Library(**options), Library(**options)]
+    here, there = (instance.app.table("/orders/{id}", model) for instance in instances)
 
-    def make():
-        TENANT.set(existing)
-        return model()
+    async def add_duplicate():
+        await here.add(model())
+        passed.append(True)
 
-    assert await duplicates_that_pass_add(options, model, make, first=[model()]) <= 1
+    async with instances[0].app, instances[1].app.connect():
+        await instances[0].transact(lambda: here.add(first))
+        for _ in range(3):
+            TENANT.set(uuid4().hex)
+            await instances[1].transact(lambda: there.put(model()))
+            with pytest.raises(synod.Taken):
+                await instances[0].transact(add_duplicate)
+    assert len(passed) == 1
 
 
 async def test_an_id_that_was_added_recently_is_read(options):

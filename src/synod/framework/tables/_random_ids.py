@@ -6,9 +6,10 @@ A default may also return a UUID that exists already, such as a constant, or the
     the default factory   and
     -------------------   ------------------------------------------------------------------------------------------------
     is `uuid4`            the caller has not set the field
-    is anything else      also, the ID contains a UUID of version 4 or 7, which this process has not added recently, and
-                          the factory has returned different UUIDs whenever it was called twice in a row
+    is anything else      also, the ID contains a UUID of version 4 or 7, which this process has not added recently. The
+                          factory's first ID is read, and so are all of its IDs once one of them has turned out to be taken
 
+The factory itself is never called here, because it may count, or draw from a seeded sequence.
 A dataclass does not record whether the caller has set a field, so its ID is always read.
 """
 
@@ -17,7 +18,7 @@ from __future__ import annotations
 import re
 import uuid
 from collections import OrderedDict
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from typing import Final
 
 from synod.framework.conversion import stored_fields
@@ -34,49 +35,47 @@ class RandomIds:
     """Judges the IDs of the new records of one table."""
 
     def __init__(self, model: type, id_names: Collection[str]) -> None:
-        self._factories = {
-            field.name: _Factory(field.factory)
+        self._defaults = {
+            field.name: _Default(is_uuid4=field.factory is uuid.uuid4)
             for field in stored_fields(model)
             if field.name in id_names and callable(field.factory)
         }
 
     def is_random(self, record: object) -> bool:
         """Return whether a part of a record's ID is random, so that no stored record is likely to have that ID."""
-        given: Collection[str] = getattr(record, "model_fields_set", self._factories)
-        return any(
-            name not in given and factory.has_drawn(getattr(record, name)) for name, factory in self._factories.items()
-        )
+        return any(self._defaults[name].has_drawn(getattr(record, name)) for name in self._generated_names(record))
+
+    def note_taken(self, record: object) -> None:
+        """Note that a stored record has the ID of this new one."""
+        for name in self._generated_names(record):
+            self._defaults[name].note_taken()
+
+    def _generated_names(self, record: object) -> list[str]:
+        given: Collection[str] = getattr(record, "model_fields_set", self._defaults)
+        return [name for name in self._defaults if name not in given]
 
 
-class _Factory:
-    """The default factory of one field, and what its results have shown."""
+class _Default:
+    """What the results of one field's default factory have shown."""
 
-    def __init__(self, make: Callable[[], object]) -> None:
-        self._make = make
+    def __init__(self, *, is_uuid4: bool) -> None:
+        self._is_uuid4 = is_uuid4
         self._recent: OrderedDict[str, None] = OrderedDict()
-        self._is_random = True
+        self._was_taken = False
 
     def has_drawn(self, result: object) -> bool:
         """Note a result of the factory, and return whether it is random."""
-        if self._make is uuid.uuid4:
+        if self._is_uuid4:
             return True
-        if not self._is_random or not (uuids := _uuids_in(result)):
+        uuids = "".join(_RANDOM_UUID.findall(str(result)))
+        if self._was_taken or not uuids or uuids in self._recent:
             return False
-        # A repeated result proves nothing about the factory: a transaction that runs again may add the same object.
-        is_repeated = uuids in self._recent
-        if is_repeated or not self._recent:
-            self._is_random = self._varies()
+        is_first = not self._recent
         self._recent[uuids] = None
         if len(self._recent) > _RECENT_MAX:
             self._recent.popitem(last=False)
-        return self._is_random and not is_repeated
+        return not is_first
 
-    def _varies(self) -> bool:
-        try:
-            return _uuids_in(self._make()) != _uuids_in(self._make())
-        except Exception:  # noqa: BLE001 -- the application has not made this call, so the error must not reach it
-            return False
-
-
-def _uuids_in(result: object) -> str:
-    return "".join(_RANDOM_UUID.findall(str(result)))
+    def note_taken(self) -> None:
+        """Stop trusting the factory."""
+        self._was_taken = True
