@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 from concurrent.futures import ThreadPoolExecutor
 
@@ -10,6 +11,7 @@ import pytest
 import synod
 from _waiting import wait_until
 from client.client_systems import Relay
+from framework.distributed_system.system_clients import client, simulated
 from framework.distributed_system.system_twins import NODES, opened
 from releases.processes import NEW, Site
 from synod import DistributedSystem, Request
@@ -93,11 +95,24 @@ async def test_the_round_trips_on_new_quiet_and_busy_keys(twin, hosts, unique, t
         assert await system.read(keys("quiet locked_update")) == [1] * 11
 
 
-async def test_a_lock_takes_one_round_trip_after_a_direct_write_has_deleted_its_directory(local_hosts, unique, traffic):
+async def test_a_lock_takes_one_round_trip_beside_the_direct_writes_of_another_system(
+    local_hosts, unique, traffic, other
+):
+    async with synod.AsyncDistributedSystem(NODES, local_hosts, namespace=unique) as system:
+        counts = []
+        for value in range(11):
+            other.write("k", value)
+            counts.append(await traffic.usual_round_trips(system.get_lock, ["k"]))
+            await system.release_lock("k")
+        assert sorted(counts)[5] == 1
+
+
+async def test_a_lock_takes_one_round_trip_after_its_systems_direct_write(local_hosts, unique, traffic):
     async with synod.AsyncDistributedSystem(NODES, local_hosts, namespace=unique) as system:
         counts = []
         for key in keys("k"):
-            await system.release_lock(await system.get_lock(key))
+            for _ in range(2):
+                await system.release_lock(await system.get_lock(key))
             await system.write(key, 1)
             counts.append(await traffic.usual_round_trips(system.get_lock, [key]))
         assert sorted(counts)[5] == 1
@@ -187,6 +202,17 @@ async def test_a_write_under_a_lock_follows_the_holders_earlier_change(twin, hos
             assert await system.update("k", lambda old: old * 2) == "FIRSTFIRST"
             await system.write("k", "first")
         assert await system.read("k") == "first"
+
+
+@simulated
+async def test_a_write_after_a_long_hold_does_not_read_a_key_with_a_lifetime_again(hosts):
+    async with client(hosts) as ours:
+        await ours.system.write("k", 1, ttl_s=60)
+        async with ours.system.lock("k"):
+            await asyncio.sleep(1)
+            ours.sent.clear()
+            await ours.system.write("k", 2, ttl_s=60)
+            assert ours.sent == ["Multi"]
 
 
 async def test_an_update_under_a_lock_sees_that_its_key_has_expired(local_hosts, unique, other):

@@ -10,6 +10,7 @@ key's version. A call that ends without a commit must read the key again before 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from typing import Any
@@ -38,11 +39,12 @@ class LockedKey:
         self.is_unconfirmed = False
         self._system = system
 
-    async def load(self) -> dict[str, Any]:
-        """Return the key's state, or raise `UserError` if it is not a value of named nodes."""
-        versioned = await self.lock.begin_load()
-        if (cell := self._system.cell) is None or cell.state != "connected":
-            versioned = None  # a load that fails is certain to have changed nothing, unlike a commit
+    async def load(self, *, is_replaced: bool = False) -> dict[str, Any]:
+        """Return the key's state, or raise `UserError` if it is not a value of named nodes.
+
+        `is_replaced` says that the new value does not depend on this state, so it does not matter whether the key has expired.
+        """
+        versioned = await self._early_state(is_replaced=is_replaced)
         self.is_unconfirmed = versioned is not None and not self.lock.ends_with_request
         if versioned is None:
             versioned = (await self._system.store().load(self.name, self.lock, None)).versioned
@@ -50,6 +52,19 @@ class LockedKey:
         self.versioned, state = versioned, decode(versioned.state)
         check_replaceable(state, self.name)
         return state
+
+    async def _early_state(self, *, is_replaced: bool) -> Versioned | None:
+        """Return the state that was read with the lock, unless it must be read again."""
+        versioned = await self.lock.begin_load()
+        # While disconnected, a load fails with the certainty that nothing has changed. A commit could not promise that.
+        if versioned is None or (cell := self._system.cell) is None or cell.state != "connected":
+            return None
+        if asyncio.get_running_loop().time() < versioned.fresh_until:
+            return versioned
+        if is_replaced and not self.lock.ends_with_request:
+            versioned.fresh_until = math.inf
+            return versioned
+        return None
 
     async def confirm(self) -> None:
         """Read an unconfirmed key again. If it has changed, raise `LockLost` or `KeyExpired`."""

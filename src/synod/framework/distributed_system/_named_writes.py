@@ -134,7 +134,7 @@ async def write_under(
     releases: bool = False,
 ) -> RequestOutcome:
     """Load a locked key, replace its value, and save it."""
-    stored = await loaded(key.load(), key.name, deadline)
+    stored = await loaded(key.load(is_replaced=True), key.name, deadline)
     dispatcher = Dispatcher(system.nodes, key.lock.key, key.lock, deadline, is_write=True)
     with dispatcher.one() as attempt:
         state = store_value(stored, key.name, request)
@@ -159,7 +159,7 @@ async def write_state_under(
     releases: bool = False,
 ) -> None:
     """Do what `write_under` does, in the manner of `write_state`."""
-    await loaded(key.load(), key.name, deadline)
+    await loaded(key.load(is_replaced=True), key.name, deadline)
     await _replace(system, key, state, deadline, write_options, releases=releases)
 
 

@@ -2,7 +2,7 @@
 
 A lock's queue is a directory, which exists only while the lock is used. A contender can create that directory in the same round
 trip as its own znode. That is never wrong, but costs a rejected transaction if the directory exists. So a system creates the
-directory unless it has just seen it:
+directory unless its latest lock on the key, a moment ago, has found that directory in place:
 
     the wrong guess                 its cost
     ------------------------------  ------------------------------------------------
@@ -35,12 +35,12 @@ class LockDirectories:
         """Whether a lock probably has its directory."""
         return bool(self._seen.get(lock_path, self._clock()))
 
-    def note_seen(self, lock_path: str) -> None:
-        """Note that this system has a znode in the directory."""
+    def expect(self, lock_path: str) -> None:
+        """Note that a directory was in place when this system needed it."""
         self._seen.put(lock_path, value=True, now=self._clock())
 
     def forget(self, lock_path: str) -> None:
-        """Note that this system is about to delete the directory."""
+        """Note that a directory was missing, or that this system is about to delete it."""
         self._seen.discard(lock_path)
 
 
@@ -61,5 +61,8 @@ class SystemLock(Lock):
         return contender
 
     def _blocker_of(self, contender: Contender, names: list[str]) -> str | None:
-        self._directories.note_seen(self.path)
+        if contender.has_made_directory:
+            self._directories.forget(self.path)
+        else:
+            self._directories.expect(self.path)
         return super()._blocker_of(contender, names)
