@@ -16,7 +16,7 @@ from ._rounds import Effort, Result, require, take_turns
 
 
 def compare(directory: Path, effort: Effort) -> Result:
-    """Start each subject anew in each round."""
+    """Start each subject anew in each round. A peer whose run fails gets a second one."""
     peers = Path(os.environ.get("BENCH_PEERS", ROOT / "build" / "peers")).absolute() / "bin" / "python"
     require(
         None if peers.exists() else f"Ray, Dask and Celery for {peers}, which `make figures` installs",
@@ -25,7 +25,14 @@ def compare(directory: Path, effort: Effort) -> Result:
 
     def run(subject: str) -> dict[str, dict[str, float]]:
         python = Path(sys.executable) if subject == OURS else peers
-        found = run_isolated(subject, python, directory, scale=effort.turn_s / COST_S)
+        attempt = partial(run_isolated, subject, python, directory, scale=effort.turn_s / COST_S)
+        try:
+            found = attempt()
+        except RuntimeError as error:
+            if subject == OURS:
+                raise
+            print(error, file=sys.stderr)  # Dask's client sometimes stays broken after the overload
+            found = attempt()
         print(subject, found["figures"], file=sys.stderr)
         versions.update(found["versions"])
         return found["figures"]
