@@ -15,11 +15,11 @@ from ._results import Part, release
 
 CHART: Final = "docs/images/performance.svg"
 PARAGRAPH: Final = """\
-These figures are for the [compiled build](docs/operations/deploy.md#choose-a-build) of {release}. `pip install .` does not compile.
+These figures are for the [compiled build](docs/operations/deploy.md#choose-a-build) of {release}, which `pip install .` does not give you.
 With everything on {cores} cores, three instances and three replicas serve {transfers} transfers like the one above per second. On one
 PostgreSQL server, the same route serves {orm} with SQLAlchemy, and {sql} with plain SQL. synod stores three copies of the data, and that server stores one.
 
-synod is slower than plain SQL in every test of tables. It is also slower than SQLAlchemy for sign-ups with a unique address, and for some transactions that contain a query.
+synod is slower than plain SQL in almost every test of tables. It is also slower than SQLAlchemy for sign-ups with a unique address, and for some transactions with queries.
 
 `DistributedSystem.read` is linearizable, and costs {read} µs of CPU time. With `max_age=1`, it costs {cached_read} µs, and is at most 1 s stale.
 

@@ -79,7 +79,7 @@ def test_the_results_support_the_comparisons_of_the_readme(system):
 
     sign_up = "Sign-up with a unique address"
     with_query = {row for row in tables.ROWS if row.startswith(("Borrow", "Book", "Count"))}
-    assert slower_than("SQL") == set(tables.ROWS)
+    assert set(tables.ROWS) - slower_than("SQL") <= {"Write, 96 callers"}
     assert {sign_up} < slower_than("SQLAlchemy") <= {sign_up, *with_query}
 
 
