@@ -4,6 +4,7 @@
 
 import contextlib
 import dataclasses
+import functools
 import itertools
 from contextvars import ContextVar
 from uuid import UUID, uuid4
@@ -118,7 +119,7 @@ async def test_a_duplicate_of_an_existing_uuid_stops_at_add(options, default):
     model = make = model_with((lambda: f"ord_{existing}") if default == "constant" else TENANT.get)
     if default == "dataclass":
         model = dataclasses.make_dataclass("Order", [("id", str, dataclasses.field(default_factory=uuid7))])
-        make = lambda: model(existing)  # noqa: E731 -- like the other cases
+        make = functools.partial(model, existing)
     token = TENANT.set(existing)
     if default == "context that has ended":
         make = model().model_copy
