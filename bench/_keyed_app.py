@@ -143,7 +143,7 @@ async def serve(way: str, servers: str, listening: socket.socket) -> None:
 
 def serve_service(name: str, cell: str, listening: socket.socket) -> None:
     """Serve as an instance of `synod run`."""
-    from synod.framework.service.instance import _internal_port
+    from synod.framework.http.serving import _internal_port
     from synod.tools.cli._instance import instance
 
     if TLS in os.environ:

@@ -19,7 +19,7 @@ from uuid import UUID
 from pydantic import BaseModel
 
 import synod
-from synod.framework.keys.state import saves_of
+from synod.framework.state.saves import saves_of
 
 ENTRIES: Final = 200
 ROUNDS: Final = 100

@@ -18,7 +18,12 @@ from xdist.workermanage import WorkerController
 
 _FOLDERS_WITH_SERVERS = ("tests/interop/", "tests/framework/stores/")
 
-_FOLDERS_OF_CLIENT_SYSTEMS = ("tests/client/", "tests/framework/distributed_system/", "tests/framework/service/")
+_FOLDERS_OF_CLIENT_SYSTEMS = (
+    "tests/client/",
+    "tests/framework/distributed_system/",
+    "tests/framework/http/",
+    "tests/framework/service/",
+)
 
 _CASE_ON_ZOOKEEPER = re.compile(r"[\[-]zookeeper[\]-]")
 

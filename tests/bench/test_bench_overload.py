@@ -11,7 +11,7 @@ from bench.figures._overload_chart import overload_chart
 from bench.figures._results import Part, store
 from bench.figures._rounds import Result
 
-from framework.service.peers.peer_world import says, scripted
+from framework.http.peers.peer_world import says, scripted
 
 
 def port_of(server) -> int:

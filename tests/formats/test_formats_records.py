@@ -37,7 +37,7 @@ from synod.formats.state import (
     encode_limits,
 )
 from synod.framework.balance import Endpoint
-from synod.framework.service.transport import decode_entry, encode_entry, registration_id_of
+from synod.framework.http.transport import decode_entry, encode_entry, registration_id_of
 
 RECORDS = [
     (

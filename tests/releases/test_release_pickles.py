@@ -101,6 +101,45 @@ def test_a_pickle_of_a_service_loads_in_the_other_release(writer, reader, tmp_pa
     assert site.run(reader, "-c", LOAD) == written
 
 
+DUMP_OF_SHARED_NAMES = """
+import pathlib, pickle, synod, synod.service as service
+
+names = "Transport Discovery LoadMeter LoadReports format_report parse_report http_module"
+names += " internal_ports_of service_path with_true_end writes_by_method"
+values = [getattr(service, name) for name in names.split()] + [synod.state, synod.set_state, synod.renew_state]
+for value in values:
+    pathlib.Path(f"{value.__name__}.pickle").write_bytes(pickle.dumps(value))
+"""
+
+# Each pickle must load in a process that has imported nothing of synod, and in one that has only used `DistributedSystem`.
+LOAD_OF_SHARED_NAMES = """
+import os, pathlib, pickle
+
+def load_each():
+    for path in sorted(pathlib.Path().glob("*.pickle")):
+        if os.fork() == 0:
+            value = pickle.loads(path.read_bytes())
+            import synod, synod.service
+            assert value is getattr(synod.service, path.stem, None) or value is getattr(synod, path.stem)
+            print(path.stem, flush=True)
+            os._exit(0)
+        assert os.wait()[1] == 0
+
+load_each()
+from synod import DistributedSystem
+load_each()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("writer", "reader"), [("0.10.0", NEW), (NEW, "0.10.0")])
+def test_a_pickled_class_or_function_of_the_shared_code_loads_in_the_other_release(writer, reader, tmp_path):
+    """These were below `framework.service` and `framework.keys` in 0.10.0."""
+    site = Site(tmp_path)
+    site.run(writer, "-c", DUMP_OF_SHARED_NAMES)
+    assert len(site.run(reader, "-c", LOAD_OF_SHARED_NAMES).split()) == 2 * 14
+
+
 @pytest.mark.parametrize(
     "name",
     [

@@ -6,19 +6,20 @@ import sys
 from collections.abc import Callable
 from typing import TypeVar
 
-_Class = TypeVar("_Class", bound=type)
+_Definition = TypeVar("_Definition", bound=Callable[..., object])
 
 
-def released_in(module: str) -> Callable[[_Class], _Class]:
-    """Give a class that has moved its released module name.
+def released_in(module: str) -> Callable[[_Definition], _Definition]:
+    """Give a class or function that has moved its released module name.
 
-    That name becomes an alias of the class's module, because `typing.get_type_hints` and `inspect` look there too. A
-    process that loads a pickle may not have imported the class, so a small module under the old name must import it.
+    That name becomes an alias of today's module, because `typing.get_type_hints` and `inspect` look there too. A process
+    that loads a pickle may not have imported today's module. So the package of the released name must import it. If that
+    package is gone, a small module under its name does so.
     """
 
-    def rename(kind: _Class) -> _Class:
-        sys.modules[module] = sys.modules[kind.__module__]
-        kind.__module__ = module
-        return kind
+    def rename(definition: _Definition) -> _Definition:
+        sys.modules[module] = sys.modules[definition.__module__]
+        definition.__module__ = module
+        return definition
 
     return rename

@@ -9,7 +9,7 @@ import socket
 import pytest
 
 from _waiting import wait_until
-from framework.service.transport.http_world import answer_of, instance_of, manual_timeout
+from framework.http.transport.http_world import answer_of, instance_of, manual_timeout
 from synod import AsyncDistributedSystem, Request
 from synod.balance import Outcome, Rendezvous
 from synod.framework.distributed_system.nodes import Nodes

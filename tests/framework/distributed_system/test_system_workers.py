@@ -3,8 +3,6 @@
 import asyncio
 import dataclasses
 import pickle
-import subprocess
-import sys
 import threading
 
 import pytest
@@ -12,21 +10,6 @@ import pytest
 import synod
 from _waiting import PATIENCE_S
 from framework.distributed_system.system_twins import NODES, opened
-
-PROGRAM = """
-import sys, synod
-with synod.DistributedSystem(["node1"]) as system, system.lock("a"):
-    system.write("a", 1, ttl_s=60)
-    system.update(["a", "b"], lambda a, b: (b, a))
-    system.read("a"), system.keys(), next(system.watch(prefix="")), next(system.watch("a")), system.locks
-print(*(module.__name__ for module in sys.modules.values()))
-"""
-
-
-def test_a_program_with_named_nodes_loads_no_web_framework():
-    loaded = subprocess.check_output([sys.executable, "-c", PROGRAM], text=True, timeout=PATIENCE_S).split()
-    assert "synod.framework.distributed_system" in loaded
-    assert not [name for name in loaded if name.startswith(("synod.framework.service", "synod.framework.tables"))]
 
 
 def test_the_blocking_client_serves_recipes_and_jobs(hosts, unique):

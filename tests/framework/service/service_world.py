@@ -56,8 +56,8 @@ def still(monkeypatch):
     for module in (
         "distributed_system.nodes._nodes",
         "distributed_system.requests._dispatch",
-        "service.transport._balancers",
-        "service.transport._transport",
+        "http.transport._balancers",
+        "http.transport._transport",
     ):
         monkeypatch.setattr(f"synod.framework.{module}.now_micros", lambda: SECOND)
 

@@ -36,12 +36,12 @@ import pytest
 
 import synod
 from _waiting import wait_until
-from synod.framework.service.asgi._problems import UNAPPLIED
+from synod.framework.http.asgi._problems import UNAPPLIED
+from synod.framework.http.peers import LinkServer
+from synod.framework.http.peers._client import Peer, PeerClient
+from synod.framework.http.peers._connection import Broken, Connection, NotSent
+from synod.framework.http.serving._internal_port import InternalPort, _ServerConnection
 from synod.framework.service.instance import _instance
-from synod.framework.service.instance._internal_port import InternalPort, _ServerConnection
-from synod.framework.service.peers import LinkServer
-from synod.framework.service.peers._client import Peer, PeerClient
-from synod.framework.service.peers._connection import Broken, Connection, NotSent
 from synod.framework.shards import Ownership
 from synod.sim import Outcome, Plan, Process, Simulation, run
 

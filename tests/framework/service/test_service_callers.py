@@ -9,7 +9,7 @@ import pytest
 
 import synod
 from client.client_systems import wait_until
-from framework.service.peers.peer_world import scripted
+from framework.http.peers.peer_world import scripted
 from synod.service import AsyncDistributedSystem, Discovery, Registration, Request, service_path
 
 

@@ -65,7 +65,10 @@ def what_lives():
     """Count tasks, threads of cells, and objects that only the client's watches could keep."""
     gc.collect()
     kinds = map(type, gc.get_objects())
-    parts = sum(str(kind.__module__).startswith(("synod.framework.service", "synod.client.recipes")) for kind in kinds)
+    parts = sum(
+        str(kind.__module__).startswith(("synod.framework.service", "synod.framework.http", "synod.client.recipes"))
+        for kind in kinds
+    )
     cells = (one for one in gc.get_objects() if type(one) is synod.Cell)
     # An earlier test's traceback can keep a client whose constructor raised, and which has no `is_closed`.
     clients = sum(not getattr(one, "is_closed", True) for one in cells)
@@ -139,7 +142,7 @@ def test_a_transport_is_made_where_httpx_is_an_alias():
 @pytest.mark.parametrize("is_left", [False, True], ids=["broken", "left"])
 async def test_a_stream_that_breaks_off_frees_its_connection(cell, unique, library, is_left, monkeypatch):
     """Starlette does not run the background task that would close the response."""
-    monkeypatch.setattr("synod.framework.service.transport._pools.CONNECTIONS_MAX", 1)
+    monkeypatch.setattr("synod.framework.http.transport._pools.CONNECTIONS_MAX", 1)
 
     async def serve(reader, writer):
         await reader.readuntil(b"\r\n\r\n")

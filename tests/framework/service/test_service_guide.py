@@ -18,7 +18,7 @@ from starlette.testclient import TestClient
 import synod
 from _docs import example, page, printed, rows
 from _forks import started
-from synod.framework.service.asgi import _problems
+from synod.framework.http.asgi import _problems
 
 KEYS = page("guide/keys")
 CALLING = page("guide/calling-services")

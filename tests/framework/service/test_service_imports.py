@@ -17,7 +17,7 @@ UNUSED = [
     "synod.framework.jobs",
     "synod.framework.keys",
     "synod.framework.service.request_locks",
-    "synod.framework.service.transport",
+    "synod.framework.http.transport",
     "synod.framework.settings",
     "synod.framework.state.postgres",
     "synod.framework.state.postgres_views",

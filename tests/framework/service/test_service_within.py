@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from synod.framework.service.asgi._lazy_timeout import lazy_timeout
+from synod.framework.http.asgi._lazy_timeout import lazy_timeout
 
 
 async def test_what_need_not_wait_gets_no_timer(monkeypatch):

@@ -18,10 +18,10 @@ from _old_znodes import age_by_seed
 from framework.keys.saving.state_history import Request
 from framework.service.shop_world import SHARDS, repeatable, until
 from synod.base import SECOND, STATE_BUCKETS
-from synod.framework.service.asgi import UNAPPLIED
-from synod.framework.service.instance._internal_port import InternalPort
-from synod.framework.service.peers import NotSent, PeerClient
-from synod.framework.service.peers._client import Peer
+from synod.framework.http.asgi import UNAPPLIED
+from synod.framework.http.peers import NotSent, PeerClient
+from synod.framework.http.peers._client import Peer
+from synod.framework.http.serving._internal_port import InternalPort
 from synod.framework.state.cell._cell_store import CellStore
 from synod.sim import Outcome, Simulation
 from synod.tools.sim._world import World

@@ -6,8 +6,8 @@ import enum
 import json
 
 import synod
-from synod.framework.keys.state import saves_of
 from synod.framework.state.models import encode
+from synod.framework.state.saves import saves_of
 
 
 class Key:

@@ -10,8 +10,8 @@ import pytest
 
 import synod
 from framework.state.stored_models import Key
-from synod.framework.keys.state import saves_of
 from synod.framework.state.models import as_model
+from synod.framework.state.saves import saves_of
 
 
 @pytest.fixture(params=["dataclass", "slots", "pydantic"])

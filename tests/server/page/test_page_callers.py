@@ -9,8 +9,8 @@ from page_world import replica
 import synod
 from _waiting import wait_until
 from synod.balance import Outcome, make_policy
-from synod.framework.service.registry import _reports
-from synod.framework.service.transport import _caller_reports
+from synod.framework.http.registry import _reports
+from synod.framework.http.transport import _caller_reports
 from synod.server.http._callers import ask_callers
 from synod.server.page._callers import Callers
 from synod.service import Discovery, Registration

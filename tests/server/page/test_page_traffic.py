@@ -29,8 +29,8 @@ from framework.django_urls import urlconf
 from synod.admin.findings import english
 from synod.admin.findings._services import service_findings
 from synod.formats.services import COUNTS
+from synod.framework.http.registry import _reports
 from synod.framework.service.instance import _instance_reports, _traffic
-from synod.framework.service.registry import _reports
 from synod.framework.shards import _contended_keys
 from synod.framework.tables.contention import _contention
 from synod.server.http import _callers

@@ -12,7 +12,7 @@ from _waiting import wait_for
 APPLICATION = """
 import synod
 from fastapi import FastAPI
-from synod.framework.service.hosting import _address_watch
+from synod.framework.http.serving import _address_watch
 
 _address_watch.CHECK_S = 0.2
 app = synod.Service("shop", FastAPI(), key="/items/{id}", host="box")

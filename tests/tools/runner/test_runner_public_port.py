@@ -16,7 +16,7 @@ from starlette.routing import Route, WebSocketRoute
 from uvicorn.logging import AccessFormatter
 from websockets.asyncio.client import connect
 
-from synod.framework.service.hosting._access_log import with_access_log
+from synod.framework.http.serving._access_log import with_access_log
 from synod.tools.runner._instance import config_for
 
 OFFER = b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABk\r\n"

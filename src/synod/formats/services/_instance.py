@@ -39,7 +39,7 @@ class Instance(NamedTuple):
         certificate: the one that the address shows, in PEM; empty for plain text.
         secret: what shows the instance that a request comes from inside the cluster.
         canonical_keys: whether it spells typed path parameters canonically in keys; version 0.2.0 does not.
-        link: the version of the link at its internal port (`service.peers._link`); 0 if it speaks only HTTP, as 0.2.0 does.
+        link: the version of the link at its internal port (`http.peers._link`); 0 if it speaks only HTTP, as 0.2.0 does.
         caller_hash: of the secret with which it calls keyed functions; empty up to version 0.3.0.
         standby: whether it has skipped the application's lifespan. Its weight is then 0 while a regular instance exists.
         version: of the application. Only operators read this field and the following three.

@@ -11,10 +11,9 @@ from contextlib import AbstractContextManager
 from synod.base import LockLost, NotApplied
 from synod.client import Cell
 from synod.framework.key_locks import Key
-from synod.framework.keys.state import saves_of
-from synod.framework.service.transactions import Saves, without_saves
 from synod.framework.state.commit import StoredEntry
 from synod.framework.state.location import LocatedStore
+from synod.framework.state.saves import Saves, saves_of, without_saves
 
 from ._system_connection import SystemConnection
 from .backends import NOT_STARTED

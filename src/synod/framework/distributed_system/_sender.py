@@ -24,10 +24,8 @@ from urllib.parse import quote_from_bytes, unquote
 from synod.base import BadArguments, SynodError, UserError
 from synod.framework._limits import ATTEMPTS_MAX
 from synod.framework.balance import LoadReport, Outcome
-from synod.framework.key_locks import key_bytes
-from synod.framework.picking import CONNECT_S
-from synod.framework.service.asgi import APPLIED_HEADER, LOAD_HEADER, TOKEN_HEADER
-from synod.framework.service.transport import (
+from synod.framework.http.asgi import APPLIED_HEADER, LOAD_HEADER, TOKEN_HEADER
+from synod.framework.http.transport import (
     LOCATION,
     RequestProgress,
     classify_failure,
@@ -35,6 +33,8 @@ from synod.framework.service.transport import (
     make_client,
     parse_report,
 )
+from synod.framework.key_locks import key_bytes
+from synod.framework.picking import CONNECT_S
 
 from .nodes import NodeFailed, NodeLost, NodeRefused, NodeUnreachable
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextlib import AsyncExitStack
 
 from synod.client import Cell
-from synod.framework.service.transport import Discovery, Transport
+from synod.framework.http.transport import Discovery, Transport
 
 from ._sender import HttpSender
 from .backends import SystemOptions

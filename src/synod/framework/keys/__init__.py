@@ -6,7 +6,7 @@ service uses one of these modes, or when another instance asks for a loan. Each 
     `saving`         the `Saver` for keys
     `transactions`   the `Attempt` for keys, and the keys that it borrows
     `retries`        the ids and the stored results of calls, and automatic idempotency keys
-    `state`          `synod.state()`, and writes that share a commit
+    `state`          writes that share a commit. `synod.state()` itself is in `framework.state.saves`
 
 `_instance` plugs these into an instance. The other modules at the top are the public API.
 

@@ -6,7 +6,7 @@ from asyncio import get_running_loop
 from collections.abc import Awaitable
 from functools import cached_property, partial
 
-from synod.framework.service.asgi import Receive, Send
+from synod.framework.http.asgi import Receive, Send
 from synod.framework.service.instance import LocalInstance
 from synod.framework.service.kinds import Write
 from synod.framework.service.retries import RequestCalls

@@ -5,7 +5,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from .state import state_of_write
+from synod.framework.state.saves import state_of_write
+
 from .transactions import current_savepoint
 
 _log = logging.getLogger("synod.state")

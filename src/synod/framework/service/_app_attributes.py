@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from .asgi import App, layer_with
+from synod.framework.http.asgi import App, layer_with
 
 
 def may_forward(wrapper: type, name: str) -> bool:

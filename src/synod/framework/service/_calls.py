@@ -11,16 +11,16 @@ from typing import Any
 
 from synod.base import OutcomeUnknown, UserError
 from synod.formats.state import StoredCall
+from synod.framework.http.asgi import Message, Problem, Receive, Scope, Send, Upload
+from synod.framework.http.peers import FUNCTIONS_PREFIX, Broken, own_chain, require_write_access
 from synod.framework.shards import KeyBusy, is_creation_key
 from synod.framework.state.commit import Delivery
 from synod.framework.tables import Catalog
 
 from ._service_keys import ServiceKeys
-from .asgi import Message, Problem, Receive, Scope, Send, Upload
 from .hosting import RequestWatches
 from .instance import InstanceLifecycle, LocalInstance, ServiceAccess
 from .kinds import SENT_PREFIX, Write, received
-from .peers import FUNCTIONS_PREFIX, Broken, own_chain, require_write_access
 from .routes import Keyed
 from .steps import FAILURES, keyed_write, respond_to_failure, stored_call_write
 from .tasks import CallResult, OwnerUnreachable

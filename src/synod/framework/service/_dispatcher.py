@@ -25,14 +25,9 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from urllib.parse import unquote
 
-from synod.runtime.callers import CALLER_IN_SCOPE
-from synod.runtime.listeners import has_backlog
-
-from ._calls import Calls
-from ._service_keys import KEYLESS_WRITE, ServiceKeys
-from .adapters import APP_IN_SCOPE, adapt
-from .admission import STEP_TIMER_IN_SCOPE, Admission, ThreadPools
-from .asgi import (
+from synod.framework.http.asgi import (
+    READY_PATH,
+    RESERVED_PREFIX,
     SERVES_WSGI,
     App,
     Effects,
@@ -41,27 +36,28 @@ from .asgi import (
     Scope,
     Send,
     Upload,
+    rename_reserved_keys,
     with_disk_check,
     without_applied_header,
     writes_by_method,
 )
-from .hosting import (
-    DEADLINE_IN_SCOPE,
-    READY_PATH,
-    MiddlewareDeadline,
-    RequestWatches,
-    ResponseFinalizer,
-    SiteCalls,
-    supervisor,
-)
+from synod.framework.http.peers import FUNCTIONS_PREFIX, ORIGINAL_PATH
+from synod.framework.http.serving import ResponseFinalizer, supervisor
+from synod.framework.state.saves import without_saves
+from synod.runtime.callers import CALLER_IN_SCOPE
+from synod.runtime.listeners import has_backlog
+
+from ._calls import Calls
+from ._service_keys import KEYLESS_WRITE, ServiceKeys
+from .adapters import APP_IN_SCOPE, adapt
+from .admission import STEP_TIMER_IN_SCOPE, Admission, ThreadPools
+from .hosting import DEADLINE_IN_SCOPE, MiddlewareDeadline, RequestWatches, SiteCalls
 from .instance import InstanceLifecycle, LocalInstance, Meter, Traffic, respond_to_health_check
 from .kinds import Handler, Write, is_request, received
-from .peers import FUNCTIONS_PREFIX, ORIGINAL_PATH
-from .retries import RESERVED_PREFIX, UNKEYED_CHANGES, rename_reserved_keys
+from .retries import UNKEYED_CHANGES
 from .routes import ADMISSION_IN_SCOPE, Concurrency, Creates, Keyed, KeyTable, Mark, RouteNames, RouteRule, ViewGuard
 from .saving import read_tables
 from .steps import FAILURES, UnprotectedWrites, keyed_write, respond_to_failure, run_without_key, with_connection_close
-from .transactions import without_saves
 
 _log = logging.getLogger("synod.service")
 

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
-from .asgi import OWN_KEYS, layers, no_application
+from synod.framework.http.asgi import OWN_KEYS, layers, no_application
 
 _ENGINE: Final = "synod.django.sessions"
 

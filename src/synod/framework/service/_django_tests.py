@@ -8,10 +8,10 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from synod.base import UserError
+from synod.framework.http.asgi import layers
 from synod.framework.shards import Run, creation_key, run_if_any
 
 from ._service import Service
-from .asgi import layers
 from .routes import Creates, options_of
 
 _TOKEN: Final = 1

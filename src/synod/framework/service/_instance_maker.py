@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 
 from synod.client._internal import is_at_edge
+from synod.framework.http.asgi import App
 
 from ._calls import Calls, deliver
 from ._django_sessions import TEMPLATE as SESSIONS_TEMPLATE
@@ -19,7 +20,6 @@ from ._load_keys import load_keys
 from ._service_keys import ServiceKeys
 from ._service_state import ServiceState
 from .adapters import adapt
-from .asgi import App
 from .instance import InstanceSettings
 from .routes import Keyed
 from .transactions import adapt_thread_pools

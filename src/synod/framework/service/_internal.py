@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from synod.framework.http.asgi import READY_PATH
+from synod.framework.http.serving import HAS_REPLICA, PORT_SERVED, served_directly
+
 from ._django_sessions import DjangoSession, SessionTable
 from ._service import (
     all_services,
@@ -16,7 +19,6 @@ from ._service import (
 )
 from ._state_reads import SLASH_HINT, StateReads
 from .admission import ThreadPools
-from .hosting import HAS_REPLICA, PORT_SERVED, READY_PATH, served_directly
 from .instance import CHANGE_ADVICE, RENAME_ADVICE, Model, recorded_spellings
 
 __all__ = [

@@ -23,9 +23,27 @@ from wsgiref.types import WSGIApplication
 
 from synod.base import UserError
 from synod.client import Cell, arguments
+from synod.framework._log_escaping import escape_logged_errors
 from synod.framework._must_await import must_await
+from synod.framework.http.asgi import (
+    OWN_KEYS,
+    App,
+    Receive,
+    Scope,
+    Send,
+    bypasses_of,
+    checked_limit,
+    layer_with,
+    layers,
+    mount_path_of,
+    no_application,
+)
+from synod.framework.http.peers import chain_of
+from synod.framework.http.registry import app_version, service_path
+from synod.framework.http.serving import internal_ports_of, session_timeout_of
 from synod.framework.shards import RUN_S, WAIT_S, Busy, run_if_any
 from synod.framework.state.queries import ViewSpec
+from synod.framework.state.saves import without_saves
 from synod.framework.tables import Fields, Schema, Table
 
 from ._app_attributes import AppAttributes, may_forward
@@ -44,25 +62,7 @@ from ._state_reads import StateReads
 from ._state_watch import StateWatch
 from ._table_functions import Task, TransactionFunction
 from .admission import ThreadPools
-from .asgi import (
-    OWN_KEYS,
-    App,
-    Receive,
-    Scope,
-    Send,
-    bypasses_of,
-    checked_limit,
-    layer_with,
-    layers,
-    mount_path_of,
-    no_application,
-)
-from .hosting import (
-    RequestWatches,
-    as_asgi,
-    escape_logged_errors,
-    on_loop,
-)
+from .hosting import RequestWatches, as_asgi, on_loop
 from .instance import (
     InstanceLifecycle,
     InstanceSettings,
@@ -72,15 +72,10 @@ from .instance import (
     Traffic,
     WebSocketStart,
     declared_models,
-    internal_ports_of,
-    session_timeout_of,
 )
-from .peers import chain_of
-from .registry import app_version, service_path
 from .routes import Keyed, Mark, Spelling, checked_concurrency, stored_shape
 from .steps import UnprotectedWrites, run_without_key
 from .tasks import CallLimits, run_calls
-from .transactions import without_saves
 
 if TYPE_CHECKING:
     from synod.framework import keys

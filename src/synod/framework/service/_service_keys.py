@@ -11,12 +11,11 @@ from typing import Final, Literal, NamedTuple
 
 from synod.base import UserError
 from synod.framework._pickled_names import released_in
+from synod.framework.http.asgi import SERVES_WSGI, idempotency_key_of, layer_with, root_of
 from synod.framework.shards import CREATION_KEY, RUN_S, creation_key, is_creation_key
 
-from .asgi import SERVES_WSGI, layer_with, root_of
 from .instance import LocalInstance
 from .kinds import Write
-from .retries import idempotency_key_of
 from .routes import (
     WEBSOCKET,
     Concurrency,

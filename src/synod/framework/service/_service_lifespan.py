@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 
 from synod.base import UserError
 from synod.framework._job_context import LIFESPAN_JOBS, StopJobs
+from synod.framework.http.asgi import App, Receive, Scope, Send
 
-from .asgi import App, Receive, Scope, Send
 from .hosting import Lifespan, StartupGate, has_lifespan
 from .instance import InstanceLifecycle, ServiceAccess
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from synod.base import UserError
+from synod.framework.http.asgi import SAFE_METHODS
 from synod.framework.state.commit import Narrowing
 from synod.framework.state.location import StateOptions, options_of
 from synod.framework.state.queries import ViewSpec
 
 from ._service_keys import RouteKey
-from .asgi import SAFE_METHODS
 from .routes import Keyed
 
 

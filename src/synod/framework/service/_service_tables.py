@@ -13,6 +13,7 @@ from typing import Any
 
 from synod.base import UserError
 from synod.framework._loops import running_loop
+from synod.framework.http.asgi import App, Receive, Scope, Send, layers
 from synod.framework.tables import Catalog, Engine, Fields, Schema
 from synod.runtime import platform
 
@@ -20,7 +21,6 @@ from ._calls import Calls
 from ._service_keys import ServiceKeys
 from ._table_functions import add_senders, as_task, as_transaction, body_of
 from .adapters import BYPASSING, adapt, table_services
-from .asgi import App, Receive, Scope, Send, layers
 from .instance import InstanceLifecycle, LocalInstance, ServiceAccess, test_fixtures
 from .routes import Keyed, KeyTable, RouteRule, routes_of, table_rule
 from .tasks import TASK_KEY, CallLimits, RandomTargets, StoredFunction

@@ -14,9 +14,9 @@ from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, overloa
 
 from synod.base import UserError
 from synod.framework._must_await import must_await
+from synod.framework.http.asgi import layer_with, separate_commit
 from synod.framework.tables import Catalog, run_transaction, run_transaction_blocking
 
-from .asgi import layer_with, separate_commit
 from .tasks import StoredFunction
 
 P = ParamSpec("P")

@@ -20,9 +20,9 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse
 from starlette.routing import Route
 
-from synod.framework.keys.state import state
 from synod.framework.service import Service
 from synod.framework.shards import Run, current_run
+from synod.framework.state.saves import state
 
 from ._ledger import NEW_ITEM, applied, next_row
 from ._stream import parse_change

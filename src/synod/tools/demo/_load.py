@@ -14,7 +14,7 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from synod.client import Cell
-from synod.framework.service.transport import Transport, http_module
+from synod.framework.http.transport import Transport, http_module
 
 from ._app import SERVICE
 from ._history import History

@@ -16,7 +16,7 @@ from typing import Any, Final, Literal
 
 from synod.client import Cell, connect
 from synod.formats.state import Layout
-from synod.framework.service.transport import http_module
+from synod.framework.http.transport import http_module
 from synod.framework.state.cell import Quotas
 from synod.runtime import platform
 

@@ -18,8 +18,8 @@ import socket
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from synod.framework.http.asgi import Problem
 from synod.framework.service._internal import READY_PATH
-from synod.framework.service.asgi import Problem
 
 from ._handover import CONNECTIONS_MAX
 

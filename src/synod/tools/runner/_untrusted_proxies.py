@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from synod.framework.service.asgi import App, Receive, Scope, Send
+from synod.framework.http.asgi import App, Receive, Scope, Send
 
 from ._logging import log
 

@@ -19,7 +19,7 @@ from synod.formats.state import Layout, WorkerEntry, WorkerRegistry
 from synod.framework.distributed_system.workers._frames import PROTOCOL_VERSION, Head, Hello, Kind
 from synod.framework.distributed_system.workers._run import _current
 from synod.framework.distributed_system.workers._values import encode_value
-from synod.framework.service.peers import hash_of_proof
+from synod.framework.http.peers import hash_of_proof
 
 NODES = ["a", "b", "c"]
 ONE_WRITER = [ACL(PERM_ALL, "auth", ""), ACL(PERM_READ, "world", "anyone")]

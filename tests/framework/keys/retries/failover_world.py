@@ -19,9 +19,9 @@ from framework.keys.saving.simulated_world import _use_one_bucket
 from framework.service.shop_world import until
 from framework.state.simulated_service import repeatable_writes
 from synod.base import SECOND
+from synod.framework.http.peers import PeerClient
+from synod.framework.http.serving._internal_port import InternalPort
 from synod.framework.service.instance import _instance
-from synod.framework.service.instance._internal_port import InternalPort
-from synod.framework.service.peers import PeerClient
 from synod.framework.service.retries import request_id
 from synod.framework.shards import _planner
 from synod.sim import Plan, Simulation, run

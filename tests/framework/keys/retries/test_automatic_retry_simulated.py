@@ -13,8 +13,8 @@ import synod
 from framework.keys.saving.simulated_world import CALM_CELL, SESSION_MS, _use_one_bucket
 from framework.service.shop_world import until
 from framework.state.simulated_service import Instances, repeatable_writes
-from synod.framework.service.peers import Broken, PeerClient
-from synod.framework.service.transport._owned_service import OwnedService
+from synod.framework.http.peers import Broken, PeerClient
+from synod.framework.http.transport._owned_service import OwnedService
 from synod.sim import run
 
 

@@ -21,7 +21,7 @@ from framework.django_urls import urls
 from framework.state.state_databases import server, url
 from framework.state.state_world import accept_generated_keys, once, problem, serving, shop
 from synod.formats.state import BACKOFF_S_MAX, Layout
-from synod.framework.service.peers import BODY_BYTES_MAX
+from synod.framework.http.peers import BODY_BYTES_MAX
 from synod.framework.state.cell import Quotas, _reaper
 
 pytestmark = pytest.mark.usefixtures("synod_cell")

@@ -14,7 +14,7 @@ import synod
 from framework.service_kinds import WithKeys, both_kinds
 from framework.state.state_world import accept_generated_keys, once, problem, serving
 from releases import unpacked
-from synod.framework.service.asgi import Problem
+from synod.framework.http.asgi import Problem
 from synod.framework.service.retries import _stored_response as stored
 
 pytestmark = pytest.mark.usefixtures("synod_cell")

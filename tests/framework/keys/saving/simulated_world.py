@@ -49,12 +49,12 @@ from framework.state.simulated_service import (
 )
 from synod.base import SECOND
 from synod.formats.state import Layout, _layout
-from synod.framework.service.asgi import UNAPPLIED
+from synod.framework.http.asgi import UNAPPLIED
+from synod.framework.http.peers import Broken, NotSent, PeerClient
+from synod.framework.http.peers._client import Peer
+from synod.framework.http.serving._internal_port import InternalPort
 from synod.framework.service.hosting._probe import probe
 from synod.framework.service.instance import _instance
-from synod.framework.service.instance._internal_port import InternalPort
-from synod.framework.service.peers import Broken, NotSent, PeerClient
-from synod.framework.service.peers._client import Peer
 from synod.framework.shards import Instance, ProbeResult
 from synod.framework.state.cell import _cell_store
 from synod.sim import Outcome, Plan, Simulation, run

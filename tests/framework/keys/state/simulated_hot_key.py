@@ -33,8 +33,8 @@ from framework.state.simulated_service import (
     repeatable_writes,
     until_no_call_is_stored,
 )
+from synod.framework.http.peers import Broken, PeerClient
 from synod.framework.keys.state._pipeline import Pipeline
-from synod.framework.service.peers import Broken, PeerClient
 from synod.framework.state.cell._cell_store import CellStore
 from synod.framework.state.commit import Commit, Committer
 from synod.sim import Outcome, Simulation, run

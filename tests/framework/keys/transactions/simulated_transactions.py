@@ -36,8 +36,8 @@ from framework.keys.transactions.transaction_history import Transaction, violati
 from framework.service.tasks.simulated_bank import DRAIN_S, KEY, _use_one_bucket_per_shard
 from framework.state.simulated_service import Instances, postpone_faults, repeatable_writes, until_no_call_is_stored
 from synod.client import Unavailable
+from synod.framework.http.peers import Broken, PeerClient
 from synod.framework.keys.transactions import KeyedAttempt
-from synod.framework.service.peers import Broken, PeerClient
 from synod.framework.state.location import LocatedStore
 from synod.sim import Outcome, Plan, Simulation, run
 from synod.tools.sim._app_sockets import Socket

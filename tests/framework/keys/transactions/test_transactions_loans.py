@@ -4,8 +4,8 @@ import pytest
 
 from framework.keys.transactions.transactions_world import running
 from synod.base import OutcomeUnknown
+from synod.framework.http.peers import _link_sender
 from synod.framework.keys.transactions._borrowing import Borrowing
-from synod.framework.service.peers import _link_sender
 from synod.framework.state.commit import StoredEntry
 from synod.framework.state.location import LocatedStore
 

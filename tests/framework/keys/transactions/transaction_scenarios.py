@@ -24,7 +24,7 @@ from framework.keys.saving.state_history import Request
 from framework.keys.transactions.simulated_transactions import END, MIDWAY, AtomicBank, run_atomic_bank
 from framework.service.shop_world import until
 from framework.state.simulated_service import print_failures
-from synod.framework.service.peers import PeerClient
+from synod.framework.http.peers import PeerClient
 from synod.sim import Outcome, Plan
 
 ACCOUNTS = "abcd"

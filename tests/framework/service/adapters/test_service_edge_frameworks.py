@@ -12,8 +12,8 @@ from fastapi import FastAPI
 from fastapi.responses import PlainTextResponse
 
 import synod
+from synod.framework.http.asgi import Effects
 from synod.framework.service.adapters import adapt
-from synod.framework.service.asgi import Effects
 from synod.framework.service.hosting import SiteCalls, as_asgi
 from synod.framework.service.instance import EdgeLink
 

@@ -25,7 +25,7 @@ from werkzeug.middleware.proxy_fix import ProxyFix
 import synod
 from framework.django_urls import urls
 from framework.service_kinds import WithAtomicKeys, WithKeys, WithTables, both_kinds
-from synod.framework.service.asgi import is_wsgi
+from synod.framework.http.asgi import is_wsgi
 
 
 @pytest.fixture

@@ -16,11 +16,11 @@ from fastapi.testclient import TestClient
 
 import synod
 from _waiting import cancel_after, wait_for, wait_until
+from synod.framework.http.asgi import Problem
 from synod.framework.service.adapters import adapt
 from synod.framework.service.admission import STEP_TIMER_IN_SCOPE, Admission, ThreadPools, _admission, _dropped_writes
 from synod.framework.service.admission._read_ahead import BodyBudget, ReadAhead
 from synod.framework.service.admission._step_times import StepTimer
-from synod.framework.service.asgi import Problem
 from synod.framework.service.hosting import WsgiAdapter
 from synod.framework.service.routes._asgi_routes import routes_of
 from synod.runtime.callers import CALLER_IN_SCOPE, Caller

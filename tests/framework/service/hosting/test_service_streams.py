@@ -16,7 +16,7 @@ from litestar.response import Stream
 
 import synod
 from framework.service_kinds import WithTables, both_kinds
-from synod.framework.service.asgi._upload import ENDING_LOOKS
+from synod.framework.http.asgi._upload import ENDING_LOOKS
 from synod.framework.shards import _cancellation, run_if_any
 
 

@@ -14,7 +14,7 @@ from starlette.routing import Route
 
 import synod
 from client.client_systems import wait_until
-from synod.framework.service.peers._connection import Broken
+from synod.framework.http.peers._connection import Broken
 from synod.service import KeyedFunction
 
 APP = """

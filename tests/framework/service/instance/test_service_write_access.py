@@ -11,7 +11,7 @@ import pytest
 
 import synod
 from client.client_systems import SYSTEMS, shared, wait_until
-from synod.framework.service.peers import Links, Misdirected, encode_request, prove_write_access
+from synod.framework.http.peers import Links, Misdirected, encode_request, prove_write_access
 from synod.framework.shards import Directory
 from synod.wire import ACL, OPEN_ACL
 

@@ -181,7 +181,7 @@ async def test_a_stalled_upload_locks_no_key(cell, unique, monkeypatch):
     async with client(app) as http:
         assert (await http.put("/items/x", content=b"whole")).status_code == 200
     asked.cancel()
-    monkeypatch.setattr("synod.framework.service.asgi._fencing_token.PAUSE_S", 0.05)
+    monkeypatch.setattr("synod.framework.http.asgi._fencing_token.PAUSE_S", 0.05)
     stalled = Caller()
     stalled.says(b"first bytes", more=True)
     await stalled.asks(app)
@@ -191,7 +191,7 @@ async def test_a_stalled_upload_locks_no_key(cell, unique, monkeypatch):
 
 async def test_a_client_that_does_not_read_its_response_keeps_no_key_locked(cell, unique, monkeypatch):
     """After a while the application's `send` raises, as if the client had disconnected."""
-    monkeypatch.setattr("synod.framework.service.asgi._fencing_token.PAUSE_S", 0.05)
+    monkeypatch.setattr("synod.framework.http.asgi._fencing_token.PAUSE_S", 0.05)
     caller = Caller()
     caller.says()
     caller.blocks = True
@@ -354,7 +354,7 @@ async def test_every_response_reports_the_load(monkeypatch):
     now = 0
     # Replace the clocks of this module alone: other threads of the process need the real ones.
     clocks = SimpleNamespace(monotonic_ns=lambda: now * 1_000, process_time_ns=lambda: now * 250)
-    monkeypatch.setattr("synod.framework.service.transport._load.time", clocks)
+    monkeypatch.setattr("synod.framework.http.transport._load.time", clocks)
     shelf = Shelf()
     app = LoadReports(shelf.app())
     async with client(app) as http:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from hypothesis import given
 from hypothesis import strategies as st
 
-from synod.framework.service.asgi._upload import Upload
+from synod.framework.http.asgi._upload import Upload
 from synod.framework.service.kinds import Write
 from synod.framework.service.retries._idempotency import ids_of
 from synod.framework.shards import RunIds

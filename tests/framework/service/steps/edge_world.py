@@ -22,7 +22,7 @@ import pytest
 import synod
 from framework.service.shop_world import repeatable, until
 from synod.base import SECOND, Change
-from synod.framework.service.peers import Broken
+from synod.framework.http.peers import Broken
 from synod.sim import Plan, Process, Simulation, World
 from synod.tools.sim import _app_sockets, _loop
 

@@ -19,7 +19,7 @@ from framework.keys.saving.simulated_world import FAULTS_S, INSTANCES, START_S
 from framework.service.shop_world import disturb, until
 from framework.service.tasks.simulated_bank import ACCOUNTS, Bank, run_bank
 from synod.base import SECOND
-from synod.framework.service.peers import PeerClient
+from synod.framework.http.peers import PeerClient
 from synod.framework.state.cell._cell_store import CellStore
 
 KINDS = ("plain", "plain", "flaky", "early", "refused", "split", "order", "order")

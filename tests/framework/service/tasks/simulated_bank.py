@@ -29,11 +29,11 @@ from framework.service.tasks.bank_audit import Transfer, violation_in
 from framework.state.simulated_service import repeatable_writes
 from synod.base import STATE_BUCKETS
 from synod.formats.state import _layout, _usage
+from synod.framework.http.asgi import UNAPPLIED
+from synod.framework.http.peers import Broken, NotSent, PeerClient
+from synod.framework.http.peers._client import Peer
+from synod.framework.http.serving._internal_port import InternalPort
 from synod.framework.service._dispatcher import Dispatcher
-from synod.framework.service.asgi import UNAPPLIED
-from synod.framework.service.instance._internal_port import InternalPort
-from synod.framework.service.peers import Broken, NotSent, PeerClient
-from synod.framework.service.peers._client import Peer
 from synod.framework.service.tasks import _outbox
 from synod.framework.state.cell import _cell_store
 from synod.sim import Outcome, Plan, Simulation, run

@@ -9,10 +9,10 @@ import pytest
 import synod
 from synod.base import NoAuth, state_znode_name
 from synod.client import ACL, PERM_ADMIN
-from synod.framework.keys.state import saves_of
 from synod.framework.state import RequestId
 from synod.framework.state.cell._batches import MEMBERS_MAX
 from synod.framework.state.location import StateOptions, open_store
+from synod.framework.state.saves import saves_of
 from synod.wire import FRAME_BYTES_MAX, OP_MULTI, OP_MULTI_READ, OP_SYNC
 
 KEYS = [f"/items/{number}" for number in range(MEMBERS_MAX)]

@@ -17,8 +17,8 @@ from framework.keys.saving.simulated_world import CALM_CELL, SESSION_MS, _use_on
 from framework.service import shop_world
 from framework.state.simulated_service import Instances, repeatable_writes
 from framework.state.state_world import accept_generated_keys
+from synod.framework.http.peers import BODY_BYTES_MAX, PeerClient
 from synod.framework.keys.transactions import _attempt as _transaction
-from synod.framework.service.peers import BODY_BYTES_MAX, PeerClient
 from synod.framework.service.retries import StoredResponse
 from synod.framework.service.retries._lifetime import RETRY_S
 from synod.framework.shards import GENERATED_KEY_PREFIX

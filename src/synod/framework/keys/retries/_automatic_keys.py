@@ -17,7 +17,7 @@ import secrets
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from synod.framework.service.asgi import Message, Send
+from synod.framework.http.asgi import Message, Send
 from synod.framework.service.kinds import Write
 from synod.framework.service.retries import RECORD_BYTES_MAX, request_id
 from synod.framework.shards import AUTOMATIC_KEY_PREFIX, RunIds

@@ -22,9 +22,9 @@ from functools import cache
 from typing import Final, NamedTuple
 
 from synod.base import OutcomeUnknown
-from synod.framework.service.asgi import Problem
+from synod.framework.http.asgi import Problem
+from synod.framework.http.peers import FUNCTIONS_PREFIX, Headers
 from synod.framework.service.kinds import Write
-from synod.framework.service.peers import FUNCTIONS_PREFIX, Headers
 from synod.framework.service.retries import CURRENT_CALLS, Lifetime, RequestCalls, fingerprint_of
 from synod.framework.shards import GENERATED_KEY_PREFIX, run_if_any
 

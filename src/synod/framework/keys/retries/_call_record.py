@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from synod.framework.http.asgi import Send
 from synod.framework.keys.state import Stage
-from synod.framework.service.asgi import Send
 from synod.framework.service.kinds import Write
 from synod.framework.service.retries import Lifetime, RetryRecord, StoredResponse
 from synod.framework.service.routes import KeyTable

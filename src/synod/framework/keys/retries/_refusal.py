@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from synod.framework.service.asgi import APPLIED_HEADER, Problem
+from synod.framework.http.asgi import APPLIED_HEADER, Problem
 
 ADVICE: Final = "Check what was applied, and send a new request with a new Idempotency-Key."
 

@@ -11,10 +11,10 @@ import logging
 from collections.abc import Mapping
 from typing import Final
 
-from synod.framework.keys.state import KeyState
-from synod.framework.service.asgi import Message, Send
+from synod.framework.http.asgi import Message, Send
 from synod.framework.service.retries import UNKEYED_CHANGES
 from synod.framework.shards import Run, run_if_any
+from synod.framework.state.saves import KeyState
 
 _log = logging.getLogger("synod.state")
 

@@ -22,8 +22,8 @@ import asyncio
 import logging
 from typing import Final
 
-from synod.framework.service.asgi import Problem
-from synod.framework.service.peers import FUNCTIONS_PREFIX
+from synod.framework.http.asgi import Problem
+from synod.framework.http.peers import FUNCTIONS_PREFIX
 from synod.framework.service.retries import Fingerprint, StoredResponse
 from synod.framework.service.routes import KeyTable, stored_shape
 from synod.framework.shards import Run

@@ -16,8 +16,8 @@ from collections.abc import Awaitable, Callable
 
 from synod.base import OutcomeUnknown, SynodError
 from synod.framework.keys.state import Stage
-from synod.framework.service.transactions import Saves
 from synod.framework.shards import Gate
+from synod.framework.state.saves import Saves
 
 
 class PipelinedWrite(Gate):

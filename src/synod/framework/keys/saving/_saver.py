@@ -10,16 +10,17 @@ from contextlib import nullcontext
 from functools import partial
 
 from synod.base import QuotaExceeded, SynodError
+from synod.framework.http.asgi import App, Send
 from synod.framework.keys.retries import AutomaticKeys, KeyedRecord, SeparateCommits, changed_keys, reporting_keys
-from synod.framework.keys.state import KeyState, Pipelines, Stage
+from synod.framework.keys.state import Pipelines, Stage
 from synod.framework.keys.transactions import Borrower, KeyedAttempt
-from synod.framework.service.asgi import App, Send
 from synod.framework.service.kinds import Handler, Write
 from synod.framework.service.retries import CURRENT_CALLS, request_id
 from synod.framework.service.saving import SavingResponse, Storage, begin_delivery, problem_of, respond_as_delivered
-from synod.framework.service.transactions import Progress, Saves
+from synod.framework.service.transactions import Progress
 from synod.framework.shards import Gate, KeyTurn, QueueEntry, Run, current_run
 from synod.framework.state.commit import Entry, Identity, Loan, StoredEntry
+from synod.framework.state.saves import KeyState, Saves
 from synod.framework.tables import RequestTransaction
 
 from ._pipelined_write import PipelinedWrite

@@ -10,9 +10,9 @@ from typing import Any
 
 from synod.base import NotApplied
 from synod.framework._pickled_names import released_in
-from synod.framework.service.asgi import Message, Problem, Send, Upload
+from synod.framework.http.asgi import Message, Problem, Send, Upload
+from synod.framework.http.peers import Call
 from synod.framework.service.kinds import LEND_PATH, LOAN_HEADER, LoanRequest, Write
-from synod.framework.service.peers import Call
 from synod.framework.service.routes import Keyed, KeyTable
 from synod.framework.shards import DefaultWait, Ownership
 from synod.framework.state.commit import Loan

@@ -19,9 +19,9 @@ from typing import Final
 
 from synod.base import NotApplied, SynodError
 from synod.client._internal import start_task
-from synod.framework.service.asgi import Problem, Receive, Send
+from synod.framework.http.asgi import Problem, Receive, Send
+from synod.framework.http.peers import SETTLED, InstanceMonitor
 from synod.framework.service.kinds import LEND_PATH, LOAN_HEADER
-from synod.framework.service.peers import SETTLED, InstanceMonitor
 from synod.framework.shards import Holder, Ownership, Run, current_run, shard_of
 from synod.framework.state import cause_of
 from synod.framework.state.commit import Loan, Store

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import NotApplied
 from synod.formats.state import StoredCall
-from synod.framework.keys.state import KeyState
 from synod.framework.service.routes import Keyed
-from synod.framework.service.transactions import OwnKey, Saves
+from synod.framework.service.transactions import OwnKey
 from synod.framework.shards import RUN_S, Run
 from synod.framework.state.commit import Loan
+from synod.framework.state.saves import KeyState, Saves
 from synod.framework.tables import Phase
 
 if TYPE_CHECKING:

@@ -20,10 +20,10 @@ from io import BytesIO
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 from wsgiref.types import WSGIEnvironment
 
-from synod.framework.service.asgi import App, Message, Receive, Scope, Send
+from synod.framework.http.asgi import App, Message, Receive, Scope, Send
 from synod.framework.service.routes import ADMISSION_IN_SCOPE
 from synod.framework.service.saving import current_response
-from synod.framework.service.transactions import Saves
+from synod.framework.state.saves import Saves
 
 from ._shared import is_restart
 

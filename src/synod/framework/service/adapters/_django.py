@@ -15,8 +15,8 @@ import re
 import sys
 from typing import Any, Final
 
+from synod.framework.http.asgi import SAFE_METHODS, Scope, note_cause
 from synod.framework.service.admission import STEP_TIMER_IN_SCOPE
-from synod.framework.service.asgi import SAFE_METHODS, Scope, note_cause
 from synod.framework.service.hosting import exit_as_error, is_in_request
 from synod.framework.service.instance import test_fixtures
 from synod.framework.service.routes import ADMISSION_IN_SCOPE, Route, django_methods

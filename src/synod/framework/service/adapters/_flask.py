@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final
 
-from synod.framework.service.asgi import SAFE_METHODS
+from synod.framework.http.asgi import SAFE_METHODS
 from synod.framework.service.instance import test_fixtures
 from synod.framework.service.routes import ADMISSION_IN_SCOPE, Route, flask_methods
 from synod.framework.service.transactions import CURRENT_ATTEMPT

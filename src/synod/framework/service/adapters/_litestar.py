@@ -11,7 +11,7 @@ import sys
 from typing import Any, Final
 
 from synod.base import UserError
-from synod.framework.service.asgi import Scope
+from synod.framework.http.asgi import Scope
 from synod.framework.service.routes import ADMISSION_IN_SCOPE
 from synod.runtime.libraries import part_of, require_fields
 

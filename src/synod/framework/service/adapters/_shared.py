@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from synod.base import OutcomeUnknown
 from synod.client import Unavailable
-from synod.framework.service.asgi import Effects, Problem, writes_by_method
+from synod.framework.http.asgi import Effects, Problem, writes_by_method
 from synod.framework.service.hosting import SiteCalls
 from synod.framework.service.routes import WRITE_METHODS, BadKeyArgument, Route, mark_of
 from synod.framework.service.saving import current_response, problem_of

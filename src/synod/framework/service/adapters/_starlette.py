@@ -9,8 +9,8 @@ import sys
 from types import FunctionType
 from typing import Any, Final
 
+from synod.framework.http.asgi import App, Message, Receive, Scope, Send
 from synod.framework.service.admission import STEP_TIMER_IN_SCOPE
-from synod.framework.service.asgi import App, Message, Receive, Scope, Send
 from synod.framework.service.hosting import expected
 from synod.framework.service.routes import ADMISSION_IN_SCOPE
 from synod.framework.service.saving import current_response

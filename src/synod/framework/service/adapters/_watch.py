@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Final
 
-from synod.framework.service.asgi import Scope, note_cause
+from synod.framework.http.asgi import Scope, note_cause
 from synod.framework.service.routes import ADMISSION_IN_SCOPE
 from synod.framework.service.saving import current_response
 

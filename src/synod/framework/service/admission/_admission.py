@@ -22,7 +22,7 @@ from time import monotonic
 from typing import Final
 
 from synod.formats.services import RouteOverload
-from synod.framework.service.asgi import LEFT, App, Message, Problem, Receive, Scope, Send, writes_by_method
+from synod.framework.http.asgi import LEFT, App, Message, Problem, Receive, Scope, Send, writes_by_method
 from synod.framework.service.hosting import THREAD_WAIT_S, WsgiAdapter
 from synod.framework.service.routes import Concurrency, limits_below
 from synod.runtime.callers import CALLER_IN_SCOPE, Caller

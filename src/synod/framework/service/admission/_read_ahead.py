@@ -11,7 +11,7 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Final
 
-from synod.framework.service.asgi import Message, Receive, Scope
+from synod.framework.http.asgi import Message, Receive, Scope
 
 BODY_BYTES_MAX: Final = 4 << 20
 TOTAL_BYTES_MAX: Final = 64 << 20

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Generator
 from time import monotonic
 from typing import Any, Final
 
-from synod.framework.service.asgi import awaited
+from synod.framework.http.asgi import awaited
 
 STEP_TIMER_IN_SCOPE: Final = "synod.step_timer"
 """The `StepTimer` of a request that is measured. Middleware may run the route in another task, which an adapter then measures."""

@@ -1,48 +1,35 @@
-"""Adapts a service to what surrounds it: the ASGI server, `synod run`, outer middleware, and the web framework."""
+"""Adapts a service to what surrounds it: the ASGI server, outer middleware, and the web framework."""
 
 from __future__ import annotations
 
 from synod.framework._loops import on_loop
 
-from ._address_watch import AddressWatch
 from ._exits import contain_exits, exit_as_error, is_in_request, unkeyed_request
 from ._expected_errors import expected
-from ._finalizer import FINALIZER_IN_SCOPE, ResponseFinalizer, served_directly, with_true_end
 from ._generator_hook import FirstIterationHook, close_streams, install_generator_hook
 from ._lifespan import Lifespan, StartupGate
-from ._log_escaping import escape_logged_errors, escape_request_logs
 from ._middleware_deadline import DEADLINE_IN_SCOPE, MiddlewareDeadline
-from ._probe import READY_PATH, probe, unreachable
+from ._probe import probe, unreachable
 from ._request_watches import RequestWatches, release_with_request
 from ._site_calls import RETRY_AFTER_S, SiteCalls
 from ._startup_code import has_lifespan
-from ._supervisor import HAS_REPLICA, PIPE, PORT_SERVED, supervisor
 from ._workers import report_sibling_workers, server_of_worker
 from ._wsgi import THREAD_WAIT_S, WsgiAdapter, as_asgi
 
 __all__ = [
     "DEADLINE_IN_SCOPE",
-    "FINALIZER_IN_SCOPE",
-    "HAS_REPLICA",
-    "PIPE",
-    "PORT_SERVED",
-    "READY_PATH",
     "RETRY_AFTER_S",
     "THREAD_WAIT_S",
-    "AddressWatch",
     "FirstIterationHook",
     "Lifespan",
     "MiddlewareDeadline",
     "RequestWatches",
-    "ResponseFinalizer",
     "SiteCalls",
     "StartupGate",
     "WsgiAdapter",
     "as_asgi",
     "close_streams",
     "contain_exits",
-    "escape_logged_errors",
-    "escape_request_logs",
     "exit_as_error",
     "expected",
     "has_lifespan",
@@ -52,10 +39,7 @@ __all__ = [
     "probe",
     "release_with_request",
     "report_sibling_workers",
-    "served_directly",
     "server_of_worker",
-    "supervisor",
     "unkeyed_request",
     "unreachable",
-    "with_true_end",
 ]

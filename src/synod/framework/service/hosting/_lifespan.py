@@ -32,7 +32,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from synod.base import UserError
-from synod.framework.service.asgi import App, Message, Receive, Scope, Send
+from synod.framework.http.asgi import App, Message, Receive, Scope, Send
 
 _log = logging.getLogger("synod.service._lifespan")
 

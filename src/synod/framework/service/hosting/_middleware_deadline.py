@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from synod.framework.service.asgi import App, Message, Problem, Receive, Scope, Send
+from synod.framework.http.asgi import App, Message, Problem, Receive, Scope, Send
 
 DEADLINE_IN_SCOPE: Final = "synod.passage"
 """The scope entry that holds a request's `MiddlewareDeadline` until the request reaches its service."""

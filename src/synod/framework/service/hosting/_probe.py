@@ -9,14 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from typing import Final
 
 from synod.client import Cell
-from synod.framework.service.peers import LOCAL_RESOURCE_ERRORS, Broken, NotSent, PeerClient, peer_of
+from synod.framework.http.asgi import READY_PATH
+from synod.framework.http.peers import LOCAL_RESOURCE_ERRORS, Broken, NotSent, PeerClient, peer_of
 from synod.framework.shards import SILENT_S, Instance, ProbeResult
-
-READY_PATH: Final = "/.synod/ready"
-"""Responds with 200 while this instance has its keys, else 503: for a load balancer's or Kubernetes' check."""
 
 
 def unreachable(owner: Instance, failure: Exception | None, cell: Cell) -> str:

@@ -12,7 +12,7 @@ from contextvars import ContextVar
 from typing import Final
 
 from synod.base import NotApplied, OutcomeUnknown
-from synod.framework.service.asgi import App, Effects, Message, Problem, Receive, Scope, Send
+from synod.framework.http.asgi import App, Effects, Message, Problem, Receive, Scope, Send
 
 RETRY_AFTER_S: Final = 5
 """The `Retry-After` of a write that has failed because its site is offline."""

@@ -20,7 +20,7 @@ from __future__ import annotations
 import inspect
 from typing import Any, Final
 
-from synod.framework.service.asgi import App, layer_with
+from synod.framework.http.asgi import App, layer_with
 from synod.runtime.libraries import require, unsupported
 
 _FRAMEWORKS: Final = ("fastapi", "starlette")

@@ -28,7 +28,7 @@ from wsgiref.types import WSGIApplication, WSGIEnvironment
 from a2wsgi import WSGIMiddleware
 
 from synod.base import UserError
-from synod.framework.service.asgi import (
+from synod.framework.http.asgi import (
     SERVES_WSGI,
     UPLOAD_S,
     App,

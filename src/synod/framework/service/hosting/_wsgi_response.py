@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 from wsgiref.types import WSGIApplication, WSGIEnvironment
 
-from synod.framework.service.asgi import Message, Send, Upload, lazy_timeout
+from synod.framework.http.asgi import Message, Send, Upload, lazy_timeout
 from synod.framework.shards import run_if_any
 
 SEND_S: Final = 60.0

@@ -5,10 +5,8 @@ from __future__ import annotations
 from ._access import ServiceAccess
 from ._background import Background, close_backgrounds, test_fixtures
 from ._edge import EdgeLink
-from ._instance import LocalInstance, own_address
-from ._instance_options import internal_ports_of, session_timeout_of
+from ._instance import LocalInstance
 from ._instance_settings import InstanceSettings
-from ._internal_port import InternalPort
 from ._lifecycle import InstanceLifecycle, respond_to_health_check
 from ._models import CHANGE_ADVICE, RENAME_ADVICE, Model, declared_models
 from ._older_modes import AutomaticKey
@@ -24,7 +22,6 @@ __all__ = [
     "EdgeLink",
     "InstanceLifecycle",
     "InstanceSettings",
-    "InternalPort",
     "LocalInstance",
     "Meter",
     "Model",
@@ -33,10 +30,7 @@ __all__ = [
     "WebSocketStart",
     "close_backgrounds",
     "declared_models",
-    "internal_ports_of",
-    "own_address",
     "recorded_spellings",
     "respond_to_health_check",
-    "session_timeout_of",
     "test_fixtures",
 ]

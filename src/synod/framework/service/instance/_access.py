@@ -30,9 +30,9 @@ from synod.base import UserError
 from synod.client import Unavailable
 from synod.client._internal import start_loop
 from synod.framework._job_context import IS_JOBS_PROCESS, LIFESPAN_JOBS, JobContext, StopJobs, current_job
-from synod.framework.service.asgi import UNAPPLIED, App, Message, Problem, Receive, Scope, Send
+from synod.framework.http.asgi import UNAPPLIED, App, Message, Problem, Receive, Scope, Send
+from synod.framework.http.peers import MISDIRECTED
 from synod.framework.service.hosting import StartupGate, has_lifespan, on_loop
-from synod.framework.service.peers import MISDIRECTED
 from synod.framework.shards import WAIT_S
 
 from ._background import Background, test_fixtures

@@ -34,7 +34,7 @@ from typing import Final
 from synod.base import NoNode
 from synod.client import Cell, Unavailable, waiting
 from synod.formats.services import LOAD_PREFIX, CopyState, Instance, Load
-from synod.framework.service.hosting import supervisor
+from synod.framework.http.serving import supervisor
 from synod.framework.shards import InstanceEntry
 
 from ._instance_views import InstanceViews

@@ -25,7 +25,7 @@ from synod.formats.services import (
     ReportRequest,
     RouteCounts,
 )
-from synod.framework.service.registry import Reports
+from synod.framework.http.registry import Reports
 from synod.framework.shards import ContendedKeys, Ownership, Stalls, is_creation_key
 from synod.wire import PERM_READ
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from synod.formats.state import StoredCall
-from synod.framework.service.asgi import App
+from synod.framework.http.asgi import App
 from synod.framework.service.routes import KeyTable
 from synod.framework.service.tasks import CallLimits, Receiver
 from synod.framework.shards import KeyRules

@@ -21,8 +21,8 @@ from typing import Any
 
 from synod.base import NotApplied, SynodError, UserError
 from synod.client._internal import keep_in_process_cell
-from synod.framework.service.asgi import Problem, Send
-from synod.framework.service.hosting import supervisor
+from synod.framework.http.asgi import Problem, Send
+from synod.framework.http.serving import supervisor
 from synod.runtime.background import reported
 
 from ._instance import LocalInstance, start_instance

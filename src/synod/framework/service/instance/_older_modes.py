@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Mapping
 from typing import Any, Protocol
 
-from synod.framework.service.asgi import App, Message, Receive, Send
+from synod.framework.http.asgi import App, Message, Receive, Send
 from synod.framework.service.kinds import Handler, Write
 from synod.framework.service.retries import NumberedCalls, RequestCalls
 from synod.framework.service.routes import Keyed

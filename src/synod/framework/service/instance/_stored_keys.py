@@ -30,7 +30,7 @@ from typing import NamedTuple
 from synod.base import NodeExists, NoNode, UserError
 from synod.client import Cell
 from synod.formats.state import KeyTypes, Layout
-from synod.framework.service.peers import FUNCTIONS_PREFIX
+from synod.framework.http.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import ESCAPED_SLASH, KeyTable, Spelling, spell_key, stored_shape
 from synod.framework.state.admin import StateAdmin
 from synod.framework.state.commit import Store

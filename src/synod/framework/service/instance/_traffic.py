@@ -35,9 +35,9 @@ from synod.formats.services import (
     ROUTES_MAX,
     SECONDS,
 )
+from synod.framework.http.asgi import CAUSE_IN_SCOPE, LEFT, Message, Scope, Send, name_of_cause
+from synod.framework.http.peers import MISDIRECTED
 from synod.framework.service.admission import Admission
-from synod.framework.service.asgi import CAUSE_IN_SCOPE, LEFT, Message, Scope, Send, name_of_cause
-from synod.framework.service.peers import MISDIRECTED
 from synod.framework.service.routes import RouteNames
 
 

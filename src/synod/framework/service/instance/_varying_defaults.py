@@ -26,7 +26,7 @@ from typing import Final
 from synod.base import BadVersion, NodeExists, SynodError
 from synod.client import Cell
 from synod.framework.conversion import ClassField, class_fields
-from synod.framework.service.hosting import supervisor
+from synod.framework.http.serving import supervisor
 from synod.framework.state.location import read_schemas, write_schemas
 from synod.framework.state.queries import ViewSpec, plain_column
 

@@ -13,7 +13,7 @@ from functools import partial
 from typing import TypeVar
 
 from synod.base import UserError
-from synod.framework.service.asgi import App, Problem, Receive, Scope, Send
+from synod.framework.http.asgi import App, Problem, Receive, Scope, Send
 from synod.framework.service.hosting import on_loop
 
 from ._lifecycle import InstanceLifecycle

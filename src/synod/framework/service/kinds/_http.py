@@ -16,8 +16,8 @@ import json
 from typing import Final
 
 from synod.formats.state import StoredCall
-from synod.framework.service.asgi import Problem, Receive, Scope, Upload
-from synod.framework.service.peers import FORWARD_HEADER, FUNCTIONS_PREFIX, RESENT, chain_of
+from synod.framework.http.asgi import Problem, Receive, Scope, Upload
+from synod.framework.http.peers import FORWARD_HEADER, FUNCTIONS_PREFIX, RESENT, chain_of
 from synod.framework.state.commit import Delivery
 
 from ._write import Kind, LoanRequest, Write

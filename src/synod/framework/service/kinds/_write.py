@@ -18,8 +18,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, Literal, NamedTuple
 
-from synod.framework.service.asgi import App, Scope, Send, Upload
-from synod.framework.service.peers import Call
+from synod.framework.http.asgi import App, Scope, Send, Upload
+from synod.framework.http.peers import Call
 from synod.framework.service.routes import Keyed
 from synod.framework.shards import NO_IDS, WAIT_S, Busy, RunIds
 from synod.framework.state.commit import Delivery

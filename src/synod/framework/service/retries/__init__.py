@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ._idempotency import RESERVED_PREFIX, hide_automatic_key, idempotency_key_of, ids_of, rename_reserved_keys
+from ._idempotency import hide_automatic_key, ids_of
 from ._lifetime import Lifetime, request_id
 from ._request_calls import CURRENT_CALLS, UNKEYED_CHANGES, NumberedCalls, RequestCalls
 from ._retry_record import RetryRecord
@@ -22,7 +22,6 @@ __all__ = [
     "BODY_BYTES_MAX",
     "CURRENT_CALLS",
     "RECORD_BYTES_MAX",
-    "RESERVED_PREFIX",
     "RESULT_BYTES_MAX",
     "UNKEYED_CHANGES",
     "Fingerprint",
@@ -34,10 +33,8 @@ __all__ = [
     "StoredResponse",
     "fingerprint_of",
     "hide_automatic_key",
-    "idempotency_key_of",
     "ids_of",
     "record_of",
-    "rename_reserved_keys",
     "request_id",
     "without_response",
 ]

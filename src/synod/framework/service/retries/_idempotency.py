@@ -1,8 +1,4 @@
-"""Identifies a write by its `Idempotency-Key` and a hash of its content, so that a retry can be recognized.
-
-The record of a key that synod has generated counts toward no quota, so a visitor must not be able to pass for synod. Only the
-internal port accepts such keys. Both ways to it, the public port and `Transport`, first call `rename_reserved_keys`.
-"""
+"""Identifies a write by its `Idempotency-Key` and a hash of its content, so that a retry can be recognized."""
 
 from __future__ import annotations
 
@@ -11,42 +7,11 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from synod.framework.service.asgi import Problem, Scope
+from synod.framework.http.asgi import Problem, Scope, idempotency_key_of
 from synod.framework.service.kinds import Write
-from synod.framework.shards import GENERATED_KEY_PREFIX, KEY_BYTES_MAX, NO_IDS, RunIds, run_if_any
-
-RESERVED_PREFIX: Final = GENERATED_KEY_PREFIX.encode()
-
-_RENAMED_PREFIX: Final = b"synod-visit-"
-"""As long as the reserved prefix, so that the same keys are too long. Instances of all later versions must agree on it."""
+from synod.framework.shards import KEY_BYTES_MAX, NO_IDS, RunIds
 
 _BOUNDARY: Final = re.compile(rb'multipart/.*;\s*boundary=(?:"([^"]+)"|([^\s;"]+))', re.IGNORECASE)
-
-
-def idempotency_key_of(headers: Iterable[tuple[bytes, bytes]]) -> str | None:
-    """Return the `Idempotency-Key` of a request, if it has one."""
-    for name, value in headers:
-        if name == b"idempotency-key" and (key := value.decode("latin-1").strip().strip('"')):
-            return str(key)
-    return None
-
-
-def rename_reserved_keys(headers: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-    """Return the headers with an ordinary `Idempotency-Key` in place of each one that only looks generated."""
-    return [
-        (name, value.replace(RESERVED_PREFIX, _RENAMED_PREFIX, 1) if _is_imitation(name, value) else value)
-        for name, value in headers
-    ]
-
-
-def _is_imitation(name: bytes, value: bytes) -> bool:
-    """A handler may pass on the generated key of its own request, also with a suffix."""
-    key = idempotency_key_of([(name, value)])
-    if key is None or not key.startswith(GENERATED_KEY_PREFIX):
-        return False
-    run = run_if_any()
-    own = "" if run is None else run.idempotency_key or ""
-    return not (own.startswith(GENERATED_KEY_PREFIX) and key.startswith(own))
 
 
 def ids_of(write: Write) -> RunIds:

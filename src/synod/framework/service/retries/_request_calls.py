@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from typing import Final, Protocol
 
 from synod.base import OutcomeUnknown
-from synod.framework.service.asgi import Message, Problem, Receive, Send
+from synod.framework.http.asgi import Message, Problem, Receive, Send
 from synod.framework.service.kinds import Handler, Write
 from synod.framework.shards import Run
 

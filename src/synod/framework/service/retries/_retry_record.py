@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from synod.framework.service.asgi import Send
+from synod.framework.http.asgi import Send
 from synod.framework.service.kinds import Write
 from synod.framework.shards import Run
 from synod.framework.state.commit import Entry

@@ -12,7 +12,7 @@ import asyncio
 from typing import Final
 
 from synod.base import OutcomeUnknown
-from synod.framework.service.asgi import Problem
+from synod.framework.http.asgi import Problem
 from synod.framework.service.kinds import Write
 from synod.framework.shards import GENERATED_KEY_PREFIX, Run
 from synod.framework.state.commit import EntryLoader

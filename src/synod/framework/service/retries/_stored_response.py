@@ -20,7 +20,7 @@ import json
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from synod.framework.service.asgi import Message, Problem, Send
+from synod.framework.http.asgi import Message, Problem, Send
 
 from ._sealing import sealed, unsealed
 

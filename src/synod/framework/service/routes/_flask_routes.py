@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Any, Final
 from urllib.parse import unquote
 
-from synod.framework.service.asgi import layers
+from synod.framework.http.asgi import layers
 from synod.framework.service.routes import _paths as paths
 from synod.runtime.libraries import part_of
 

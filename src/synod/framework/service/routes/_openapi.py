@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 from typing import Any, Final
 
-from synod.framework.service.asgi import OWN_KEYS
+from synod.framework.http.asgi import OWN_KEYS
 from synod.framework.shards import KEY_BYTES_MAX
 
 from ._decorators import options_of

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 from synod.base import NoAuth, OutcomeUnknown, QuotaExceeded, SynodError, UserError
-from synod.framework.service.asgi import Problem
+from synod.framework.http.asgi import Problem
 from synod.framework.service.routes import BadKeyArgument
 from synod.framework.service.transactions import OwnKey
 from synod.framework.shards import KeyTooLong

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from synod.base import OutcomeUnknown, QuotaExceeded, SynodError
-from synod.framework.service.asgi import App, Effects, Message, Send, layer_with
+from synod.framework.http.asgi import App, Effects, Message, Send, layer_with
 from synod.framework.service.hosting import on_loop
 from synod.framework.service.retries import (
     BODY_BYTES_MAX,
@@ -28,9 +28,10 @@ from synod.framework.service.retries import (
     record_of,
     without_response,
 )
-from synod.framework.service.transactions import Attempt, Restart, Saves
+from synod.framework.service.transactions import Attempt, Restart
 from synod.framework.shards import Run, run_if_any
 from synod.framework.state import StateMismatch
+from synod.framework.state.saves import Saves
 from synod.framework.tables import Taken, Transaction
 
 from ._decision import Decision, decide

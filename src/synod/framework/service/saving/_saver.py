@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol, TypeVar
 
-from synod.framework.service.asgi import Send
+from synod.framework.http.asgi import Send
 from synod.framework.service.kinds import Handler, Write
 from synod.framework.service.transactions import Attempt
 

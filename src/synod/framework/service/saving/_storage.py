@@ -6,7 +6,7 @@ import asyncio
 from typing import Final
 
 from synod.base import SynodError, UserError
-from synod.framework.service.asgi import Send
+from synod.framework.http.asgi import Send
 from synod.framework.service.hosting import close_streams, on_loop
 from synod.framework.service.kinds import Handler, Write
 from synod.framework.service.retries import SentWrites, request_id

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from synod.framework.service.asgi import App, Effects, Message, Problem, Receive, Scope, Send, note_cause
+from synod.framework.http.asgi import App, Effects, Message, Problem, Receive, Scope, Send, note_cause
 from synod.framework.tables import Engine, ReadSession
 
 _log = logging.getLogger("synod.state")

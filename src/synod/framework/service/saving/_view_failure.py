@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from synod.base import NotApplied, OutcomeUnknown
-from synod.framework.service.asgi import Message, Problem
+from synod.framework.http.asgi import Message, Problem
 from synod.framework.service.retries import BODY_BYTES_MAX
 from synod.framework.tables import Taken
 

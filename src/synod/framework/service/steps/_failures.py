@@ -6,7 +6,7 @@ from asyncio import CancelledError
 from contextlib import suppress
 from typing import Final
 
-from synod.framework.service.asgi import Effects, Problem, Scope, Send
+from synod.framework.http.asgi import Effects, Problem, Scope, Send
 from synod.framework.service.hosting import exit_as_error
 from synod.framework.shards import KeyTooLong
 

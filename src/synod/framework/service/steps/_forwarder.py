@@ -36,11 +36,8 @@ from functools import partial
 from typing import Final
 
 from synod.framework._limits import ATTEMPTS_MAX
-from synod.framework.service.asgi import APPLIED_HEADER, Message, Problem, Scope, Send
-from synod.framework.service.hosting import FINALIZER_IN_SCOPE, ResponseFinalizer, expected, unreachable
-from synod.framework.service.instance import LocalInstance
-from synod.framework.service.kinds import Write, scope_for_owner
-from synod.framework.service.peers import (
+from synod.framework.http.asgi import APPLIED_HEADER, Message, Problem, Scope, Send
+from synod.framework.http.peers import (
     BODY_BYTES_MAX,
     FORWARD_HEADER,
     GONE_S,
@@ -59,6 +56,10 @@ from synod.framework.service.peers import (
     peer_of,
     prove_write_access,
 )
+from synod.framework.http.serving import FINALIZER_IN_SCOPE, ResponseFinalizer
+from synod.framework.service.hosting import expected, unreachable
+from synod.framework.service.instance import LocalInstance
+from synod.framework.service.kinds import Write, scope_for_owner
 from synod.framework.shards import (
     AUTOMATIC_KEY_PREFIX,
     EXTENSION_S,

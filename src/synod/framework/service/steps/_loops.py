@@ -15,11 +15,11 @@ from functools import partial
 from typing import Any
 
 from synod.formats.services import RESTARTS
-from synod.framework.service.asgi import Effects, Problem, Send
-from synod.framework.service.hosting import escape_request_logs
+from synod.framework._log_escaping import escape_request_logs
+from synod.framework.http.asgi import Effects, Problem, Send
+from synod.framework.http.peers import MISDIRECTED
 from synod.framework.service.instance import LocalInstance
 from synod.framework.service.kinds import Handler, Write
-from synod.framework.service.peers import MISDIRECTED
 from synod.framework.service.saving import Saver, Storage
 from synod.framework.service.tasks import DeliveryAttempt
 from synod.framework.service.transactions import Attempt, AttemptHandler

@@ -16,7 +16,7 @@ from typing import Any, Final
 from synod.base import LockLost
 from synod.client.recipes import StaleToken
 from synod.framework._errors import IdempotencyKeyReused
-from synod.framework.service.asgi import (
+from synod.framework.http.asgi import (
     APPLIED_HEADER,
     DONE,
     PAUSE_S,
@@ -30,7 +30,8 @@ from synod.framework.service.asgi import (
     lazy_timeout,
     note_cause,
 )
-from synod.framework.service.hosting import ResponseFinalizer, expected
+from synod.framework.http.serving import ResponseFinalizer
+from synod.framework.service.hosting import expected
 from synod.framework.shards import KeyTurn, Run, RunCancelled
 
 _log = logging.getLogger("synod.service._write")

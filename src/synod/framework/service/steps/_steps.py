@@ -22,7 +22,7 @@ from asyncio import AbstractEventLoop
 from functools import partial
 from typing import Final
 
-from synod.framework.service.asgi import LEFT, UPLOAD_S, Problem, Send
+from synod.framework.http.asgi import LEFT, UPLOAD_S, Problem, Send
 from synod.framework.service.hosting import FirstIterationHook, close_streams, contain_exits, install_generator_hook
 from synod.framework.service.instance import AutomaticKey, LocalInstance
 from synod.framework.service.kinds import PATIENCE_S, Handler, Write

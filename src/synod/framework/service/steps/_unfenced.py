@@ -15,7 +15,7 @@ import re
 import weakref
 from typing import Final
 
-from synod.framework.service.asgi import SAFE_METHODS
+from synod.framework.http.asgi import SAFE_METHODS
 from synod.framework.service.instance import LocalInstance
 from synod.framework.service.kinds import Write
 from synod.framework.service.saving import REPEAT_ELSEWHERE

@@ -12,11 +12,21 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Final
 
-from synod.framework.service.asgi import App, Message, Problem, Receive, Scope, Send, Upload, writes_by_method
+from synod.framework.http.asgi import (
+    App,
+    Message,
+    Problem,
+    Receive,
+    Scope,
+    Send,
+    Upload,
+    idempotency_key_of,
+    writes_by_method,
+)
+from synod.framework.http.peers import chain_of, propagating_chain
 from synod.framework.service.hosting import unkeyed_request
 from synod.framework.service.kinds import Write
-from synod.framework.service.peers import chain_of, propagating_chain
-from synod.framework.service.retries import CURRENT_CALLS, RequestCalls, idempotency_key_of
+from synod.framework.service.retries import CURRENT_CALLS, RequestCalls
 from synod.framework.service.routes import Route
 from synod.framework.shards import without_run
 

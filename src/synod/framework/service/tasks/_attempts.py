@@ -34,7 +34,7 @@ from typing import Final
 from synod.base import LockLost, NotApplied, OutcomeUnknown, QuotaExceeded, SynodError, UserError
 from synod.client import Cell, clock_here
 from synod.formats.state import UNFINISHED_ERROR, AttemptCounts, StoredCall
-from synod.framework.service.asgi import Message, Problem, Send
+from synod.framework.http.asgi import Message, Problem, Send
 from synod.framework.service.kinds import Handler, Write
 from synod.framework.service.transactions import Attempt, AttemptHandler, OwnKey
 from synod.framework.shards import KeyTooLong, Run, RunCancelled, Stalls, call_after, current_run

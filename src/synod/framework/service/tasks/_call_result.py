@@ -7,7 +7,7 @@ from typing import Any
 
 from synod.base import NotApplied, OutcomeUnknown, SynodError
 from synod.framework._pickled_names import released_in
-from synod.framework.service.asgi import Message
+from synod.framework.http.asgi import Message
 
 
 @released_in("synod.framework.service.owned_keys._functions")

@@ -8,7 +8,7 @@ import logging
 from typing import Final
 
 from synod.base import LockLost, UserError
-from synod.framework.service.asgi import Send
+from synod.framework.http.asgi import Send
 from synod.framework.service.kinds import Write
 from synod.framework.shards import RunCancelled, current_run
 from synod.framework.tables import Restart

@@ -39,7 +39,7 @@ from synod.formats.state import (
     StoredCall,
     shown_call,
 )
-from synod.framework.service.hosting import supervisor
+from synod.framework.http.serving import supervisor
 from synod.framework.shards import Ownership
 from synod.framework.state.admin import StateAdmin, all_calls
 from synod.framework.state.commit import CallTable, read_functions

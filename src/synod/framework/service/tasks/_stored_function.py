@@ -19,11 +19,11 @@ from typing import Any, Final, NamedTuple, Protocol
 from synod.base import UserError
 from synod.client import rng_here
 from synod.formats.state import CallFields, Signature
-from synod.framework.service.peers import FUNCTIONS_PREFIX
+from synod.framework.http.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import Keyed, argument_text, stored_shape
-from synod.framework.service.transactions import send_call
 from synod.framework.shards import CREATION_KEY
 from synod.framework.state.location import TTL_S_MAX
+from synod.framework.state.saves import send_call
 from synod.framework.tables import Catalog, watching_sent_call
 from synod.runtime.annotations import signature_of
 

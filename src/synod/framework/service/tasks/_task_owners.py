@@ -20,7 +20,7 @@ import logging
 from typing import Final
 
 from synod.base import SynodError
-from synod.framework.service.peers import FUNCTIONS_PREFIX
+from synod.framework.http.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import KeyTable
 from synod.framework.shards import KeyTooLong, Ownership, is_creation_key, shard_of
 

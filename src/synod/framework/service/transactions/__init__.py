@@ -1,7 +1,7 @@
 """The extension point: what one attempt of a write is, whether it belongs to tables or to the older modes of `framework.keys`.
 
 `_attempt` has the protocol. Both kinds of attempt keep their phase and their restarts in a `Progress`, and every request
-passes its saves through `Saves`.
+passes its saves through `state.saves.Saves`.
 """
 
 from __future__ import annotations
@@ -10,22 +10,16 @@ from synod.framework.tables import Restart, forced_restarts
 
 from ._attempt import CURRENT_ATTEMPT, Attempt, AttemptHandler, OwnKey
 from ._progress import Progress, Reason
-from ._saves import CURRENT_SAVES, Destination, Saves, send_call, without_saves
 from ._thread_pools import adapt_thread_pools
 
 __all__ = [
     "CURRENT_ATTEMPT",
-    "CURRENT_SAVES",
     "Attempt",
     "AttemptHandler",
-    "Destination",
     "OwnKey",
     "Progress",
     "Reason",
     "Restart",
-    "Saves",
     "adapt_thread_pools",
     "forced_restarts",
-    "send_call",
-    "without_saves",
 ]

@@ -8,7 +8,7 @@ from typing import Final, Protocol
 
 from synod.base import NotApplied
 from synod.framework._pickled_names import released_in
-from synod.framework.service.asgi import Send
+from synod.framework.http.asgi import Send
 from synod.framework.tables import Transaction
 
 from ._progress import Progress

@@ -1,0 +1,27 @@
+"""The types of the ASGI interface, and the HTTP methods that only read."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, MutableMapping
+from typing import Any, Final
+
+from synod.framework._pickled_names import released_in
+
+Message = MutableMapping[str, Any]
+Receive = Callable[[], Awaitable[Message]]
+
+Scope = MutableMapping[str, Any]
+Send = Callable[[Message], Awaitable[None]]
+App = Callable[[Scope, Receive, Send], Awaitable[None]]
+READY_PATH: Final = "/.synod/ready"
+"""Responds with 200 while this instance has its keys, else 503: for a load balancer's or Kubernetes' check."""
+
+LOAD_HEADER: Final = "endpoint-load-metrics"
+
+SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})  # RFC 9110 s9.2.1
+
+
+@released_in("synod.framework.service.asgi._types")
+def writes_by_method(scope: Scope) -> bool:
+    """Whether the request's method may change something."""
+    return scope["method"] not in SAFE_METHODS
