@@ -149,7 +149,7 @@ def test_a_child_of_a_handler_keeps_neither_the_workers_sockets_nor_its_sigterm(
 @pytest.mark.slow
 async def test_a_stopping_worker_waits_for_a_slow_download(local_hosts, unique, monkeypatch):
     """The caller reads 8 MB per second, so its download takes longer than the limit for silence."""
-    monkeypatch.setattr(_worker, "_LARGE_FAREWELL_S", 1.5)
+    monkeypatch.setattr(_worker, "_DOWNLOAD_WAIT_S", 1.5)
     receive, loop, started = Channel.data_received, asyncio.get_running_loop(), asyncio.Event()
 
     def receive_slowly(channel, data):
