@@ -1,10 +1,17 @@
-"""Changes files so that a power failure cannot undo the change, or leave a part of it.
+"""Changes files *durably*: once a function has returned, a power failure cannot undo its change.
 
-A file is durable after three steps: its content is synced under a temporary name, it is renamed, and its directory is synced.
-Without the first step, the file can come back empty. Without the last one, the old file can come back for half a minute.
+To *sync* is to force data from the operating system's cache to the disk (fsync). A file's content and its name are synced
+separately, because the name is part of the directory. So replacing a file takes three steps, which `replacing` performs:
 
-`replacing` takes these steps. Outside the core, every file that must last is written through it, which
-tests/platforms/test_durable_files.py checks. The functions raise `OSError`.
+1. Write the content to a temporary file, and sync that file. Otherwise a power failure can leave an empty file.
+2. Rename the temporary file. This is atomic, so nobody sees a partly written file.
+3. Sync the directory. Otherwise a power failure within about half a minute can bring the old file back.
+
+Most callers need `write_file` for synod's own files, or `edit_file` for files that users maintain too. The `sync_` functions are for
+files that were written in another way. Errors are raised as `OSError`.
+
+Outside `synod.core`, every file that must survive a power failure is written through this module, which
+tests/platforms/test_durable_files.py checks.
 """
 
 from __future__ import annotations
@@ -20,26 +27,31 @@ from typing import BinaryIO, Final
 from synod.runtime import platform
 from synod.runtime.paths import path_exists
 
-_PRIVATE: Final = 0o600
-"""The mode that `platform.open_file` gives to a new file."""
+_PRIVATE_MODE: Final = 0o600
+"""The mode that `platform.open_file` gives to a new file: only its owner can read and write it."""
 
-_CANNOT_SYNC: Final = (errno.EINVAL, errno.ENOTSUP, errno.ENOSYS)
-"""Errors of a file system that has no sync, such as a shared folder of a virtual machine."""
+_SYNC_UNSUPPORTED_ERRNOS: Final = (errno.EINVAL, errno.ENOTSUP, errno.ENOSYS)
+"""Errors of a file system that cannot sync, such as a shared folder of a virtual machine. They are ignored."""
 
-_CANNOT_REPLACE: Final = (errno.EBUSY, errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL)
-"""Errors for a file that is a mount point, or whose directory or owner this process cannot change."""
+_CANNOT_REPLACE_ERRNOS: Final = (errno.EBUSY, errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL)
+"""Errors from replacing a file that is a mount point, lies in a read-only directory, or has an owner that cannot be copied."""
+
+_KEEP_OWNER: Final = -1
+"""The user ID for `platform.set_owner` that changes only the group."""
 
 
 @contextlib.contextmanager
 def replacing(path: Path, *, sync: bool = True) -> Iterator[BinaryIO]:
-    """Yield a new private file, which takes the place of `path` if the body succeeds. A link is replaced, not followed.
+    """Yield a temporary file to write, which replaces `path` if the `with` block succeeds.
+
+    Only its owner can access the new file. If `path` is a symbolic link, the link itself is replaced.
 
     Args:
-        path: in a directory that exists.
-        sync: False only keeps other processes from seeing half a file. A power failure may then leave it empty.
+        path: the file to replace or create. Its directory must exist.
+        sync: if False, the replacement is atomic for other processes, but a power failure may leave an empty file.
     """
-    beside = path.with_name(f".{path.name}.{os.urandom(6).hex()}")
-    fd = platform.open_file(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
+    temporary = path.with_name(f".{path.name}.{os.urandom(6).hex()}")
+    fd = platform.open_file(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
     try:
         with os.fdopen(fd, "wb") as file:
             yield file
@@ -47,71 +59,81 @@ def replacing(path: Path, *, sync: bool = True) -> Iterator[BinaryIO]:
             if sync:
                 _sync(fd)
         if sync:
-            rename(beside, path)
+            rename(temporary, path)  # also syncs the directory
         else:
-            platform.rename(beside, path)
+            platform.rename(temporary, path)
     except BaseException as failure:
-        beside.unlink(missing_ok=True)
-        if isinstance(failure, OSError) and failure.filename is None:  # a full disk names no file
+        temporary.unlink(missing_ok=True)
+        if isinstance(failure, OSError) and failure.filename is None:  # as for a write to a full disk
             failure.filename = str(path)
         raise
 
 
-def write_file(path: Path, contents: str | bytes, *, mode: int = _PRIVATE, group: int | None = None) -> None:
-    """Replace a small file. A file that would not change is kept, so that case needs no disk space.
+def write_file(path: Path, contents: str | bytes, *, mode: int = _PRIVATE_MODE, group: int | None = None) -> None:
+    """Replace or create a small file, durably and atomically.
 
-    The new file has its permissions from the start. For its owner see `inherit`.
+    The new file gets `mode` and `group` before it appears at `path`. If root writes it, `inherit` chooses its owner. A
+    file that already has this content, mode and group is only synced, which succeeds on a full disk too.
     """
     data = contents.encode() if isinstance(contents, str) else contents
     if _is_unchanged(path, data, mode=mode, group=group):
-        sync_existing(path)  # its writer may have been killed before it synced
+        sync_existing(path)  # the process that wrote the file may have been killed before it could sync
         return
     with replacing(path) as file:
         file.write(data)
         inherit(file.fileno(), path)
         if group is not None and group != os.fstat(file.fileno()).st_gid:
-            platform.set_owner(file.fileno(), -1, group)
-        if mode != _PRIVATE:
+            platform.set_owner(file.fileno(), _KEEP_OWNER, group)
+        if mode != _PRIVATE_MODE:
             platform.set_mode(file.fileno(), mode)
 
 
 def edit_file(path: Path, contents: str | bytes) -> None:
-    """Change the content of a file that users may have arranged for themselves, and keep its links, mode and owner.
+    """Change a file's content durably, and preserve what a user may have set up: its links, mode and owner.
 
-    A file that cannot be replaced without losing those is overwritten in place, which is durable but not atomic. A
-    missing file is first created empty.
+    The file is replaced atomically if that preserves them. Otherwise it is overwritten in place, which is not atomic.
+    A missing file is first created empty.
     """
     data = contents.encode() if isinstance(contents, str) else contents
-    path = path.resolve()
+    path = path.resolve()  # change the target of a symbolic link, and keep the link
     if not path_exists(path):
         path.touch()
     if _is_unchanged(path, data, mode=None, group=None):
         sync_existing(path)
         return
     status = path.stat()
-    if status.st_nlink == 1:
-        try:
-            with replacing(path) as file:
-                file.write(data)
-                _copy_permissions(status, file.fileno())
-        except OSError as failure:
-            if failure.errno not in _CANNOT_REPLACE:
-                raise
-        else:
-            return
-    with path.open("r+b") as existing:
-        existing.write(data)
-        existing.truncate()
-        _sync(existing.fileno())
+    has_other_hard_links = status.st_nlink != 1  # after a replacement, those would still have the old content
+    if has_other_hard_links or not _try_to_replace(path, data, status):
+        _overwrite_in_place(path, data)
+
+
+def _try_to_replace(path: Path, data: bytes, old_status: os.stat_result) -> bool:
+    """Replace a file by one with the same owner and mode. Return False if the system does not allow that."""
+    try:
+        with replacing(path) as file:
+            file.write(data)
+            _copy_owner_and_mode(old_status, file.fileno())
+    except OSError as failure:
+        if failure.errno in _CANNOT_REPLACE_ERRNOS:
+            return False
+        raise
+    return True
+
+
+def _overwrite_in_place(path: Path, data: bytes) -> None:
+    with path.open("r+b") as file:
+        file.write(data)
+        file.truncate()
+        _sync(file.fileno())
     sync_name(path)
 
 
-def _copy_permissions(status: os.stat_result, fd: int) -> None:
-    made = os.fstat(fd)
-    if (made.st_uid, made.st_gid) != (status.st_uid, status.st_gid):
-        platform.set_owner(fd, status.st_uid, status.st_gid)
-    if made.st_mode != status.st_mode:
-        platform.set_mode(fd, stat.S_IMODE(status.st_mode))
+def _copy_owner_and_mode(wanted: os.stat_result, fd: int) -> None:
+    actual = os.fstat(fd)
+    if (actual.st_uid, actual.st_gid) != (wanted.st_uid, wanted.st_gid):
+        platform.set_owner(fd, wanted.st_uid, wanted.st_gid)
+    if actual.st_mode != wanted.st_mode:
+        platform.set_mode(fd, stat.S_IMODE(wanted.st_mode))
 
 
 def _is_unchanged(path: Path, data: bytes, *, mode: int | None, group: int | None) -> bool:
@@ -120,7 +142,9 @@ def _is_unchanged(path: Path, data: bytes, *, mode: int | None, group: int | Non
         status = path.lstat()
         if not stat.S_ISREG(status.st_mode) or status.st_size != len(data):
             return False
-        if mode not in (None, stat.S_IMODE(status.st_mode)) or group not in (None, status.st_gid):
+        if mode is not None and mode != stat.S_IMODE(status.st_mode):
+            return False
+        if group is not None and group != status.st_gid:
             return False
         return path.read_bytes() == data
     except OSError:
@@ -128,26 +152,32 @@ def _is_unchanged(path: Path, data: bytes, *, mode: int | None, group: int | Non
 
 
 def inherit(made: int | Path, path: Path) -> None:
-    """Give a file that root has created to the owner of the file that it replaces, or of its directory.
+    """If this process runs as root, let a new file inherit its owner and group. Otherwise do nothing.
+
+    They come from the file that is being replaced, or from the directory if there is no such file. Without this, a
+    command under `sudo` would leave private files that their usual user can no longer read.
 
     Args:
-        made: descriptor or path of the new file.
-        path: the final path.
+        made: the descriptor or current path of the new file.
+        path: the path that the new file will have in the end.
     """
-    if platform.is_root():
-        owner = (path if path_exists(path) else path.parent).stat()
-        if owner.st_uid:
-            platform.set_owner(made, owner.st_uid, owner.st_gid)
+    if not platform.is_root():
+        return
+    source = path if path_exists(path) else path.parent
+    status = source.stat()
+    belongs_to_root = status.st_uid == 0
+    if not belongs_to_root:
+        platform.set_owner(made, status.st_uid, status.st_gid)
 
 
 def rename(old: Path, new: Path) -> None:
-    """Rename a file or directory whose content is durable already. An existing file is replaced atomically."""
+    """Durably rename a file or directory whose content is already synced. A file at `new` is replaced atomically."""
     platform.rename(old, new)
     sync_name(new)
 
 
 def delete_file(path: Path) -> None:
-    """Delete a file if it exists."""
+    """Durably delete a file, if it exists."""
     try:
         path.unlink()
     except FileNotFoundError:
@@ -156,7 +186,7 @@ def delete_file(path: Path) -> None:
 
 
 def make_directory(path: Path, *, mode: int = 0o777, parents: bool = True) -> None:
-    """Create a directory if it does not exist. As with `Path.mkdir`, new parents do not get `mode`."""
+    """Durably create a directory, if it is missing. As with `Path.mkdir`, new parents do not get `mode`."""
     missing = [directory for directory in (path, *path.parents) if not path_exists(directory)]
     path.mkdir(mode=mode, parents=parents, exist_ok=True)
     for directory in missing:
@@ -164,22 +194,23 @@ def make_directory(path: Path, *, mode: int = 0o777, parents: bool = True) -> No
 
 
 def sync_name(path: Path) -> None:
-    """Make it durable that a name exists in its directory, or that it does not."""
+    """Sync the directory that contains `path`, so that the creation, renaming or deletion of `path` is durable."""
     try:
         platform.sync_directory(path.parent)
     except PermissionError:
-        # A directory that cannot be listed cannot be synced. On ext4, XFS and btrfs, a file's sync includes its name.
+        # Syncing a directory requires the permission to read it. Sync the file instead: on ext4, XFS and btrfs, that
+        # makes its name durable too.
         with contextlib.suppress(FileNotFoundError, PermissionError):
             _sync_path(path)
     except OSError as failure:
-        if failure.errno not in _CANNOT_SYNC:
+        if failure.errno not in _SYNC_UNSUPPORTED_ERRNOS:
             raise
 
 
 def sync_existing(path: Path) -> None:
-    """Make a file or directory durable that was written in another way, with its name, mode and owner.
+    """Sync a file or directory that was not written through this module, including its name, mode and owner.
 
-    Of a link, a pipe or a device, only the name is synced.
+    For a symbolic link, a pipe or a device, only the name is synced.
     """
     if stat.S_IFMT(path.lstat().st_mode) in (stat.S_IFREG, stat.S_IFDIR):
         _sync_path(path)
@@ -187,35 +218,42 @@ def sync_existing(path: Path) -> None:
 
 
 def sync_input(path: Path) -> None:
-    """Make a user's file durable that the next start needs too. It may have been copied a moment ago. This never raises."""
-    with contextlib.suppress(OSError):  # it may be on any kind of file system
+    """Sync a file that the user has provided, and that synod needs again after a reboot. Errors are ignored.
+
+    The user may have copied the file a moment ago, so its content may not be on the disk yet.
+    """
+    with contextlib.suppress(OSError):  # the file may be on any kind of file system
         sync_existing(path.resolve())
 
 
 def sync_redirected(fd: int) -> None:
-    """Make the output durable that a shell has redirected to a file. Pipes and terminals are left alone."""
+    """Sync the file behind an output descriptor, as in `synod secret > file`. Skip pipes, terminals and empty files."""
     status = os.fstat(fd)
     if not stat.S_ISREG(status.st_mode) or not status.st_size:
         return
     _sync(fd)
-    with contextlib.suppress(FileNotFoundError, PermissionError):  # only Linux tells the name, and it may be gone
+    # The shell may have just created the file, so sync its name too. Only Linux reveals the path of a descriptor, and
+    # the file may have been deleted.
+    with contextlib.suppress(FileNotFoundError, PermissionError):
         sync_name(Path(f"/proc/self/fd/{fd}").readlink())
 
 
 def _sync_path(path: Path) -> None:
+    """Open a file or directory, and sync it without its name."""
     fd = platform.open_file(path, os.O_RDONLY)
     try:
         _sync(fd)
     except OSError as failure:
-        if failure.errno != errno.EBADF:  # Windows syncs only what is open for writing
+        if failure.errno != errno.EBADF:  # Windows refuses to sync a read-only descriptor
             raise
     finally:
         os.close(fd)
 
 
 def _sync(fd: int) -> None:
+    """Sync an open file, if its file system supports that."""
     try:
         platform.sync_file(fd)
     except OSError as failure:
-        if failure.errno not in _CANNOT_SYNC:
+        if failure.errno not in _SYNC_UNSUPPORTED_ERRNOS:
             raise
