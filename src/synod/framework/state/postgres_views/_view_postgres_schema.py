@@ -1,18 +1,33 @@
-"""What queries need in the database: SQL functions, indexes, and the table that records which indexes are in use.
+"""Creates what queries need in the database: SQL functions, indexes, and the table `synod_state_views`.
 
-Every role may call the functions, so it does not matter who creates them. An index always belongs to the owner of its table. But
-the table `synod_state_views` would belong to its creator, and an administrator's script must not lock the service out of it. So a
-script creates that table in the role of the owner of `synod_state`.
+Each process records in `synod_state_views` which indexes it uses, so that other processes do not drop them.
 
-A database that 0.5.0 has prepared lacks the functions of `queries._spellings`, and their indexes. Building those can take hours, or
-need an operator. Until then, queries use the old functions and indexes, so that an upgrade makes no list slow.
+## Who owns these objects
+
+They are created either by an instance of the service, or by a *script*: any other program that uses the state, possibly with
+an administrator's role. A script must not create anything that the service's role cannot use:
+
+- Every role may call the functions, so it does not matter who creates them.
+- An index always belongs to the owner of its table, `synod_state`.
+- `synod_state_views` would belong to its creator. So a script first switches to the role that owns `synod_state`.
+
+## The upgrade from 0.5.0
+
+There are two sets of functions. The *v1* functions (`synod_v1_*`) date from 0.5.0, and every query needs them. The *v2* functions
+(`synod_v2_*`) were added later, and normalize other spellings of a value, such as "+5" for 5 (`queries._spellings`). An index on
+a field with such spellings therefore has two definitions, with different names: the v1 index, and the current index, which also
+calls a v2 function. For all other indexes, both definitions are the same.
+
+A database that 0.5.0 has prepared has only the v1 functions and v1 indexes. Building the current indexes can take hours, or need
+an operator. Until they are complete, queries keep using v1, so that an upgrade makes no query slow.
 """
 
 from __future__ import annotations
 
 import asyncio
+import enum
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from synod.base import UserError
 from synod.framework.state.postgres import CREATE_TABLE, PostgresRows, build, count_idle, renew
@@ -21,37 +36,71 @@ from synod.framework.state.queries import Index, ViewSpec
 from ._view_postgres_sql import CREATE_FUNCTIONS, index_of, indexes_of
 
 _VERSION_MIN: Final = 14
-"""Earlier versions compute seconds since 1970 as floating-point numbers, which lose microseconds."""
+"""Earlier versions of PostgreSQL compute seconds since 1970 as floating-point numbers, which lose microseconds."""
 
-_TURN_S: Final = 0.5
-"""Time between two attempts to build, while another session is building."""
+_BUILD_RETRY_S: Final = 0.5
+"""The pause between two attempts to build indexes, while another session is building."""
 
 _IDLE_INDEXES_MAX: Final = 20
-"""A script builds nothing beside so many indexes that no process uses. An index contains the defaults of its fields, and
-only instances agree on a default such as `datetime.now()`. So each run of a script could add an index, and slow down all writes."""
+"""A script builds no index if the service already has so many indexes that no process uses.
 
-# Unlike `to_regproc`, this query sees what was committed while the session waited for the lock.
-_CREATE_MISSING: Final = ";".join(
-    f"DO $do$ BEGIN IF NOT EXISTS (SELECT FROM pg_proc WHERE proname = '{last}' AND pg_function_is_visible(oid)) "
-    f"THEN {statements} END IF; END $do$"
-    for last, statements in CREATE_FUNCTIONS.items()
+The definition of an index contains the defaults of its fields. Instances agree on a default such as `datetime.now()`, but each
+run of a script has its own value. Without this limit, each run could add an index, and every index slows down all writes.
+"""
+
+_INSTALL_LOCK_ID: Final = int.from_bytes(b"synod")
+"""The advisory lock that lets only one transaction at a time create the functions or the table."""
+
+# Each set of functions is created in one transaction, so the set exists if its last function does. The check reads `pg_proc`
+# because, unlike `to_regproc`, such a query sees what was committed while the session waited for the lock.
+_CREATE_MISSING_FUNCTIONS: Final = ";".join(
+    f"DO $do$ BEGIN IF NOT EXISTS (SELECT FROM pg_proc WHERE proname = '{last_function}' "
+    f"AND pg_function_is_visible(oid)) THEN {statements} END IF; END $do$"
+    for last_function, statements in CREATE_FUNCTIONS.items()
 )
-_INSTALL_FUNCTIONS: Final = f"SELECT pg_advisory_xact_lock({int.from_bytes(b'synod')}); {_CREATE_MISSING}"
-_INSTALL: Final = f"{_INSTALL_FUNCTIONS}; {CREATE_TABLE}"
+_INSTALL_FUNCTIONS: Final = f"SELECT pg_advisory_xact_lock({_INSTALL_LOCK_ID}); {_CREATE_MISSING_FUNCTIONS}"
+_INSTALL_FUNCTIONS_AND_TABLE: Final = f"{_INSTALL_FUNCTIONS}; {CREATE_TABLE}"
+
+# The `true` in `set_config` limits the change of role to this transaction.
 _INSTALL_TABLE_AS_OWNER: Final = f"""
-    SELECT pg_advisory_xact_lock({int.from_bytes(b"synod")});
+    SELECT pg_advisory_xact_lock({_INSTALL_LOCK_ID});
     SELECT set_config('role', pg_get_userbyid(relowner), true) FROM pg_class WHERE oid = 'synod_state'::regclass;
     {CREATE_TABLE}
 """  # noqa: S608 -- only constants
 
-_INSPECT: Final = """
+
+class _Catalog(NamedTuple):
+    """What exists in the database. The fields are the columns of `_READ_CATALOG`."""
+
+    major_version: int
+    encoding: str
+    has_views_table: bool
+    has_v1_functions: bool
+    has_v2_functions: bool
+    valid_index_names: list[str]  # an index is invalid while it is being built, and after a failed build
+
+
+# $1 and $2 are the names of the last v1 function and the last v2 function.
+_READ_CATALOG: Final = """
     SELECT current_setting('server_version_num')::int / 10000, current_setting('server_encoding'),
         to_regclass('synod_state_views') IS NOT NULL, to_regproc($1) IS NOT NULL, to_regproc($2) IS NOT NULL,
         ARRAY(SELECT relname::text FROM pg_index JOIN pg_class ON oid = indexrelid
             WHERE indrelid = to_regclass('synod_state') AND indisvalid)
 """
 
-_PRIVILEGES: Final = """
+
+class _Privileges(NamedTuple):
+    """What the current role may do. The fields are the columns of `_READ_PRIVILEGES`."""
+
+    acts_as_owner: (
+        bool  # the role has the privileges of the owner of `synod_state`, and that owner has CREATE on the schema
+    )
+    has_views_table: bool
+    may_write_views_table: bool | None  # None if the table does not exist
+
+
+# $1 is the name of the table `synod_state_views`.
+_READ_PRIVILEGES: Final = """
     SELECT pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relowner, relnamespace, 'CREATE'),
         to_regclass($1) IS NOT NULL,
         (SELECT bool_and(has_table_privilege(to_regclass($1), one)) FROM unnest('{SELECT,INSERT,UPDATE}'::text[]) AS one)
@@ -59,106 +108,205 @@ _PRIVILEGES: Final = """
 """
 
 
+class _QueryMode(enum.Enum):
+    """Which functions and indexes the queries use."""
+
+    NOT_INSTALLED = enum.auto()  # `install` has not succeeded yet
+    V1 = enum.auto()  # the upgrade from 0.5.0 is unfinished
+    CURRENT = enum.auto()
+
+
 class QuerySchema:
     """The functions and indexes of one service's views, as this process has last seen them.
 
     Attributes:
-        is_installed: whether queries work.
-        reads_v1: whether they must use the functions and indexes of 0.5.0.
-        has_indexes: whether all indexes are valid.
+        name: the service's name in the database.
+        has_indexes: whether all current indexes are valid.
     """
 
     def __init__(self, specs: Sequence[ViewSpec], rows: PostgresRows) -> None:
-        self._database, self.name = rows.database, rows.name
-        self._indexes = {index: sql for spec in specs for index, sql in indexes_of(spec, self.name).items()}
-        self._v1_indexes = {
-            index: sql for spec in specs for index, sql in indexes_of(spec, self.name, is_v1=True).items()
-        }
-        self._needs_v2 = any(column.spelling for spec in specs for column in spec.stored.values())
-        self._names = {  # of each declared index, for each value of `reads_v1`
-            (spec, is_v1): {index: index_of(spec, self.name, index, is_v1=is_v1)[0] for index in [(), *spec.indexes]}
-            for spec in specs
-            for is_v1 in (False, True)
-        }
-        self._valid: set[str] = set()
-        self.is_installed = self.reads_v1 = self.has_indexes = False
+        self._database = rows.database
+        self.name = rows.name
+        self._needs_v2_functions = any(column.spelling for spec in specs for column in spec.stored.values())
+
+        # The indexes of all views: the name of each, with its CREATE INDEX statement.
+        self._current_indexes = _index_statements(specs, self.name, is_v1=False)
+        self._v1_indexes = _index_statements(specs, self.name, is_v1=True)
+        # For each view: the fields of each index, with its name.
+        self._current_index_names = {spec: _index_names(spec, self.name, is_v1=False) for spec in specs}
+        self._v1_index_names = {spec: _index_names(spec, self.name, is_v1=True) for spec in specs}
+
+        self._mode = _QueryMode.NOT_INSTALLED
+        self._valid_index_names: set[str] = set()
+        self.has_indexes = False
+
+    @property
+    def is_installed(self) -> bool:
+        """Whether queries work. They may still be slow, because indexes are missing."""
+        return self._mode is not _QueryMode.NOT_INSTALLED
+
+    @property
+    def reads_v1(self) -> bool:
+        """Whether queries must use the functions and indexes of 0.5.0."""
+        return self._mode is _QueryMode.V1
 
     def valid_indexes(self, spec: ViewSpec) -> list[Index]:
         """Return the indexes that the queries of a view can use."""
-        return [index for index, name in self._names[spec, self.reads_v1].items() if name in self._valid]
+        names = self._v1_index_names[spec] if self.reads_v1 else self._current_index_names[spec]
+        return [fields for fields, name in names.items() if name in self._valid_index_names]
 
     async def install(self, *, is_minimal: bool = False) -> UserError | None:
-        """Create the functions and the table, unless they exist. Return the error if only the old functions do.
+        """Create the functions and `synod_state_views` if they are missing, and note which indexes are valid.
 
         Args:
-            is_minimal: create only what a query cannot do without: no table, and no functions beside those of 0.5.0.
+            is_minimal: create only what a query cannot do without. That means no table, and nothing at all if the v1
+                functions exist.
+
+        Returns:
+            The error, if the v2 functions are needed but could not be created. Queries then work with v1. Otherwise None.
 
         Raises:
-            UserError: views cannot work here.
+            UserError: queries cannot work with this database or this role.
         """
-        [[version, encoding, has_table, has_v1, has_v2, valid]] = await self._database.read(_INSPECT, *CREATE_FUNCTIONS)
-        exists = has_v1 and (has_table or is_minimal)
-        lacks_v2, refusal = self._needs_v2 and not has_v2, None
-        where = f"PostgreSQL at {self._database.address}"
-        if version < _VERSION_MIN:
-            raise UserError(f"{where} has version {version}. Upgrade it: queries need version {_VERSION_MIN} or later.")
-        if encoding != "UTF8":
-            raise UserError(f"{where} has the encoding {encoding}. Queries need a database with the encoding UTF8.")
-        if not exists or (lacks_v2 and not is_minimal):
-            try:
-                await self._database.read(_INSTALL_FUNCTIONS if is_minimal else _INSTALL)
-                lacks_v2 = False
-            except UserError as error:
-                refusal = UserError(
-                    f"{error} Queries need SQL functions and the table synod_state_views. Grant this role CREATE on the "
-                    "schema, or start one instance as the owner of the table synod_state."
-                )
-        if refusal and not exists:
-            raise refusal
-        old, new = self._v1_indexes.keys() - self._indexes.keys(), self._indexes.keys() - self._v1_indexes.keys()
-        self.reads_v1 = lacks_v2 or not (old.isdisjoint(valid) or new.issubset(valid))
-        self._valid = set(valid)
-        self.has_indexes = self._indexes.keys() <= self._valid
-        self.is_installed = True
-        return refusal
+        [row] = await self._database.read(_READ_CATALOG, *CREATE_FUNCTIONS.keys())
+        catalog = _Catalog(*row)
+        self._check_server(catalog)
+
+        lacks_v2_functions = self._needs_v2_functions and not catalog.has_v2_functions
+        if is_minimal:
+            lacks_essentials = not catalog.has_v1_functions
+            should_create = lacks_essentials
+        else:
+            lacks_essentials = not catalog.has_v1_functions or not catalog.has_views_table
+            should_create = lacks_essentials or lacks_v2_functions
+
+        creation_error = None
+        if should_create:
+            creation_error = await self._try_to_create(
+                _INSTALL_FUNCTIONS if is_minimal else _INSTALL_FUNCTIONS_AND_TABLE
+            )
+            if creation_error is None:
+                lacks_v2_functions = False  # both statements create all functions
+            elif lacks_essentials:
+                raise creation_error
+
+        self._valid_index_names = set(catalog.valid_index_names)
+        self.has_indexes = self._valid_index_names.issuperset(self._current_indexes)
+        if lacks_v2_functions or self._is_index_upgrade_unfinished():
+            self._mode = _QueryMode.V1
+        else:
+            self._mode = _QueryMode.CURRENT
+        return creation_error
+
+    def _check_server(self, catalog: _Catalog) -> None:
+        """Raise `UserError` if queries do not support the version or the encoding of the database."""
+        server = f"PostgreSQL at {self._database.address}"
+        if catalog.major_version < _VERSION_MIN:
+            raise UserError(
+                f"{server} has version {catalog.major_version}. Upgrade it: queries need version {_VERSION_MIN} or later."
+            )
+        if catalog.encoding != "UTF8":
+            raise UserError(
+                f"{server} has the encoding {catalog.encoding}. Queries need a database with the encoding UTF8."
+            )
+
+    async def _try_to_create(self, sql: str) -> UserError | None:
+        """Run one of the `_INSTALL` statements. If the database refuses it, return an error that says what to do."""
+        try:
+            await self._database.read(sql)  # `read` is for any statement that is safe to repeat
+        except UserError as error:
+            return UserError(
+                f"{error} Queries need SQL functions and the table synod_state_views. Grant this role CREATE on the "
+                "schema, or start one instance as the owner of the table synod_state."
+            )
+        return None
+
+    def _is_index_upgrade_unfinished(self) -> bool:
+        """Return whether the database has outdated v1 indexes, and their replacements are not all valid yet."""
+        outdated = self._v1_indexes.keys() - self._current_indexes.keys()
+        replacements = self._current_indexes.keys() - self._v1_indexes.keys()
+        has_outdated_index = any(name in self._valid_index_names for name in outdated)
+        has_all_replacements = all(name in self._valid_index_names for name in replacements)
+        return has_outdated_index and not has_all_replacements
 
     async def maintain(self, *, is_script: bool = False) -> None:
-        """Create what is missing, and record that the indexes are in use.
+        """Create the missing functions, table and indexes, and record that the indexes are in use.
+
+        Args:
+            is_script: whether this process is a script, which builds the indexes of a small table in another way (`build`).
 
         Raises:
             UserError: an operator must act.
         """
-        refusal = await self.install()
-        indexes = self._v1_indexes if refusal else self._indexes
+        v2_error = await self.install()
+        if v2_error is not None:
+            # The current indexes need the v2 functions. Keep the queries fast with v1 indexes, and then report the error.
+            await self._build_indexes(self._v1_indexes, is_script=is_script)
+            raise v2_error
+        await self._build_indexes(self._current_indexes, is_script=is_script)
+        self._mode = _QueryMode.CURRENT
+        self.has_indexes = True
+
+    async def _build_indexes(self, indexes: dict[str, str], *, is_script: bool) -> None:
+        """Build those of the indexes that are missing. Only one session may build at a time, so this may wait long."""
         while True:
-            try:
-                await renew(self._database, self.name, indexes | self._v1_indexes if self.reads_v1 else indexes)
-            except UserError as error:
-                raise UserError(
-                    f"{error} This role needs SELECT, INSERT, UPDATE and DELETE on synod_state_views."
-                ) from None
-            if await build(self._database, indexes, is_script=is_script):
+            await self._record_use(indexes)  # in every attempt, so that no index is dropped as unused during the wait
+            is_complete = await build(self._database, indexes, is_script=is_script)
+            if is_complete:
                 break
-            await asyncio.sleep(_TURN_S)
-        self._valid |= indexes.keys()
-        if refusal:
-            raise refusal
-        self.reads_v1, self.has_indexes = False, True
+            await asyncio.sleep(_BUILD_RETRY_S)
+        self._valid_index_names.update(indexes.keys())
+
+    async def _record_use(self, indexes: dict[str, str]) -> None:
+        """Record in `synod_state_views` that these indexes are in use, and also the v1 indexes while queries use those."""
+        if self.reads_v1:
+            indexes = indexes | self._v1_indexes
+        try:
+            await renew(self._database, self.name, indexes)
+        except UserError as error:
+            raise UserError(
+                f"{error} This role needs SELECT, INSERT, UPDATE and DELETE on synod_state_views."
+            ) from None
 
     async def maintain_for_script(self) -> None:
-        """Like `maintain`, for a process whose role may differ from that of the service."""
-        await self.install(is_minimal=True)
-        [[acts_as_owner, has_table, may_renew]] = await self._database.read(_PRIVILEGES, "synod_state_views")
-        if not (acts_as_owner or may_renew):
+        """Like `maintain`, for a script, whose role may differ from that of the service."""
+        await self.install(
+            is_minimal=True
+        )  # a full installation would create the table with the script's role as its owner
+
+        [row] = await self._database.read(_READ_PRIVILEGES, "synod_state_views")
+        privileges = _Privileges(*row)
+        if not (privileges.acts_as_owner or privileges.may_write_views_table):
             raise UserError(
                 "this role cannot create indexes. Run this script as the owner of the table synod_state, who also needs "
                 "CREATE on the schema."
             )
-        if not has_table:
+        if not privileges.has_views_table:
             await self._database.read(_INSTALL_TABLE_AS_OWNER)
-        if not self.has_indexes and await count_idle(self._database, self.name, self._indexes) >= _IDLE_INDEXES_MAX:
-            raise UserError(
-                "the service has too many unused indexes for a script to add more. Start an instance that queries the "
-                "same tables. If the default of an indexed field differs between runs, use a default_factory."
-            )
+
+        if not self.has_indexes:
+            idle_count = await count_idle(self._database, self.name, self._current_indexes)
+            if idle_count >= _IDLE_INDEXES_MAX:
+                raise UserError(
+                    "the service has too many unused indexes for a script to add more. Start an instance that queries the "
+                    "same tables. If the default of an indexed field differs between runs, use a default_factory."
+                )
         await self.maintain(is_script=True)
+
+
+def _index_statements(specs: Sequence[ViewSpec], service: str, *, is_v1: bool) -> dict[str, str]:
+    """Return the name of each index of these views, with the statement that creates it."""
+    statements: dict[str, str] = {}
+    for spec in specs:
+        statements.update(indexes_of(spec, service, is_v1=is_v1))
+    return statements
+
+
+def _index_names(spec: ViewSpec, service: str, *, is_v1: bool) -> dict[Index, str]:
+    """Return the fields of each index of a view, with the name of that index in the database."""
+    id_index: Index = ()  # every view has an index without declared fields, which orders its records by their IDs
+    names = {}
+    for fields in [id_index, *spec.indexes]:
+        name, _statement = index_of(spec, service, fields, is_v1=is_v1)
+        names[fields] = name
+    return names
