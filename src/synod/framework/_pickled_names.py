@@ -10,11 +10,17 @@ _Definition = TypeVar("_Definition", bound=Callable[..., object])
 
 
 def released_in(module: str) -> Callable[[_Definition], _Definition]:
-    """Give a class or function that has moved its released module name.
+    """Decorate a class or function that has moved, so that pickles still name its old module.
 
-    That name becomes an alias of today's module, because `typing.get_type_hints` and `inspect` look there too. A process
-    that loads a pickle may not have imported today's module. So the package of the released name must import it. If that
-    package is gone, a small module under its name does so.
+    The old name becomes an alias of the new module in `sys.modules`, because `typing.get_type_hints` and `inspect` look
+    for the definition under its `__module__`.
+
+    Loading a pickle imports only the old name. So the old parent package must import the new module, which creates the
+    alias. If that package is gone, keep a stub in its place, such as `service/transport.py`.
+
+    Args:
+        module: the full name of the old module, which must no longer exist. All definitions with the same old module
+            must be in the same new module, because an alias has only one target.
     """
 
     def rename(definition: _Definition) -> _Definition:

@@ -159,7 +159,7 @@ def inherit(made: int | Path, path: Path) -> None:
 
     Args:
         made: the descriptor or current path of the new file.
-        path: the path that the new file will have in the end.
+        path: the path that the new file will have in the end. If its owner is root, `made` keeps its owner and group.
     """
     if not platform.is_root():
         return

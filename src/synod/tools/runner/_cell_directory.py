@@ -95,8 +95,8 @@ def _marked_unfinished(data_dir: Path, *, is_restore: bool) -> Iterator[None]:
 def discard_unfinished(data_dir: Path, *, is_restore: bool) -> None:
     """Clean up after an interrupted creation, if there was one: delete the replicas' directories and the marker.
 
-    If a replica has ever run, it may hold data, so only the marker is deleted. That can happen because `synod serve` and
-    older releases ignore the marker.
+    If a replica has ever run, it may hold data, so only the marker is deleted. A replica can have run despite the
+    marker, because `synod serve` and older releases ignore the marker.
 
     Args:
         data_dir: the data directory of the cell.
@@ -123,7 +123,7 @@ def discard_unfinished(data_dir: Path, *, is_restore: bool) -> None:
 
 
 def _has_replica_run(data_dir: Path, replica_id: int) -> bool:
-    """Whether a start has left its traces: the log file of the process, or the storage's count of starts."""
+    """Whether a start has left its traces: the log file of the process, or `boot.json`, in which the storage counts starts."""
     directory = replica_directory(data_dir, replica_id)
     return path_exists(directory / "log") or any(directory.rglob("boot.json"))
 

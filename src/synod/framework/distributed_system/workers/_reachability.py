@@ -9,8 +9,8 @@
 A worker is *failing* if this caller's latest claim on one of its slots has failed. `KnownWorker.failure` then holds the reason, and
 is otherwise empty. Either the worker did not respond, or it *declined* the claim, which shows that the network works.
 
-An *outage* is a time in which every registered worker is failing, or none is registered. Requests wait through a short outage, such
-as an election or a restart. The time limit counts from the start of the outage and not of the request. Otherwise each request of a
+An *outage* is a time in which no registered worker is healthy or draining. Requests wait through a short outage, such as an
+election or a restart. The time limit counts from the start of the outage and not of the request. Otherwise each request of a
 batch would wait for the whole limit, and the batch could take hours to fail.
 """
 
@@ -163,5 +163,5 @@ def _is_alive_but_unreachable(worker: KnownWorker) -> bool:
 
 
 def _describe_failure(worker: KnownWorker) -> str:
-    """Return a clause of the form "NAME at ADDRESS cannot reach the cell"."""
+    """Return a clause such as "node1 at 10.0.0.1:7200 cannot reach the cell"."""
     return f"{worker.label} at {worker.entry.address} {worker.failure}"

@@ -3,7 +3,7 @@
 `_internal_port`                   the port at which other instances and callers reach this process
 `_own_address`, `_address_watch`   chooses the port's address, and notices when the machine loses it
 `_instance_options`                the options for the range of ports and for the session timeout
-`_finalizer`, `_access_log`        corrects and logs a response just before the server receives it
+`_finalizer`, `_access_log`        repairs what middleware has done to a response, and logs the response
 `_supervisor`                      the channel to `synod run`
 """
 

@@ -4,7 +4,8 @@ The function `synod_v3_changed` (`_postgres_checks`) takes a query as an argumen
 every call, which costs several times as much as running it. So synod's connection pool prepares the query once per connection,
 and passes the text `EXECUTE <name>` to the function instead.
 
-Behind an external pooler such as PgBouncer, nothing may outlive a transaction. There, the function receives the query itself.
+Behind an external pooler such as PgBouncer, nothing may outlive a transaction. The pool then does not use this
+module, and passes the query itself.
 
 PostgreSQL plans a prepared query again by itself after ANALYZE, a new index, or another change of the schema.
 """

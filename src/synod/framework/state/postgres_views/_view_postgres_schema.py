@@ -42,10 +42,11 @@ _BUILD_RETRY_S: Final = 0.5
 """The pause between two attempts to build indexes, while another session is building."""
 
 _IDLE_INDEXES_MAX: Final = 20
-"""A script builds no index if the service already has so many indexes that no process uses.
+"""A script builds no index if the service already has this many indexes that no process uses.
 
-The definition of an index contains the defaults of its fields. Instances agree on a default such as `datetime.now()`, but each
-run of a script has its own value. Without this limit, each run could add an index, and every index slows down all writes.
+The definition of an index contains the defaults of its fields. For a default that varies, such as `datetime.now()`, instances
+agree on one value (`service.instance._varying_defaults`), but each run of a script has its own value. Without this limit, each run
+could add an index, and every index slows down all writes.
 """
 
 _INSTALL_LOCK_ID: Final = int.from_bytes(b"synod")
@@ -92,14 +93,13 @@ _READ_CATALOG: Final = """
 class _Privileges(NamedTuple):
     """What the current role may do. The fields are the columns of `_READ_PRIVILEGES`."""
 
-    acts_as_owner: (
-        bool  # the role has the privileges of the owner of `synod_state`, and that owner has CREATE on the schema
-    )
+    # The role has the privileges of the owner of `synod_state`, and that owner has CREATE on the schema.
+    acts_as_owner: bool
     has_views_table: bool
     may_write_views_table: bool | None  # None if the table does not exist
 
 
-# $1 is the name of the table `synod_state_views`.
+# $1 is the name of the table `synod_state_views`. A script needs no DELETE there, because only instances drop indexes.
 _READ_PRIVILEGES: Final = """
     SELECT pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relowner, relnamespace, 'CREATE'),
         to_regclass($1) IS NOT NULL,
@@ -118,6 +118,8 @@ class _QueryMode(enum.Enum):
 
 class QuerySchema:
     """The functions and indexes of one service's views, as this process has last seen them.
+
+    A *view* is the declaration of the records and fields that queries use (`ViewSpec`). It is not an SQL view.
 
     Attributes:
         name: the service's name in the database.
@@ -270,9 +272,8 @@ class QuerySchema:
 
     async def maintain_for_script(self) -> None:
         """Like `maintain`, for a script, whose role may differ from that of the service."""
-        await self.install(
-            is_minimal=True
-        )  # a full installation would create the table with the script's role as its owner
+        # A full installation would create the table with the script's role as its owner.
+        await self.install(is_minimal=True)
 
         [row] = await self._database.read(_READ_PRIVILEGES, "synod_state_views")
         privileges = _Privileges(*row)
