@@ -37,7 +37,7 @@ def test_an_overloaded_instance_serves_at_its_capacity_and_recovers_at_once(rout
     assert served_rate(peak, 12 if is_noticed_late else 5, 15) > 0.85 * CAPACITY  # reading the others takes up to 5%
     assert served_share(after) == 1
     if is_noticed_late:
-        assert world.longest_iteration_s < 7, "the stall that docs/reference/limits.md states"
+        assert world.longest_iteration_s < 7, "the stall that the docstring of `_evidence` states"
     else:
         assert world.longest_iteration_s < 2, "the instance keeps its session"
     assert world.reported == {(route, "threads" if route == "def" else "cpu")}

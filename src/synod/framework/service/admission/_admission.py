@@ -7,6 +7,12 @@
     it is a write, whose caller leaves within a second    it still runs, because the caller never meant to wait
     30 s pass in a WSGI application                       it gets 503, as it would inside the pool
 
+If a connection is reset, as `synod proxy` does when an HTTPS caller leaves, the instance cannot tell when that happened. If it
+notices the reset more than a second after the request arrived, it drops a waiting write even if the caller had left at once.
+
+Admission comes before the middleware inside the service. So a request to an overloaded route waits even if that middleware
+has a cached response.
+
 Start with `Admission.enter`.
 """
 

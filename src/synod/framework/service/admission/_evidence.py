@@ -1,4 +1,9 @@
-"""What speaks against a route: its responses reach nobody."""
+"""What speaks against a route: its responses reach nobody.
+
+This is the only sign of a route that computes in another task, or after a wait of over 0.1 s. So such a route is held back only
+after `WASTED_MIN` responses. Until then, a sudden overload can block the event loop. In a simulation with five times the capacity
+of a route that computes for 40 ms, that stall lasts up to 7 s. After a longer wait, the route also serves well below its capacity.
+"""
 
 from __future__ import annotations
 

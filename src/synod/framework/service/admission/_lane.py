@@ -1,4 +1,9 @@
-"""A lane: requests that compete for the same thing, and whether there is capacity for one more of them."""
+"""A lane: requests that compete for the same thing, and whether there is capacity for one more of them.
+
+A request that waits inside a thread pool, instead of in the lane, cannot be dropped. That happens in two cases. While other
+work alone fills the pool, such as writes with a key, all requests wait there. And until callers give up, the pool's own queue
+gets about a second of work (`RESERVE_S`).
+"""
 
 from __future__ import annotations
 

@@ -12,6 +12,8 @@ So is that of a request which the application has cut short, because its caller 
     that of a waiting request                               that request
     free                                                    the oldest request
     free, and the oldest caller has recently given up       the newest request, of each route in rotation
+
+Routes whose work is in threads, as in Flask and Django, get equal numbers of free turns, whatever their cost.
 """
 
 from __future__ import annotations
