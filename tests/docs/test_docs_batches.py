@@ -7,9 +7,10 @@ from types import ModuleType
 import pytest
 
 from _cells import clean_environment
-from _docs import example, page
+from _docs import ROOT, example, page
 
 TABLES = page("guide/tables")
+IMPORT = (ROOT / "examples" / "import_members.py").read_text()
 CHECK = """
 import asyncio
 import httpx
@@ -46,9 +47,9 @@ def test_members_are_imported_and_listed_and_their_loans_deleted(synod_cell, tmp
         command = [sys.executable, "-c", code]
         return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
 
-    def import_members(rows):
+    def import_members(rows, script=IMPORT):
         (tmp_path / "members.csv").write_text("\n".join(["name,email", *rows]), encoding="utf-8-sig")
-        return run(example(TABLES, "library-import"))
+        return run(script)
 
     parts = [example(TABLES, name) for name in ("library", "library-list", "library-delete")]
     (tmp_path / "library.py").write_text("\n".join(parts))
@@ -62,7 +63,8 @@ def test_members_are_imported_and_listed_and_their_loans_deleted(synod_cell, tmp
         said = import_members([*rows[:210], wrong, rows[210]]).stderr
         assert reason in said
         assert "See line 212 of members.csv." in said
-    for result in import_members([*rows, rows[-1]]), run(CHECK):
+    short = example(TABLES, "library-import")
+    for result in import_members(rows[:320]), import_members([*rows, rows[-1]], short), run(CHECK):
         assert result.returncode == 0, result.stderr
 
 
@@ -76,7 +78,7 @@ def import_file(synod_cell, tmp_path, monkeypatch):
 
     def run(text, *, saved_as="utf-8", read_as="utf-8-sig"):
         (tmp_path / "members.csv").write_bytes(text.encode(saved_as))
-        exec(example(TABLES, "library-import").replace("utf-8-sig", read_as), vars(library))
+        exec(IMPORT.replace("utf-8-sig", read_as), vars(library))
         return {member.name: member.email for member in library.members.blocking.find()}
 
     return run
