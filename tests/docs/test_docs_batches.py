@@ -1,7 +1,9 @@
-"""The guide's recipes for lists, imports and deletions work as they are printed."""
+"""The guide's recipes for lists, queues, imports and deletions work as they are printed."""
 
+import asyncio
 import subprocess
 import sys
+from datetime import date
 from types import ModuleType
 
 import pytest
@@ -66,6 +68,22 @@ def test_members_are_imported_and_listed_and_their_loans_deleted(synod_cell, tmp
     short = example(TABLES, "library-import")
     for result in import_members(rows[:320]), import_members([*rows, rows[-1]], short), run(CHECK):
         assert result.returncode == 0, result.stderr
+
+
+async def test_concurrent_callers_take_each_waiting_record_once_and_the_oldest_first(synod_cell):
+    library = ModuleType("library")
+    exec(example(TABLES, "library") + example(TABLES, "library-queue"), vars(library))
+
+    @library.app.transaction
+    async def report() -> None:
+        for day, book in enumerate("dcba", 1):
+            await library.repairs.add(library.Repair(book=book, reported=date(2027, 1, day)))
+
+    async with library.app.connect():
+        await report()
+        assert (await library.take_repair()).book == "d"
+        taken = await asyncio.gather(*(library.take_repair() for _ in range(4)))
+    assert sorted(repair.book for repair in taken if repair) == ["a", "b", "c"]
 
 
 @pytest.fixture
