@@ -29,14 +29,13 @@ def test_callers_that_only_wait_are_counted_per_round_trip():
     assert figures == pytest.approx({"per_round_trip": 2, "runs": 1, "failures": 0}, rel=0.001)
 
 
-def test_the_pages_have_a_column_for_each_number_of_instances(tmp_path):
+def test_the_table_has_a_column_for_each_number_of_instances(tmp_path):
     parts = load()
     turns = {f"{title}: {count}": [{"per_round_trip": count / 100}] for title in ROWS for count in round_trips.COUNTS}
     conditions = {name: parts["cell"].conditions[name] for name in ("machine", "is_smoke")}
     store(tmp_path / "roundtrips.json", Result(turns, parts["cell"].conditions["versions"]), conditions)
     pages = render(parts | {"roundtrips": Part(tmp_path / "roundtrips.json")})
-    for page in ("docs/reference/performance.md", "docs/zh/reference/performance.md"):
-        assert pages[page].count("| 0.030 | 0.060 | 0.12 |") == len(ROWS)
+    assert pages["bench/README.md"].count("| 0.030 | 0.060 | 0.12 |") == len(ROWS)
 
 
 @pytest.mark.slow

@@ -87,7 +87,8 @@ def test_ci_runs_every_command_of_the_readme() -> None:
     prose = re.sub("<!--.*?-->", "", fence.sub("", README))
     first, proxy, activate, others, pip = [span for span in re.findall("`([^`]+)`", prose) if len(span.split()) > 1]
     assert proxy in example(README, "proxy")
-    assert activate in example(README, "install")
+    for command in activate.split(" && "):
+        assert command in example(README, "install")
     assert pip in example(README, "install")
     for apt, group in ((first, "first"), (others, "others")):
         [installed] = re.findall(rf"^{group}=\((.*)\)", ci, re.MULTILINE)

@@ -6,7 +6,7 @@ import typing
 import pytest
 
 from releases.processes import NEW, Site, thorough
-from synod.service import LockInfo, Node, Request, RequestOutcome, Service, View
+from synod.service import LockInfo, Node, Page, Request, RequestOutcome, Service, Transport, View
 
 DUMP = """
 import pathlib, pickle, synod
@@ -160,6 +160,11 @@ def test_a_class_with_a_released_module_name_can_be_inspected(kind):
     """Pydantic and FastAPI resolve a dataclass's annotations in the module that the class names."""
     assert typing.get_type_hints(kind).keys() == kind.__annotations__.keys()
     assert "distributed_system" in inspect.getfile(kind)
+
+
+@pytest.mark.parametrize("kind", [Request, Transport, Page])
+def test_the_source_of_a_class_with_a_released_module_name_is_found(kind):
+    assert f"class {kind.__name__}" in inspect.getsource(kind)
 
 
 def test_the_annotations_of_the_older_modes_can_be_resolved():

@@ -2,3 +2,7 @@
 
 Programs import these through `synod` and modules such as `synod.service`. Start with `distributed_system`, and then read `service`.
 """
+
+from ._log_escaping import escape_request_logs
+
+escape_request_logs()  # here, because a program may use any one of the packages that log keys

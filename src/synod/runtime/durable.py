@@ -155,11 +155,12 @@ def inherit(made: int | Path, path: Path) -> None:
     """If this process runs as root, let a new file inherit its owner and group. Otherwise do nothing.
 
     They come from the file that is being replaced, or from the directory if there is no such file. Without this, a
-    command under `sudo` would leave private files that their usual user can no longer read.
+    command under `sudo` would leave private files that their usual user can no longer read. Nothing is inherited from a
+    file or directory that root owns.
 
     Args:
         made: the descriptor or current path of the new file.
-        path: the path that the new file will have in the end. If its owner is root, `made` keeps its owner and group.
+        path: the path that the new file will have in the end.
     """
     if not platform.is_root():
         return

@@ -62,10 +62,11 @@ def test_a_system_loads_nothing_of_services(program):
     assert [name for name in loaded if name.startswith(OF_SERVICES)] == []
 
 
-def test_a_key_cannot_forge_a_log_line_in_a_program_without_services():
-    program = """
-synod.DistributedSystem
+@pytest.mark.parametrize(("name", "logger"), [("DistributedSystem", "synod.state"), ("fenced", "synod.stores")])
+def test_a_key_cannot_forge_a_log_line_in_a_program_without_services(name, logger):
+    program = f"""
+synod.{name}
 logging.basicConfig(stream=sys.stdout, format="%(message)s")
-logging.getLogger("synod.state").warning("the key %s", "a\\nERROR forged")
+logging.getLogger("{logger}").warning("the key %s", "a\\nERROR forged")
 """
     assert output_of(program).splitlines() == ["the key a\\nERROR forged"]

@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import sys
 
+from synod.framework._pickled_names import set_module
+
 from .locks import LockInfo, LockTable
 from .nodes import Node, NodeError, NodeFailed, NodeLost, NodeRefused, NodeTable, NodeUnreachable
 from .requests import Request, RequestOutcome
@@ -29,4 +31,4 @@ def keep_pickled_names() -> None:
         (current,) = {kind.__module__ for kind in classes}
         sys.modules[released] = sys.modules[current]
         for kind in classes:
-            kind.__module__ = released
+            set_module(kind, released)

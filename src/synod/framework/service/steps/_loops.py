@@ -15,7 +15,6 @@ from functools import partial
 from typing import Any
 
 from synod.formats.services import RESTARTS
-from synod.framework._log_escaping import escape_request_logs
 from synod.framework.http.asgi import Effects, Problem, Send
 from synod.framework.http.peers import MISDIRECTED
 from synod.framework.service.instance import LocalInstance
@@ -27,8 +26,6 @@ from synod.framework.shards import KeyTurn
 
 from ._edge_write import edge_write
 from ._steps import Steps
-
-escape_request_logs()
 
 
 def keyed_write(

@@ -1,6 +1,6 @@
 """Creates what queries need in the database: SQL functions, indexes, and the table `synod_state_views`.
 
-Each process records in `synod_state_views` which indexes it uses, so that other processes do not drop them.
+Each process that maintains indexes records in `synod_state_views` which of them it uses, so that other processes do not drop them.
 
 ## Who owns these objects
 
@@ -99,7 +99,7 @@ class _Privileges(NamedTuple):
     may_write_views_table: bool | None  # None if the table does not exist
 
 
-# $1 is the name of the table `synod_state_views`. A script needs no DELETE there, because only instances drop indexes.
+# $1 is the name of the table `synod_state_views`. DELETE is not checked, because only dropping an unused index needs it.
 _READ_PRIVILEGES: Final = """
     SELECT pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relowner, relnamespace, 'CREATE'),
         to_regclass($1) IS NOT NULL,
