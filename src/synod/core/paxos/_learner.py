@@ -80,11 +80,7 @@ class Learner:
         self.changes = 0
         self.unreadable: str | None = None
         """Why this replica must stop at the last chosen slot, regardless of which replica leads."""
-        for change in durable.unloaded_changes:
-            if not self._change_members(change):
-                break
-        while self.unreadable is None and self.mark < durable.chosen_mark and self.mark + 1 in acceptor.entries:
-            self._advance(acceptor.entries[self.mark + 1])
+        self._relearn(durable)
         # The mark in the log may be past a corrupted record. That slot must then be fetched.
         self.target = max(self.mark, durable.chosen_mark, durable.lost_upto)
         self._leader_ballot = BALLOT_ZERO
@@ -92,6 +88,18 @@ class Learner:
         self.writing: Slot = 0
 
     # -- learning ------------------------------------------------------------------------------------------
+
+    def _relearn(self, durable: Durable) -> None:
+        """Advance the mark over the slots that were chosen before the restart.
+
+        This must stay outside `__init__`. There, mypyc assumes that `unreadable` is still None, and raises TypeError if not.
+        """
+        for change in durable.unloaded_changes:
+            if not self._change_members(change):
+                break
+        entries = self._acceptor.entries
+        while self.unreadable is None and self.mark < durable.chosen_mark and self.mark + 1 in entries:
+            self._advance(entries[self.mark + 1])
 
     def on_leader_mark(self, ballot: Ballot, mark: Slot) -> bool:
         """Record that the leader of `ballot` declares all slots up to `mark` chosen. Return whether any are missing."""
