@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import runpy
 import sqlite3
+import sys
 import uuid
 
 import pytest
@@ -14,6 +15,7 @@ import synod
 from framework.service_kinds import WithKeys, both_kinds
 from framework.state.state_world import accept_generated_keys, once, problem, serving
 from releases import unpacked
+from synod.framework.http import asgi
 from synod.framework.http.asgi import Problem
 from synod.framework.service.retries import _stored_response as stored
 
@@ -301,7 +303,8 @@ async def test_headers_may_be_an_iterator_and_a_key_cannot_forge_log_lines(kind,
     assert "\nforged" not in caplog.text
 
 
-async def test_this_version_and_0_3_0_read_the_records_of_each_other():
+async def test_this_version_and_0_3_0_read_the_records_of_each_other(monkeypatch):
+    monkeypatch.setitem(sys.modules, "synod.framework.service.asgi", asgi)  # the old module imports it from there
     old = runpy.run_path(str(unpacked("0.3.0") / "synod/framework/service/owned_keys/_stored_response.py"))
     scope, start, sent = {"headers": [(b"cookie", b"a")]}, {"status": 201, "headers": []}, asyncio.Queue()
     before, now = (
