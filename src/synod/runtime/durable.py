@@ -245,7 +245,7 @@ def _sync_path(path: Path) -> None:
     try:
         _sync(fd)
     except OSError as failure:
-        if failure.errno != errno.EBADF:  # Windows refuses to sync a read-only descriptor
+        if failure.errno not in platform.READ_ONLY_SYNC_ERRNOS:
             raise
     finally:
         os.close(fd)

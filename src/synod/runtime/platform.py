@@ -106,6 +106,10 @@ _OPEN_FILES_MACOS: Final = 10_240
 """OPEN_MAX of macOS, which reports an unlimited hard limit but refuses to grant it."""
 
 
+READ_ONLY_SYNC_ERRNOS: Final = (errno.EBADF,) if IS_POSIX else (errno.EBADF, errno.EACCES)
+"""The errors of a system that refuses to sync a read-only descriptor. Windows reports EBADF, and Wine reports EACCES."""
+
+
 def open_direct(fd: int) -> int:
     """Open a file again for writes that bypass the page cache; return -1 if that is not possible."""
     try:
