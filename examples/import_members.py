@@ -28,7 +28,7 @@ async def add_members(rows: list[tuple[int, dict[str, str]]]) -> list[str]:
                 skipped.append(f"Skipped line {line}: {row['name']} exists.")
             else:
                 known[row["name"]] = await members.add(Member(name=row["name"], email=row["email"]))
-        except Exception as error:
+        except Exception as error:  # any error is raised again, with its line
             error.add_note(f"See line {line} of members.csv.")
             raise
     return skipped
