@@ -1,4 +1,4 @@
-"""The types of the ASGI interface, and the HTTP methods that only read."""
+"""The types of the ASGI interface, the path and header that synod reserves, and the HTTP methods that only read."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ Receive = Callable[[], Awaitable[Message]]
 Scope = MutableMapping[str, Any]
 Send = Callable[[Message], Awaitable[None]]
 App = Callable[[Scope, Receive, Send], Awaitable[None]]
+
 READY_PATH: Final = "/.synod/ready"
 """Responds with 200 while this instance has its keys, else 503: for a load balancer's or Kubernetes' check."""
 
