@@ -23,7 +23,7 @@ from starlette.background import BackgroundTask
 from starlette.testclient import TestClient
 
 from synod import UserError
-from synod.framework._must_await import must_await
+from synod.runtime.must_await import must_await
 
 
 @must_await

@@ -11,7 +11,6 @@ from typing import Any, Final, Generic, TypeVar
 from urllib.parse import unquote
 
 from synod.base import UserError
-from synod.framework._must_await import must_await
 from synod.framework._pickled_names import released_in
 from synod.framework.conversion import try_load_text
 from synod.framework.service.hosting import on_loop
@@ -19,6 +18,7 @@ from synod.framework.service.instance import LocalInstance
 from synod.framework.state import StateMismatch
 from synod.framework.state.models import as_model
 from synod.framework.state.queries import Query, ViewSpec, cursor_of
+from synod.runtime.must_await import must_await
 
 T = TypeVar("T")
 

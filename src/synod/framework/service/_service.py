@@ -24,7 +24,6 @@ from wsgiref.types import WSGIApplication
 from synod.base import UserError
 from synod.client import Cell, arguments
 from synod.framework._log_escaping import escape_logged_errors
-from synod.framework._must_await import must_await
 from synod.framework.http.asgi import (
     OWN_KEYS,
     App,
@@ -45,6 +44,7 @@ from synod.framework.shards import RUN_S, WAIT_S, Busy, run_if_any
 from synod.framework.state.queries import ViewSpec
 from synod.framework.state.saves import without_saves
 from synod.framework.tables import Fields, Schema, Table
+from synod.runtime.must_await import must_await
 
 from ._app_attributes import AppAttributes, may_forward
 from ._calls import Calls

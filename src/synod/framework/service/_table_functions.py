@@ -13,9 +13,9 @@ from datetime import timedelta
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, overload
 
 from synod.base import UserError
-from synod.framework._must_await import must_await
 from synod.framework.http.asgi import layer_with, separate_commit
 from synod.framework.tables import Catalog, run_transaction, run_transaction_blocking
+from synod.runtime.must_await import must_await
 
 from .tasks import StoredFunction
 
