@@ -97,15 +97,18 @@ class UnawaitedCall:
         return self._coroutine.__await__()
 
     def send(self, value: object) -> object:
+        """Resume the coroutine."""
         return self._coroutine.send(value)
 
     def throw(self, *thrown: Any) -> object:  # noqa: ANN401 -- one or three arguments
+        """Raise an exception in the coroutine."""
         try:
             return self._coroutine.throw(*thrown)
         finally:
             del thrown  # its traceback has this frame
 
     def close(self) -> None:
+        """Close the coroutine."""
         self._coroutine.close()
 
     def __bool__(self) -> bool:
