@@ -1,3 +1,3 @@
 """The version of synod, as in pyproject.toml. Reading the package's metadata instead would slow down every start."""
 
-__version__ = "0.11.0"
+__version__ = "0.12.0"
