@@ -36,7 +36,8 @@ KEYS = {f"/orders/{order}/pay": f"/orders/{order}" for order in ORDERS + [order.
         pytest.param("0.7.0", marks=[PURE, pytest.mark.thorough]),
         pytest.param("0.8.0", marks=[PURE, pytest.mark.thorough]),
         pytest.param("0.9.0", marks=[PURE, pytest.mark.thorough]),
-        pytest.param("0.10.0", marks=PURE),
+        pytest.param("0.10.0", marks=[PURE, pytest.mark.thorough]),
+        pytest.param("0.11.0", marks=PURE),
     ],
 )
 async def test_old_and_new_instances_and_callers_agree_on_every_key(release, caplog, monkeypatch):

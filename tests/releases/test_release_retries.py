@@ -57,7 +57,8 @@ if __name__ == "__main__":
         pytest.param("0.7.0", marks=pytest.mark.thorough),
         pytest.param("0.8.0", marks=pytest.mark.thorough),
         pytest.param("0.9.0", marks=pytest.mark.thorough),
-        "0.10.0",
+        pytest.param("0.10.0", marks=pytest.mark.thorough),
+        "0.11.0",
     ],
 )
 async def test_an_old_owner_changes_state_once_and_still_runs_two_final_blocks(synod_cell, tmp_path, release, state):

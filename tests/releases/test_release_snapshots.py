@@ -22,7 +22,8 @@ SERVICE = Path(__file__).with_name("service_0_3_0.py")
         thorough("0.7.0"),
         thorough("0.8.0"),
         thorough("0.9.0"),
-        "0.10.0",
+        thorough("0.10.0"),
+        "0.11.0",
     ],
 )
 def test_the_cell_and_the_backup_of_a_release_are_read(old, tmp_path):
