@@ -8,6 +8,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from ._fences import call_unfenced
+
 
 class Callbacks:
     """Runs the callbacks of one client. An exception in a callback is reported and does not affect the others.
@@ -24,7 +26,7 @@ class Callbacks:
     def call(self, callback: Callable[..., object], *args: object) -> None:
         """Call this, and report what it raises to the loop's exception handler."""
         try:
-            self.finish(callback(*args), self._what)
+            call_unfenced(lambda: self.finish(callback(*args), self._what))
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - the other listeners are not affected
             self._has_failed(self._what, error)
 

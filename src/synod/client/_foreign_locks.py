@@ -1,31 +1,27 @@
-"""Warns if a lock shares its path with a lock of another library, whose znodes it does not wait for."""
+"""Refuses a lock that shares its path with a lock of another library, because the two would not exclude each other."""
 
 from __future__ import annotations
 
-import functools
-import logging
 import re
 from typing import Final
 
-from synod.base import LOCK_MARK
+from synod.base import UserError
 
-_log = logging.getLogger("synod.client")
+_CONTENDER: Final = re.compile(
+    r"_c_[0-9a-f-]+-(lock-|latch-|lease-|n_|__READ__|__WRIT__)-?\d{10}"  # Curator and the Go client
+    r"|x-\d+-\d{10}"  # the lock of ZooKeeper's own recipes
+    r"|((lock|read|write)-|n_)0\d{9}"  # the recipes in ZooKeeper's manual. A Unix time does not begin with 0.
+)
+"""A whole name, because a lock's directory may also hold data and the directories of other locks."""
 
-_CONTENDER: Final = re.compile(r"((lock|latch|lease|read|write|^x-\d+)-|\bn_|__READ__|__WRIT__)-?\d{10}$|^leases$")
-"""The end of a contender's name in Curator, the Go client and ZooKeeper's own recipes, or the directory of Curator's
-semaphores. Other children are not reported, because a lock's directory may also hold data."""
-
-
-def warn_of_foreign_contenders(path: str, names: list[str]) -> None:
-    """Log a warning, once per path, if a child of a lock's directory belongs to another library's lock."""
-    if any(LOCK_MARK not in name and _CONTENDER.search(name) for name in names):
-        _warn_once(path)
+_SEMAPHORE_DIRECTORIES: Final = frozenset({"leases", "locks"})
+"""Curator's semaphores, and its locks that are not reentrant, have both."""
 
 
-@functools.lru_cache(maxsize=1024)
-def _warn_once(path: str) -> None:
-    _log.warning(
-        "Another library or a Curator client also uses the lock %s. synod does not wait for their locks, so both can "
-        "hold it at the same time. Use one library for all clients of this lock.",
-        path,
-    )
+def refuse_foreign_contenders(path: str, names: list[str]) -> None:
+    """Raise `UserError` if a child of a lock's directory belongs to another library's lock."""
+    if any(map(_CONTENDER.fullmatch, names)) or _SEMAPHORE_DIRECTORIES.issubset(names):
+        raise UserError(
+            f"Curator or another library also uses the lock {path}, and its locks and synod's do not exclude each other. "
+            "Nothing is held. Use one library for all clients of this lock, or choose another path."
+        )

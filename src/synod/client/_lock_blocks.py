@@ -23,6 +23,7 @@ from synod.base import LockLost
 from synod.runtime.libraries import PYTHON, warn_unsupported
 
 if TYPE_CHECKING:
+    from ._fences import BlockFence
     from ._lease import Lease
     from ._lock import Lock
 
@@ -33,6 +34,7 @@ class _Block:
     Attributes:
         tracker: the `LockBlocks` of the lock.
         lock: the lock that protects the block.
+        fence: refuses the block's writes after a loss, as in a `finally` clause.
         task: the task that runs the block.
         lease: the acquisition that the block's exit releases. None if a helper task has released the lock on the block's
             behalf; the next acquisition then belongs to the block.
@@ -52,6 +54,7 @@ class _Block:
         "acquired_by",
         "cancelling",
         "cancelling_before",
+        "fence",
         "has_ended",
         "is_cancelled_twice",
         "lease",
@@ -63,7 +66,8 @@ class _Block:
         "tracker",
     )
 
-    def __init__(self, tracker: LockBlocks, lock: Lock, task: asyncio.Task[object]) -> None:
+    def __init__(self, tracker: LockBlocks, lock: Lock, fence: BlockFence, task: asyncio.Task[object]) -> None:
+        self.fence = fence
         self.tracker = tracker
         self.lock = lock
         self.has_ended = False
@@ -213,13 +217,13 @@ class LockBlocks:
         if (outer := self._innermost()) is not None:
             outer.released_by = None
 
-    def enter(self, lock: Lock, lease: Lease) -> None:
+    def enter(self, lock: Lock, lease: Lease, fence: BlockFence) -> None:
         """Open a block in the current task. The task is canceled if the lease is lost."""
         task = asyncio.current_task()
         assert task is not None
         if self._latest is not None and self.is_held_elsewhere(lease):
             self._latest.lease = None  # `acquired` assigned the lease to a block whose lock a helper had released
-        block = self._latest = _Block(self, lock, task)
+        block = self._latest = _Block(self, lock, fence, task)
         _blocks.set((*(other for other in _blocks.get() if not other.has_ended), block))
         block.hold(lease, task)
 
@@ -232,6 +236,7 @@ class LockBlocks:
         if block is None:
             return BlockExit(lease)
         _blocks.set(tuple(other for other in _blocks.get() if other is not block))
+        block.fence.end()
         if block is self._latest:
             self._latest = None
         if not block.must_release(lease):

@@ -80,6 +80,15 @@ def this_caller() -> ThreadCaller:
     return _callers.jobs.setdefault(job, ThreadCaller(_callers.whole.thread, is_job=True))
 
 
+def task_or_thread() -> object:
+    """Return the calling task, or without one the calling thread's unit of work."""
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:  # no event loop
+        task = None
+    return task or this_caller()
+
+
 _JOBS: Final = (
     ("concurrent.futures.thread", "_WorkItem", ("run",), ("self",)),
     ("anyio._backends._asyncio", "WorkerThread", ("_run_job", "run"), ("future",)),  # FastAPI and Starlette
@@ -158,6 +167,31 @@ def generators() -> tuple[FrameType, ...]:
         frame = frame.f_back
     return tuple(found)
 
+
+def may_change_context() -> bool:
+    """Whether the program's code that calls synod is a generator whose steps may run in other contexts.
+
+    That holds for the dependencies and streaming responses of web frameworks. It does not hold for a `contextmanager` in a
+    `with` statement of the program, whose body continues in the same context.
+    """
+    frame: FrameType | None = sys._getframe()  # noqa: SLF001 -- as above
+    is_context_manager = False
+    while frame is not None:
+        module, code = frame.f_globals.get("__name__", ""), frame.f_code
+        if module.startswith("synod.") or module == "contextlib":
+            pass
+        elif not code.co_flags & inspect.CO_GENERATOR or code.co_name == "<genexpr>":
+            return is_context_manager and module.startswith(_POOL_MODULES)
+        elif frame.f_back is None or frame.f_back.f_globals.get("__name__") != "contextlib":
+            return True
+        else:
+            is_context_manager = True
+        frame = frame.f_back
+    return is_context_manager
+
+
+_POOL_MODULES: Final = ("anyio.", "asgiref.", "concurrent.futures.", "trio.")
+"""Their threads call `__enter__` and `__exit__` as two jobs."""
 
 _for_thread: ContextVar[tuple[object, ThreadCaller] | None] = ContextVar("synod_for_thread", default=None)
 """A task that a thread waits for, and the `ThreadCaller` that waits. Tasks that it starts inherit this value."""

@@ -19,8 +19,9 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 _ADVICE: Final = (
-    "Put `await` before the call. In a thread or a plain `def` function, pass the call to asyncio.run(), or use "
-    "`table.blocking` for a table."
+    "Put `await` before the call. In a thread or a plain `def` function, use the blocking form: "
+    "`table.blocking` for a table, `synod.process_cell()` for a client, or `DistributedSystem`. Pass your own async function "
+    "to asyncio.run()."
 )
 
 

@@ -1,4 +1,4 @@
-"""A lock does not wait for the contenders of other libraries, and says so."""
+"""A lock is refused beside the contenders of other libraries, which would not wait for it."""
 
 from __future__ import annotations
 
@@ -6,28 +6,35 @@ import uuid
 
 import pytest
 
+from synod.base import UserError
 from synod.recipes import Lock
 
 
 @pytest.mark.parametrize("blocking", [True, False])
 @pytest.mark.parametrize(
-    ("child", "count"),
+    "children",
     [
-        *((f"_c_{uuid.UUID(int=1)}-{mark}0000000000", 1) for mark in ("lock-", "latch-", "__WRIT__")),
-        (f"_c_{'a' * 32}-lock-0000000000", 1),
-        ("lock-0000000000", 1),
-        ("x-72057594-0000000000", 1),
-        ("leases", 1),
-        ("note-0000000000", 0),
-        ("block-7", 0),
+        *([f"_c_{uuid.UUID(int=1)}-{mark}0000000000"] for mark in ("lock-", "latch-", "__WRIT__")),
+        [f"_c_{'a' * 32}-lock-0000000000"],
+        ["lock-0000000000"],
+        ["x-72057594-0000000000"],
+        ["leases", "locks"],
     ],
 )
-async def test_a_path_shared_with_curator_is_logged_once(client, local_hosts, caplog, blocking, child, count):
-    cell = await client(local_hosts)
-    path = f"/{uuid.uuid4()}"
+async def test_a_path_shared_with_another_library_is_refused(client, local_hosts, blocking, children):
+    cell, path = await client(local_hosts), f"/{uuid.uuid4()}"
+    for child in children:
+        await cell.ensure_path(f"{path}/{child}")
+    lock = Lock(cell, path)
+    with pytest.raises(UserError, match=f"another library also uses the lock {path}"):
+        await lock.acquire(blocking=blocking)
+    for child in children:
+        await cell.delete(f"{path}/{child}")
+    assert await Lock(await client(local_hosts), path).acquire(timeout=30)
+
+
+@pytest.mark.parametrize("child", ["leases", "note-0000000000", "block-7", "release-1767225600", "lock-1767225600"])
+async def test_other_children_are_no_contenders(client, local_hosts, child):
+    cell, path = await client(local_hosts), f"/{uuid.uuid4()}"
     await cell.ensure_path(f"{path}/{child}")
-    for _ in range(2):
-        lock = Lock(cell, path)
-        assert await lock.acquire(blocking=blocking)
-        await lock.release()
-    assert caplog.text.count(f"Curator client also uses the lock {path}") == count
+    assert await Lock(cell, path).acquire(blocking=False)

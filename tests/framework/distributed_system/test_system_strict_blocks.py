@@ -1,4 +1,4 @@
-"""Programs that go on after `LockLost`: a strict block changes nothing more, and an ordinary block can record its failure."""
+"""Programs that go on after `LockLost`: by default a block changes nothing more, and with `strict=False` it can record its failure."""
 
 import asyncio
 import contextlib
@@ -12,7 +12,6 @@ import synod
 from _waiting import wait_until
 from framework.distributed_system.system_clients import client, simulated
 from framework.distributed_system.system_twins import NODES, opened
-from synod.framework.distributed_system.locks import _fences
 
 ITEMS = ["item/1", "item/2", "item/3", "item/4"]
 RESULTS = [f"result/{item}" for item in ITEMS]
@@ -154,24 +153,22 @@ async def handler_that_undoes_a_reservation(system, lose):
         handler_that_undoes_a_reservation,
     ],
 )
-def test_a_strict_block_leaves_the_next_holders_work_alone(body, caplog):
-    """The same body in an ordinary block does damage, and its warning names the cure."""
+def test_a_strict_block_leaves_the_next_holders_work_alone(body):
+    """The same body does damage with `strict=False`."""
 
-    async def program(system, job, *, strict):
-        async with system.lock("job", strict=strict) as lock:
+    async def program(system, job, **options):
+        async with system.lock("job", **options) as lock:
             await body(system, partial(job.lose, lock))
 
-    assert changed_by(partial(program, strict=True)) == []
-    assert "no longer fences" not in caplog.text
+    assert changed_by(program) == []
     assert changed_by(partial(program, strict=False)) != []
-    assert "Pass strict=True" in caplog.text
 
 
 # -- programs that record their failure -----------------------------------------------------------------------
 
 
 async def recording_in_the_handler(system, job, record, others):
-    async with system.lock("job") as lock:
+    async with system.lock("job", strict=False) as lock:
         try:
             await job.lose(lock, others)
             await system.write("job", "result")
@@ -197,7 +194,7 @@ async def record_in_a_shared_counter(system, job):
 
 
 async def record_after_the_handler(system, job):
-    async with system.lock("job") as lock:
+    async with system.lock("job", strict=False) as lock:
         await job.lose(lock, {})
         with pytest.raises(synod.LockLost):
             await system.write("job", "result")
@@ -286,23 +283,3 @@ def test_the_jobs_of_a_pool_are_fenced_in_copies_of_the_context(local_hosts, uni
             errors = {type(job.exception()) for job in jobs}
         pool.submit(system.write, "other", 1).result()
         assert (errors, system.keys()) == ({synod.LockLost}, ["other"])
-
-
-def test_a_strict_block_that_a_generator_carries_into_another_context_is_reported(local_hosts, unique, caplog):
-    """Web frameworks run each step of a sync generator in a new copy of the request's context."""
-
-    def stream(**options):
-        with system.lock("job", **options):
-            yield
-
-    def run_in_copies(steps):
-        for _ in range(2):
-            contextvars.copy_context().run(next, steps, None)
-
-    _fences._warn_of_another_context.cache_clear()
-    with synod.DistributedSystem(NODES, local_hosts, namespace=unique) as system:
-        run_in_copies(stream())
-        list(stream(strict=True))
-        assert "another context" not in caplog.text
-        run_in_copies(stream(strict=True))
-    assert "another context" in caplog.text

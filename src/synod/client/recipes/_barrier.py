@@ -47,6 +47,8 @@ from synod.client import (
     validate_path,
     waiting,
 )
+from synod.client._internal import fenced_write
+from synod.runtime.must_await import must_await
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -87,6 +89,7 @@ class Barrier:
         self.path = path
         self._cell = arguments.asyncio_client(cell, "Barrier", "BlockingBarrier")
 
+    @fenced_write
     async def create(self) -> bool:
         """Create the barrier's znode and its missing parents, so that calls of `wait` block.
 
@@ -102,6 +105,7 @@ class Barrier:
             return False
         return True
 
+    @fenced_write
     async def remove(self) -> bool:
         """Remove the barrier, so that all waiting clients continue.
 
@@ -117,6 +121,7 @@ class Barrier:
             return False
         return True
 
+    @must_await
     async def wait(self, *, timeout: float | None = None) -> bool:  # noqa: ASYNC109 -- a limit
         """Wait until there is no barrier. The wait continues across lost connections and expired sessions.
 
@@ -191,6 +196,7 @@ class DoubleBarrier:
         """Whether this member has entered and not left."""
         return self._inside
 
+    @must_await
     async def enter(self, *, timeout: float | None = None) -> bool:  # noqa: ASYNC109 -- a limit
         """Wait until all members have arrived.
 
@@ -397,6 +403,7 @@ class DoubleBarrier:
                 "have started the round."
             ) from None
 
+    @must_await
     async def leave(self, *, timeout: float | None = None) -> bool:  # noqa: ASYNC109 -- a limit
         """Leave, and wait until all other members of this round have left or lost their sessions.
 

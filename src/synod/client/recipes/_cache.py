@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final, Self
 from synod.base import NoAuth, NoNode, QuotaExceeded, SessionExpired, SynodError, UserError
 from synod.client import Stat, State, Unavailable, WatcherEvent, arguments, validate_path, waiting
 from synod.client._internal import start_own_loop
+from synod.runtime.must_await import must_await
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -131,6 +132,7 @@ class Cache:
         """
         return self._stats.get(name)
 
+    @must_await
     async def wait_until(
         self, condition: Callable[[Mapping[str, bytes]], bool | Awaitable[bool]]
     ) -> Mapping[str, bytes]:

@@ -9,8 +9,10 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from synod.base import BadArguments, BadVersion, NodeExists, NoNode, OutcomeUnknown, SynodError
+from synod.base import BadArguments, BadVersion, LockLost, NodeExists, NoNode, OutcomeUnknown, SynodError
 from synod.client import Stat, arguments, validate_path
+from synod.client._internal import fenced_write
+from synod.runtime.must_await import must_await
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -36,6 +38,7 @@ class Counter:
         self.path = path
         self._cell = arguments.asyncio_client(cell, "Counter", "BlockingCounter")
 
+    @must_await
     async def value(self) -> int:
         """Read the counter from the connected replica. Call `Cell.sync` first if you need the very latest value.
 
@@ -48,6 +51,7 @@ class Counter:
         number, _ = await self._read()
         return number
 
+    @fenced_write
     async def add(self, amount: int = 1) -> int:
         """Add to the counter atomically.
 
@@ -78,6 +82,8 @@ class Counter:
                     await self._cell.set(self.path, data, version=stat.version)
             except (BadVersion, NodeExists, NoNode):
                 continue  # another client was faster
+            except LockLost:  # this change was refused
+                raise
             except OutcomeUnknown as unknown:
                 if await self._may_have_happened(stat):
                     raise OutcomeUnknown(

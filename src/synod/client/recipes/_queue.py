@@ -34,7 +34,8 @@ from synod.base import (
     SynodError,
 )
 from synod.client import Delete, Stat, Unavailable, Watcher, arguments, directories, validate_path, waiting
-from synod.client._internal import Hold, require_accepted, start_task
+from synod.client._internal import Hold, fenced_write, require_accepted, start_task
+from synod.runtime.must_await import must_await
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -103,6 +104,7 @@ class Queue:
 
     # -- producers ------------------------------------------------------------------------------------
 
+    @fenced_write
     async def put(self, data: bytes, *, priority: int = PRIORITY_DEFAULT) -> str:
         """Add an item.
 
@@ -132,6 +134,7 @@ class Queue:
             else:
                 return path.rpartition("/")[2]
 
+    @fenced_write
     async def put_all(self, items: Sequence[bytes], *, priority: int = PRIORITY_DEFAULT) -> list[str]:
         """Add several items atomically. They keep their order, with no items of other producers between them.
 
@@ -187,6 +190,7 @@ class Queue:
             while self._made:
                 directories.EmptyDirectories.of(self._cell).made_in_vain(*self._made.popitem())
 
+    @must_await
     async def size(self) -> int:
         """Count the items.
 
@@ -198,6 +202,7 @@ class Queue:
 
     # -- consumers ------------------------------------------------------------------------------------
 
+    @must_await
     async def take(self, *, timeout: float | None = None) -> QueueItem | None:  # noqa: ASYNC109 -- a limit
         """Claim the next item, and wait if there is none. The item stays in the queue until you consume it.
 

@@ -24,8 +24,6 @@ class WriteLock(Lock):
         ```
     """
 
-    BLOCKING_MARKS: ClassVar[tuple[str, ...]] = (LOCK_MARK, READ_LOCK_MARK)
-
 
 class ReadLock(Lock):
     """The read lock of an `RWLock`. It waits only for earlier writers, and has the methods of `Lock`.
@@ -38,6 +36,7 @@ class ReadLock(Lock):
     """
 
     MARK: ClassVar[str] = READ_LOCK_MARK
+    BLOCKING_MARKS: ClassVar[tuple[str, ...]] = (LOCK_MARK,)
 
     def _waits_through_others(self, me: str, names: list[str], held: set[str]) -> bool:
         """Whether a writer between a read lock of the caller and this one waits for the first, and this one for it."""
@@ -66,7 +65,7 @@ class RWLock:
 
     Args:
         cell: A connected client.
-        path: The znode that names the lock. Do not use the same path for a `Lock`.
+        path: The znode that names the lock. A `Lock` on the same path is a writer.
         identifier: A description of this holder that other clients can read. Empty by default.
     """
 

@@ -16,7 +16,7 @@ from synod.runtime.libraries import warn_unsupported
 _log = logging.getLogger("synod.service._system")
 
 
-class _Notebook:
+class Notebook:
     """The owner of the locks that cells acquire."""
 
     name = "notebook"
@@ -26,7 +26,7 @@ class _PerThread(threading.local):
     """A kernel's subshells run cells concurrently, each in its own thread."""
 
     def __init__(self) -> None:
-        self.owner = _Notebook()
+        self.owner = Notebook()
         self.closers: dict[str, Callable[[], object]] = {}
 
 

@@ -38,6 +38,11 @@ class PendingReleases:
         """Return the ticket of the latest acquisition."""
         return self._tickets[-1:]
 
+    def of_no_block(self) -> Tickets:
+        """Return the latest ticket that no open block will use."""
+        of_blocks = [ticket for block in tuple(self.blocks) for ticket in self.of_block(block)]
+        return [ticket for ticket in self._tickets if ticket not in of_blocks][-1:]
+
     def of_block(self, block: Block | None) -> Tickets:
         """Return the ticket for the end of a block."""
         tickets = self.latest() if block is None else self.blocks.get(block)
@@ -46,8 +51,7 @@ class PendingReleases:
     def use(self, tickets: Tickets | None) -> bool:
         """Use a ticket, and return whether it was unused. None picks a ticket of no block, or else the innermost block's."""
         if tickets is None:
-            of_blocks = [ticket for block in tuple(self.blocks) for ticket in self.of_block(block)]
-            tickets = [ticket for ticket in self._tickets if ticket not in of_blocks][-1:] or self.latest()
+            tickets = self.of_no_block() or self.latest()
         for ticket in tickets:
             with contextlib.suppress(ValueError):  # another thread was faster
                 self._tickets.remove(ticket)

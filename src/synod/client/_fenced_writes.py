@@ -1,0 +1,133 @@
+"""Applies the fences of a caller (`_fences`) to its writes through a client, such as `cell.set` and `Queue.put`.
+
+Only the program's own calls are fenced. synod uses the same methods to release locks, and for work that several callers share,
+and those writes must not depend on the locks of whoever happens to run them.
+
+    fenced_write   in the caller     finds the caller's locks
+    with_checks    in `Cell.submit`  raises `LockLost`, or turns the write into a transaction that checks the locks' znodes
+
+A write never moves to a new session, so a valid lease at `submit` already covers every expiry. The check in the cell covers a
+lock that an operator has just broken. It cannot fail because of the holder's own release, which is sent later.
+"""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Callable, Coroutine, Sequence
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, TypeVar
+
+from synod.base import LockLost
+from synod.runtime.must_await import returns_coroutine
+from synod.wire import ERR_NO_NODE, OK, OP_ERROR, VERSION_ANY, Check, Create, Delete, Multi, Reader, Request, SetData
+
+from ._acquisition import Held
+from ._error_messages import refused
+from ._fences import BlockFence, fences_around, has_fences
+
+if TYPE_CHECKING:
+    from ._cell import Cell
+
+P = ParamSpec("P")
+S = TypeVar("S")
+T = TypeVar("T")
+
+Start = Callable[[], Coroutine[Any, Any, T]]
+Take = Callable[[Reader], Any]
+
+_BLOCKING_FORMS: Final = frozenset({"synod.client._blocking", "synod.client.recipes._blocking"})
+"""The modules that call these methods in the program's thread, and on its behalf."""
+
+locks_of_write: Final[ContextVar[Sequence[Held]]] = ContextVar("synod_locks_of_write", default=())
+"""The locks that the running call depends on. It is empty once that call has ended, also in copies of its context."""
+
+
+def is_programs_call(*, depth: int) -> bool:
+    """Whether the program has called the function that asks. With a `depth` of 2, this skips one function between them."""
+    frame = sys._getframe(depth).f_back  # noqa: SLF001 -- documented, despite its name
+    module: str = "" if frame is None else frame.f_globals.get("__name__", "")
+    return not module.startswith("synod.") or module in _BLOCKING_FORMS
+
+
+def for_program(
+    run: Callable[[Any, Start[Any]], Coroutine[Any, Any, Any]],
+) -> Callable[
+    [Callable[Concatenate[S, P], Coroutine[Any, Any, T]]], Callable[Concatenate[S, P], Coroutine[Any, Any, T]]
+]:
+    """Return a decorator for a coroutine method, which passes the program's calls through `run`, and not synod's own.
+
+    `run` is called in the caller's own context, with the object and a function that starts the method.
+    """
+
+    def decorate(
+        method: Callable[Concatenate[S, P], Coroutine[Any, Any, T]],
+    ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T]]:
+        @functools.wraps(method)
+        def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]:
+            if is_programs_call(depth=2):  # `returns_coroutine` is in between
+                return run(self, functools.partial(method, self, *args, **kwargs))
+            return method(self, *args, **kwargs)
+
+        return returns_coroutine(call)
+
+    return decorate
+
+
+def fenced(cell: Cell, start: Start[T]) -> Start[T]:
+    """Return a function like `start`, whose writes depend on the locks that the caller has now."""
+    if not has_fences():
+        return start
+    locks = [
+        fence.lock
+        for fence in fences_around(cell)
+        if fence.lock is not None and (not isinstance(fence, BlockFence) or fence.is_strict)
+    ]
+    return functools.partial(_run_under, [*dict.fromkeys(locks)], start) if locks else start
+
+
+async def _run_under(locks: list[Held], start: Start[T]) -> T:
+    outer = locks_of_write.get()
+    locks_of_write.set(locks)
+    try:
+        return await start()
+    finally:
+        locks.clear()
+        locks_of_write.set(outer)  # not `reset`: garbage collection may close this coroutine in another context
+
+
+fenced_write: Final = for_program(lambda writer, start: fenced(getattr(writer, "_cell", writer), start)())
+"""Decorates a method that writes: of a `Cell`, or of an object that has its client in `_cell`."""
+
+
+def with_checks(cell: Cell, request: Request, take: Take | None) -> tuple[Request, Take | None]:
+    """Return what to send for a write of a fenced call, and how to read the response.
+
+    Raises:
+        LockLost: nothing was sent.
+    """
+    znodes = [lock.fence() for lock in locks_of_write.get() if not lock.was_released_intact]
+    # No transaction can set an ACL. ZooKeeper omits the `Stat` of a create there, and has no command that breaks a lock.
+    if not znodes or cell.is_apache_zookeeper or not isinstance(request, Create | SetData | Delete | Multi):
+        return request, take
+    changes = request.changes if isinstance(request, Multi) else (request,)
+
+    def take_after_checks(reader: Reader) -> object:
+        for znode in znodes:
+            if (error := _take_error(reader)) == ERR_NO_NODE:
+                raise LockLost(
+                    f"the lock {znode.rpartition('/')[0]} was lost, so this write was refused. Nothing was saved."
+                )
+            if error != OK:
+                raise refused(Check(znode, VERSION_ANY).op, znode, error)
+        if not isinstance(request, Multi) and (error := _take_error(reader)) != OK:
+            raise refused(request.op, request.path, error, size=len(getattr(request, "data", None) or b""))
+        return None if take is None else take(reader)
+
+    return Multi((*(Check(znode, VERSION_ANY) for znode in znodes), *changes)), take_after_checks
+
+
+def _take_error(reader: Reader) -> int:
+    """Read the header of one result of a transaction, and return its error code."""
+    op, _is_last, _code = reader.take_int(), reader.take_bool(), reader.take_int()
+    return reader.take_int() if op == OP_ERROR else OK
