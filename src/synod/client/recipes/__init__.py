@@ -21,7 +21,8 @@ from ._cache import Cache
 from ._counter import Counter
 from ._guards import SqliteGuard, StaleToken, TokenGuard, token_of
 from ._queue import Queue, QueueItem
-from ._shared_locks import ReadLock, RWLock, Semaphore, WriteLock
+from ._semaphore import Semaphore
+from ._shared_locks import ReadLock, RWLock, WriteLock
 
 __all__ = [
     "Barrier",
