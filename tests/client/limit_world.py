@@ -95,10 +95,7 @@ def play(
 
 
 def plan_of(seed: int) -> tuple[Plan, dict]:
-    """Draw the faults of a seed.
-
-    A copy that is cut off for longer than its share lasts is told to refuse: to go on with the share would be too much.
-    """
+    """Draw the faults of a seed, and one of the values of `without_cell` that keep the bound."""
     rng = random.Random(f"limit/{seed}")
     if seed % 2:
         faults = replace(
@@ -109,7 +106,7 @@ def plan_of(seed: int) -> tuple[Plan, dict]:
             wall_jumps=True,
             drift=1_000,
         )
-        return faults, {"without_cell": "refuse" if rng.random() < 0.5 else "share"}
+        return faults, {"without_cell": "refuse" if rng.random() < 0.5 else "wait"}
     # Batches of 300 bytes are too small for the requests of 20 copies.
     plan = replace(Plan.draw(rng), members=False, emptied=False, stories=False, wipes=False, replacements=False)
     return replace(plan, big_state=0, small=False), {"without_cell": "refuse"}
