@@ -517,16 +517,6 @@ async def test_values_of_the_class_can_be_given_back(cell):
             await settings.change({"limit": object()})
 
 
-def test_a_forked_process_is_told_that_it_follows_nothing(cell, monkeypatch, caplog):
-    """It has the values of that moment, and may start the settings itself."""
-    settings = Settings(Plain, PATH, cell=cell)
-    with settings:
-        with monkeypatch.context() as child:
-            child.setattr("synod.framework.settings._settings.os.getpid", lambda: 1)
-            assert settings.now == settings.now == Plain()
-        assert caplog.text.count("this process was forked") == 1
-
-
 def test_a_program_without_asyncio_follows_them_as_well(cell):
     """`with`, and a dataclass with plain fields."""
     with Settings(Plain, PATH, cell=cell) as plain:

@@ -18,6 +18,7 @@ from ._acl import child_acl
 from ._errors import Invalid
 from ._input import FORCE, InputReader
 from ._known_fields import KnownFields, known_fields
+from ._secrets import SecretFields, erase
 from ._shape import kinds
 
 HISTORY_MAX: Final = 100
@@ -125,7 +126,8 @@ class Editor:
 
         Args:
             values: New values by field name, alias or dotted name, such as `"pool.max_total"`.
-            reset: The fields whose stored value is removed, so that the next lower source applies.
+            reset: The fields whose stored value is removed, so that the next lower source applies. A secret is erased
+                from the history too.
             environment: Change the values of this environment only. By default the change applies to all environments.
             why: The reason, which is stored in the history.
             by: The author, which is stored in the history. The default is this process's host name and process ID.
@@ -154,7 +156,11 @@ class Editor:
                 _reject_dotted_names(changes.keys() & after.names)
             return after
 
-        return await self._publish(make, seen)
+        published = await self._publish(make, seen)
+        # An instance with only read access cannot erase a secret, and asks the operator for this reset.
+        with contextlib.suppress(SynodError):  # the version is published, and the next instance reports what is left
+            await erase(self._cell, self._path, SecretFields(known.shape, among=reset))
+        return published
 
     async def back_to(self, version: int, *, why: str = "", by: str = "", seen: int | None = None) -> Version:
         """Roll back: publish the values of an old version as a new version.
