@@ -39,6 +39,22 @@ def test_a_blocking_client_that_closes_with_a_young_lock_leaves_no_task(local_ho
     assert asyncio.all_tasks(*loops) == set()
 
 
+def test_a_closed_client_starts_no_watch_on_the_loop_of_the_application(local_hosts, root):
+    """synod cannot cancel the last tasks of that loop."""
+
+    async def main():
+        async with synod.connect(local_hosts) as cell:
+            lock = cell.lock(root)
+            assert await lock.acquire()
+        stall()
+        return lock
+
+    with asyncio.Runner() as runner:
+        lock = runner.run(main())
+        assert not lock.held
+        assert asyncio.all_tasks(runner.get_loop()) == set()
+
+
 def test_a_loop_thread_cancels_the_tasks_of_its_last_iteration():
     """Another timer may fire while the first task is canceled."""
     runner, tasks = threads.LoopThread("ending"), []

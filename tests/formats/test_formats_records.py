@@ -152,6 +152,7 @@ def test_a_quota_counts_no_directories():
 def test_the_name_of_a_contender_tells_its_origin():
     origin, name = Origin("shop", "web1", 7, "2"), "shop.web1.7.2-0123456789abcdef"
     assert (origin.name(name[-16:]), Origin.of(name), Origin.of("0" * 32)) == (name, origin, None)
+    assert Origin.of(f"{name}-max3") == origin
 
 
 def test_edits_tell_null_from_unset_and_one_from_true():

@@ -114,11 +114,14 @@ class _DeletionWatch:
 
     def __init__(self, cell: Cell, lease: Lease, path: str, czxid: int) -> None:
         self._cell = cell
+        self._lease = lease
         self._run = partial(watch_for_deletion, cell, path, czxid, lease, after_s=0)
         self._pending: asyncio.TimerHandle | asyncio.Task[None]
         self._pending = asyncio.get_running_loop().call_later(WATCH_AFTER_S, self._start)
 
     def _start(self) -> None:
+        if self._lease.lost.is_set():  # the client may be closed, and its event loop too near its end to run a task
+            return
         # If this loop fails and starts again, the lease continues. The fencing token protects the resource meanwhile.
         self._pending = start_own_loop(self._cell, "the watch on a held lock", self._run)
 

@@ -1,11 +1,14 @@
-"""The name of a lock's holder or waiter, before its marker: `PROGRAM.HOST.PID.TASK-<16 hex digits>`."""
+"""The name of a lock's holder or waiter, before its marker: `PROGRAM.HOST.PID.TASK-<16 hex digits>`.
+
+A semaphore appends `-max` and its limit.
+"""
 
 from __future__ import annotations
 
 import re
 from typing import Final, NamedTuple
 
-_NAME: Final = re.compile(r"(.+)\.([^.]+)\.(\d{1,10})\.(\d{1,20})-[0-9a-f]{16}$", re.DOTALL)
+_NAME: Final = re.compile(r"(.+)\.([^.]+)\.(\d{1,10})\.(\d{1,20})-[0-9a-f]{16}(?:-max\d+)?$", re.DOTALL)
 
 
 class Origin(NamedTuple):

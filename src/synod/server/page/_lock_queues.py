@@ -4,7 +4,7 @@ A lock is a directory with one ephemeral sequential znode for each holder or wai
 number holds the lock. The name contains a marker: `__lock__`, `__rlock__` (a reader) or `__lease__` (a semaphore) for synod
 and kazoo, and `-lock-` or `-latch-` for Curator. synod's names also say where the contender runs: `PROGRAM.HOST.PID.TASK-<digits>__lock__<number>`.
 
-The cell does not know a semaphore's limit, so all its clients appear as holders. Candidates in an election appear as waiters.
+The dashboard does not apply a semaphore's limit, so all its clients appear as holders. Candidates in an election appear as waiters.
 """
 
 from __future__ import annotations
