@@ -1,4 +1,4 @@
-"""Nodes inside a program admit only its account and root, and keep working wherever the program runs."""
+"""A local cell admits only its program's account and root, and keeps working wherever the program runs."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from _cells import clean_environment
 from _waiting import PATIENCE_S
 from synod.runtime import platform
 from synod.runtime.socket_owners import SocketOwners
-from synod.server.embedded import _account_filter
+from synod.server.embedded import _account_filter, local_with_dashboard
+from synod.server.embedded._socket_table import uids_connected_to
 
 pytestmark = pytest.mark.skipif(not platform.HAS_SOCKET_OWNERS, reason="only Linux tells who has connected")
 
 OTHER = 54_321
-NAMES = ["a", "b", "c"]
 
 
 def socket_of(uid: int, family: int = socket.AF_INET) -> socket.socket:
@@ -56,36 +56,51 @@ def run(program: str, *prefix: str) -> str:
     return done.stderr
 
 
+def port_of(cell: synod.LocalCell) -> int:
+    return int(cell.hosts.split(":")[1])
+
+
+def responds(port: int, line: socket.socket) -> bool:
+    """Whether a port sends anything. Each of a cell's protocols responds to these bytes, if only with an error."""
+    with line, contextlib.suppress(ConnectionError):
+        line.connect(("127.0.0.1", port))
+        line.sendall(b"ruok / HTTP/1.0\r\n\r\n")
+        return bool(line.recv(1))
+    return False
+
+
 @pytest.mark.requires("root")
-def test_every_port_rejects_another_account_through_changes_and_a_restart(tmp_path, caplog):
+@pytest.mark.parametrize("offset", [0, 1, 2], ids=["client", "peer", "dashboard"])
+def test_every_port_rejects_another_account(offset, caplog):
     before = listening_ports()
-
-    def check(count: int) -> None:
-        ports = listening_ports() - before
-        assert len(ports) == count
-        for port in ports:
-            assert is_served(port, socket_of(0))
-            assert not is_served(port, socket_of(OTHER))
-
-    with synod.DistributedSystem(NAMES, data_dir=str(tmp_path), join=False) as system:
-        check(3)
-        system.stop_node("a")
-        system.start_node("a")
-        system.add_node("d")
-        check(4)
-    with synod.DistributedSystem([*NAMES, "d"], data_dir=str(tmp_path), join=False):
-        check(4)
+    cell, _ = local_with_dashboard(Mock())
+    with cell:
+        assert sorted(listening_ports() - before) == [port_of(cell), port_of(cell) + 1, port_of(cell) + 2]
+        assert responds(port_of(cell) + offset, socket_of(0))
+        assert not responds(port_of(cell) + offset, socket_of(OTHER))
+        cell.cut()  # which must not count the rejected connection as a client
     assert f"rejected a connection from uid {OTHER}" in caplog.text
 
 
 @pytest.mark.requires("root")
 def test_rejections_are_logged_at_a_limited_rate(caplog, monkeypatch):
     monkeypatch.setattr("synod.server._host.WARNING_INTERVAL_S", 3_600.0)
-    before = listening_ports()
-    with synod.DistributedSystem(["a"], join=False):
-        (port,) = listening_ports() - before
-        assert not any(is_served(port, socket_of(OTHER)) for _ in range(20))
+    with synod.local() as cell:
+        assert not any(is_served(port_of(cell), socket_of(OTHER)) for _ in range(20))
     assert caplog.text.count(f"uid {OTHER}") == 1
+
+
+def test_only_the_owner_can_read_the_files_in_a_folder_that_is_open_to_all(tmp_path):
+    tmp_path.chmod(0o755)
+    (tmp_path / "cell").mkdir(0o755)
+    with synod.local(str(tmp_path / "cell")) as cell:
+        cell.create("/salary", b"52000")
+    with synod.DistributedSystem(["a"], data_dir=str(tmp_path / "nodes"), join=False) as system:
+        system.write("salary", 52_000)
+        system.add_node("b")
+    files = [path for path in tmp_path.rglob("*") if path.is_file()]
+    assert files
+    assert not [path for path in files if path.stat().st_mode & 0o077]
 
 
 @pytest.mark.requires("root")
@@ -97,25 +112,19 @@ def test_a_socket_that_is_bound_to_the_loopback_device_has_its_owner():
             assert owners.uid_of(local=line.getsockname(), remote=listener.getsockname()) == os.geteuid()
 
 
-def test_a_local_cell_admits_every_account():
-    with synod.local() as cell:
-        assert is_served(int(cell.hosts.split(":")[1]), socket_of(OTHER))
-
-
 @pytest.mark.requires("root")
 def test_a_shortage_of_descriptors_does_not_switch_the_filter_off(monkeypatch, caplog):
     def no_descriptor(*_, **__):
         raise OSError(errno.EMFILE, "Too many open files")
 
-    before = listening_ports()
-    with synod.DistributedSystem(["a"], join=False) as system:
-        (port,) = listening_ports() - before
+    with synod.local() as cell:
+        port = port_of(cell)
         with monkeypatch.context() as patch:
             patch.setattr(SocketOwners, "uid_of", no_descriptor)
             assert not is_served(port, socket_of(OTHER))
         assert "Too many open files" in caplog.text
         assert not is_served(port, socket_of(OTHER))
-        system.write("key", 1)
+        cell.create("/key")
 
 
 @pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])
@@ -138,7 +147,7 @@ def test_only_an_open_socket_has_an_owner(family):
 
 
 @pytest.mark.parametrize("lack", ["netlink", "tcp_diag"])
-def test_without_sock_diag_the_nodes_work_and_warn_once(lack, monkeypatch, caplog):
+def test_without_sock_diag_the_cell_works_and_warns_once(lack, monkeypatch, caplog):
     def unsupported(_):
         raise OSError(errno.EPROTONOSUPPORT, "Protocol not supported")
 
@@ -148,8 +157,8 @@ def test_without_sock_diag_the_nodes_work_and_warn_once(lack, monkeypatch, caplo
     else:
         monkeypatch.setattr(SocketOwners, "uid_of", lambda *_, **__: None)
     for _ in range(2):
-        with synod.DistributedSystem(NAMES, join=False) as system:
-            system.write("key", 1)
+        with synod.local() as cell:
+            cell.create("/key")
     assert caplog.text.count("other accounts on this machine can read and write") == 1
 
 
@@ -161,24 +170,21 @@ def test_a_program_that_drops_its_privileges_keeps_working(call, moment):
     program = f"""
         import os, synod
 
-        def use(system):
-            for name in "abc":
-                system.stop_node(name)
-                system.start_node(name)
-                system.write("key", name)
-                assert system.read("key") == name
+        def use(cell):
+            with cell.connect_blocking() as client:
+                client.ensure_path("/key")
 
-        with synod.DistributedSystem(list("abc"), join=False) as system:
-            use(system)  # which also imports what the other account may be unable to read
+        with synod.local() as cell:
+            use(cell)  # which also imports what the other account may be unable to read
             if {moment == "after"}:
                 os.{call}({OTHER})
-                use(system)
+                use(cell)
         os.{call}({OTHER})
-        with synod.DistributedSystem(list("abc"), join=False) as system:
-            use(system)
+        with synod.local() as cell:
+            use(cell)
             if {call == "seteuid"}:
                 os.seteuid(0)
-                use(system)
+                use(cell)
     """
     assert not run(program)
 
@@ -189,8 +195,8 @@ def test_a_program_that_drops_its_privileges_keeps_working(call, moment):
 def test_a_program_in_a_user_namespace_works_and_warns_only_if_it_is_unmapped(options, warnings):
     program = """
         import synod
-        with synod.DistributedSystem(list("abc"), join=False) as system:
-            system.write("key", 1)
+        with synod.local() as cell:
+            cell.create("/key")
     """
     log = run(program, "unshare", "--user", *options)
     assert len(log.splitlines()) == log.count("all unmapped accounts") == warnings
@@ -199,7 +205,7 @@ def test_a_program_in_a_user_namespace_works_and_warns_only_if_it_is_unmapped(op
 # -- NAT ----------------------------------------------------------------------------------------------
 
 ROUTER = """
-import os, socket, subprocess, psutil, synod
+import os, socket, subprocess, synod
 
 os.environ["PATH"] += ":/usr/sbin:/sbin"
 subprocess.run(["sh", "-ec", '''
@@ -214,8 +220,8 @@ subprocess.run(["sh", "-ec", '''
 def set_rule(rule):
     subprocess.run(["nft", f"flush chain ip nat leaving; add rule ip nat leaving {rule}"], check=True)
 
-def serves(uid):
-    (port,) = {one.laddr.port for one in psutil.Process().net_connections("tcp") if one.status == "LISTEN"}
+def serves(cell, uid):
+    port = int(cell.hosts.split(":")[1])
     with socket.socket() as line:
         os.fchown(line.fileno(), uid, -1)
         try:
@@ -225,35 +231,31 @@ def serves(uid):
         except ConnectionError:
             return False
 """
-NAT_WARNING = "because a firewall rule changes the source of loopback connections"
-
-
-@pytest.mark.slow
-@pytest.mark.requires("namespaces", "nft")
-@pytest.mark.parametrize("rule", ["masquerade", "masquerade fully-random", "snat to 127.0.0.1 fully-random"])
-def test_behind_nat_the_nodes_work_and_warn_once(rule):
-    program = f"""
-        set_rule({rule!r})
-        with synod.DistributedSystem(list("abc"), join=False) as system:
-            system.write("key", 1)
-            assert system.read("key") == 1
-    """
-    log = run(ROUTER + textwrap.dedent(program), "unshare", "--map-root-user", "--net")
-    assert len(log.splitlines()) == log.count(NAT_WARNING) == 1
 
 
 @pytest.mark.slow
 @pytest.mark.requires("root", "namespaces", "nft")
-def test_the_nodes_are_open_only_while_a_rule_masquerades_loopback():
+@pytest.mark.parametrize("rule", ["masquerade", "masquerade fully-random", "snat to 127.0.0.1 fully-random"])
+def test_behind_nat_a_cell_serves_only_its_account(rule):
     program = f"""
-        with synod.DistributedSystem(["a"], join=False):
-            assert not serves({OTHER})
-            set_rule("masquerade")
-            assert serves(0)
-            set_rule("oifname != lo masquerade")  # as the warning advises
-            assert serves(0) and not serves({OTHER})
+        set_rule({rule!r})
+        with synod.local() as cell:
+            cell.create("/key")
+            assert not serves(cell, {OTHER})
+            assert serves(cell, 0)
+        with synod.DistributedSystem(list("abc"), join=False) as system:
+            system.write("key", 1)
     """
-    assert run(ROUTER + textwrap.dedent(program), "unshare", "--net").count(NAT_WARNING) == 1
+    (line,) = run(ROUTER + textwrap.dedent(program), "unshare", "--net").splitlines()
+    assert f"rejected a connection from uid {OTHER}" in line
+
+
+def test_a_closed_socket_among_a_listeners_clients_hides_their_accounts():
+    """Behind NAT, it may be the one that has just connected."""
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()):
+        assert uids_connected_to(listener.getsockname()) == {os.geteuid()}
+        socket.create_connection(listener.getsockname()).close()
+        assert uids_connected_to(listener.getsockname()) == set()
 
 
 def test_what_another_account_sends_before_it_closes_is_not_read():
@@ -261,10 +263,10 @@ def test_what_another_account_sends_before_it_closes_is_not_read():
     with socket.create_server(("127.0.0.1", 0)) as listener:
         socket.create_connection(listener.getsockname()).close()
         accepted, theirs = listener.accept()
-        with accepted, contextlib.closing(_account_filter.AccountFilter()) as accounts:
+        with accepted, contextlib.closing(_account_filter.AccountFilter(Mock())) as accounts:
             client, transport = Mock(asyncio.Protocol), Mock(asyncio.Transport)
             transport.get_extra_info = {"peername": theirs, "sockname": accepted.getsockname()}.get
-            accounts.protocol(client, Mock()).connection_made(transport)
+            accounts.protocol(lambda: client).connection_made(transport)
     assert (transport.abort.called, client.connection_made.called) == (True, False)
 
 

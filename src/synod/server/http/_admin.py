@@ -8,7 +8,7 @@ import logging
 import math
 import socket
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
@@ -238,7 +238,11 @@ class _QuietServer(Server):
 
 
 def admin_server(
-    host: Host, listening: socket.socket, ends: contextlib.ExitStack, edit: Edit | None
+    host: Host,
+    listening: socket.socket,
+    ends: contextlib.ExitStack,
+    edit: Edit | None,
+    gate: Callable[[Callable[[], Any]], Any],
 ) -> tuple[Server, list[socket.socket]]:
     """Make the HTTP server. Returns it and its sockets; run `server.serve(sockets)` as a task.
 
@@ -247,6 +251,7 @@ def admin_server(
         listening: the socket.
         ends: closed when the replica has stopped.
         edit: see `PageActions`.
+        gate: see `synod.server.Server`.
     """
     process = ProcessCollector(registry=None)
     reservation = StopReservation(host)
@@ -304,7 +309,8 @@ def admin_server(
             *operator_routes(host, edit, shared),
         ]
     )
-    protocol: Any = Https(host)
+    https = Https(host)
+    protocol: Any = lambda **given: gate(functools.partial(https, **given))  # noqa: E731 -- uvicorn expects a class
     config = UvicornConfig(
         AuthMiddleware(host, app),
         http=protocol,
