@@ -14,7 +14,7 @@ import pytest
 
 from framework.http.peers.peer_world import SECRET
 from synod.framework.http.asgi import Problem, Upload
-from synod.framework.http.peers import LINK_VERSION, Broken, Links, LinkServer, PeerClient, _link_sender
+from synod.framework.http.peers import LINK_VERSION, Broken, Links, LinkServer, PeerClient, PortSecret, _link_sender
 from synod.framework.http.peers._link import FRAME
 from synod.framework.service.kinds import Write
 from synod.framework.service.routes import Keyed
@@ -197,7 +197,7 @@ class World:
 
     async def connect(self, _peer, make, _seconds):
         self.connections += 1
-        self.owners.append(LinkServer(self.app, SECRET, {"pool": 1}, self.tasks, self.owners.remove))
+        self.owners.append(LinkServer(self.app, PortSecret(SECRET), {"pool": 1}, self.tasks, self.owners.remove))
         self.up, self.down = End(make()), End(self.owners[-1])
         self.up.peer, self.down.peer = self.down, self.up
         self.up.bytes_left, self.down.bytes_left = self.cut_after

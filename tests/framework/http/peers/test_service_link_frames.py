@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from _docs import page, rows
 from framework.http.peers.link_world import End, frame, settle, world_of
 from framework.http.peers.peer_world import SECRET, echo
-from synod.framework.http.peers import _link
+from synod.framework.http.peers import PortSecret, _link
 from synod.framework.http.peers._link import (
     BODY_BYTES_MAX,
     END,
@@ -131,7 +131,7 @@ async def owner_after(parts: list[bytes], seconds: float = 0.0) -> tuple[int, bo
             await send({"type": "http.response.body"})
 
     async with world_of(app) as world:
-        end = End(LinkServer(app, SECRET, {}, world.tasks, lambda _: None))
+        end = End(LinkServer(app, PortSecret(SECRET), {}, world.tasks, lambda _: None))
         end.peer, end.is_held = end, True
         end.protocol.connection_made(end)
         for part in parts:

@@ -43,6 +43,7 @@ from ._link_owner import LinkServer
 from ._link_sender import Call, Link, Links
 from ._monitor import GONE_S, InstanceMonitor
 from ._parser import FAREWELL, Headers
+from ._port_secret import PortSecret
 from ._write_access import FUNCTIONS_PREFIX, caller_hash, hash_of_proof, prove_write_access, require_write_access
 
 __all__ = [
@@ -75,6 +76,7 @@ __all__ = [
     "Peer",
     "PeerClient",
     "PeerResponse",
+    "PortSecret",
     "caller_hash",
     "chain_header",
     "chain_of",

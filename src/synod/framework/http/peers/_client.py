@@ -126,7 +126,9 @@ class PeerClient:
             try:
                 await response.begin(answer_s)
                 if response.status == 403 and WRONG_SECRET in response.headers:
-                    raise NotSent(f"{peer.address} now belongs to a different instance: the request was not applied")
+                    raise NotSent(
+                        f"{peer.address} now belongs to a different instance, or has a new secret: the request was not applied"
+                    )
             except BaseException as failure:
                 await response.aclose()
                 if kept is None or response.is_body_taken or not _can_repeat(failure, is_read=is_read):

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-import hmac
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
@@ -39,6 +38,7 @@ from ._link import (
     LinkProtocol,
     decode_request,
 )
+from ._port_secret import PortSecret
 
 REQUESTS_MAX: Final = 10_000
 """Maximum number of requests in flight on one link. The sender has a caller's connection for each of them."""
@@ -75,7 +75,7 @@ class LinkServer(LinkProtocol):
     def __init__(
         self,
         app: Callable[[Scope, Receive, Send], Awaitable[None]],
-        secret: str,
+        secret: PortSecret,
         state: dict[str, Any],
         tasks: set[asyncio.Task[None]],
         on_lost: Callable[[LinkServer], None],
@@ -84,7 +84,8 @@ class LinkServer(LinkProtocol):
         self.app = app
         self.is_paused = False
         """Whether the transport's buffer is full."""
-        self._secret = secret.encode()
+        self._secret = secret
+        self._presented = b""
         self._state = state
         self._tasks = tasks
         self._on_lost = on_lost
@@ -100,12 +101,17 @@ class LinkServer(LinkProtocol):
         """Whether the sender waits for a response."""
         return any(request.rest or not request.is_over for request in self._requests.values())
 
+    @property
+    def has_revoked_secret(self) -> bool:
+        """Whether the port no longer accepts the secret with which this link was opened."""
+        return self._is_welcome and not self._secret.accepts(self._presented)
+
     def frame_received(self, kind: int, number: int, head: bytes, body: bytes) -> None:
         """Handle a frame of the sender."""
         if not self._is_welcome:
-            if kind != HELLO or number != LINK_VERSION or not hmac.compare_digest(head, self._secret):
+            if kind != HELLO or number != LINK_VERSION or not self._secret.accepts(head):
                 raise BadFrame("the link is meant for another instance")
-            self._is_welcome = True
+            self._is_welcome, self._presented = True, head
             self.put(WELCOME, 0)
             self._after(UNUSED_S, self._close_if_unused, 0)
         elif kind == REQUEST:

@@ -1,6 +1,7 @@
 """The server's side of a service's instance or a system's worker. Start with `_internal_port`.
 
 `_internal_port`                   the port at which other instances and callers reach this process
+`_secret_renewal`                  replaces the port's secret when someone's access to the cell ends
 `_own_address`, `_address_watch`   chooses the port's address, and notices when the machine loses it
 `_instance_options`                the options for the range of ports and for the session timeout
 `_finalizer`, `_access_log`        repairs what middleware has done to a response, and logs the response
@@ -14,6 +15,7 @@ from ._finalizer import FINALIZER_IN_SCOPE, ResponseFinalizer, served_directly, 
 from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
 from ._internal_port import InternalPort
 from ._own_address import own_address
+from ._secret_renewal import SecretRenewal
 from ._supervisor import HAS_REPLICA, PIPE, PORT_SERVED, supervisor
 
 __all__ = [
@@ -25,6 +27,7 @@ __all__ = [
     "AddressWatch",
     "InternalPort",
     "ResponseFinalizer",
+    "SecretRenewal",
     "internal_ports_of",
     "own_address",
     "served_directly",

@@ -3,7 +3,7 @@
 It uses uvicorn's HTTP protocol without uvicorn's `Server`, because the event loop, signals and logging belong to the
 user's server. A request must carry the port's secret, which is published in the cell with the port's address; any other
 request gets 403. Since each port has its own secret, a late request also notices when it reaches a different process
-that has reused the port number.
+that has reused the port number. `_secret_renewal` replaces the secret when someone's access to the cell ends.
 
 A connection whose first byte is 0 is a link from another instance (`peers.LinkServer`), and presents the secret once.
 The port of a `DistributedSystem`'s worker hands a connection to a protocol of its own in the same way.
@@ -22,12 +22,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import hmac
 import ipaddress
 import secrets
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from uvicorn import Config
@@ -44,6 +44,7 @@ from synod.framework.http.peers import (
     WRONG_SECRET,
     LinkServer,
     Peer,
+    PortSecret,
     keep_alive,
     restore_caller,
 )
@@ -109,7 +110,7 @@ class InternalPort:
         secret = secrets.token_urlsafe() if secret is None else secret
         if len(secret) < SECRET_LENGTH_MIN:
             raise UserError(f"the internal port's secret must have at least {SECRET_LENGTH_MIN} characters")
-        self._secret = secret
+        self._secret = PortSecret(secret)
         self._host = host
         self._ports = port if isinstance(port, range) else range(port, port + 1)
         self._encrypt = encrypt
@@ -117,7 +118,7 @@ class InternalPort:
         self._state = {} if state is None else state
         self._app, self._finalized = app, with_true_end(app)
         self._config = Config(
-            _SecretGuard(self._finalized, secret),
+            _SecretGuard(self._finalized, self._secret),
             log_config=None,
             lifespan="off",
             ws="none",
@@ -172,7 +173,20 @@ class InternalPort:
         except OSError as failure:
             raise UserError(f"the internal port cannot listen on {where}: {failure}") from failure
         port = self._server.sockets[0].getsockname()[1]
-        self._peer = Peer(str(Address(host, port)), pair.cert if pair else None, self._secret)
+        self._peer = Peer(str(Address(host, port)), pair.cert if pair else None, self._secret.newest)
+
+    def renew_secret(self) -> str:
+        """Return a new secret. The port accepts the earlier ones too, until `revoke_earlier_secrets`."""
+        self._secret.renew()
+        self._peer = replace(self.peer, secret=self._secret.newest)
+        return self._secret.newest
+
+    def revoke_earlier_secrets(self) -> None:
+        """Accept only the newest secret. Requests in flight finish, and the senders of older links open new ones."""
+        self._secret.revoke_earlier()
+        for link in list(self._serving.links):
+            if link.has_revoked_secret:
+                link.shutdown()
 
     async def close(self, drain_s: float) -> None:
         """Stop listening, and end all connections: idle ones immediately, the others after their response.
@@ -243,9 +257,9 @@ def _listen(family: int, address: tuple[Any, ...], ports: range) -> socket.socke
 class _SecretGuard:
     """Rejects requests without the secret, and restores the original caller's details in the scope of the others."""
 
-    def __init__(self, app: App, secret: str) -> None:
+    def __init__(self, app: App, secret: PortSecret) -> None:
         self._app = app
-        self._secret = secret.encode()
+        self._secret = secret
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         secret = caller = b""
@@ -257,7 +271,7 @@ class _SecretGuard:
                 caller = pair[1]
             else:
                 headers.append(pair)
-        if not hmac.compare_digest(secret, self._secret):
+        if not self._secret.accepts(secret):
             await _refuse(send)
             return
         scope["headers"] = headers
