@@ -106,6 +106,11 @@ def acl_set(
     parts = [_split(entry) for entry in entries]
     names = _Names(cell, timeout)
     wanted = [ACL(perms, *names.identity(who)) for who, perms in parts]
+    if any(not one.perms for one in wanted) and any(one.perms and Id(one.scheme, one.id) == ANYONE for one in wanted):
+        raise UserError(
+            "`none` excludes nobody, because every client also gets the permissions of `anyone`. Nothing was changed. "
+            "Remove `anyone`, and list the users that shall have access."
+        )
 
     async def work(c: Cell) -> list[str]:
         if not force and not _keeps_control(wanted, await c.who_am_i()):

@@ -38,31 +38,64 @@ class Asked(NamedTuple):
     backup_only: bool = False
     metrics_only: bool = False
     unlimited: bool = False
+    read_write: bool = False
+    everywhere: bool = False
 
     @property
     def is_given(self) -> bool:
         """Whether any of them was used."""
         return any(self)
 
-    def rights(self, hosts: str) -> Rights | None:
-        """Return the rights that the options describe; None for no limits.
+    def rights(self, hosts: str, before: Rights | None = None) -> Rights | None:
+        """Return a user's rights after these options; None for no limits. A limit stays unless an option replaces it.
+
+        Args:
+            hosts: of the cell.
+            before: the user's rights so far.
 
         Raises:
-            UserError: the options contradict each other, or a path is unusable.
+            UserError: the options contradict each other or leave the rights open, or a path is unusable.
         """
         from synod.core.replica import BACKUP, METRICS, READ, WRITE, Rights
 
-        if sum((self.read_only or bool(self.below), self.backup_only, self.metrics_only, self.unlimited)) > 1:
-            raise UserError(
-                "only --read-only and --below can be combined. Nothing was changed. Create one user for each purpose."
-            )
-        if self.unlimited or not self.is_given:
+        self._check(hosts)
+        if not self.is_given:
+            return before
+        if self.unlimited:
             return None
-        kind = BACKUP if self.backup_only else METRICS if self.metrics_only else READ if self.read_only else WRITE
+        if self.backup_only or self.metrics_only:
+            return Rights(BACKUP if self.backup_only else METRICS)
+        if before is not None and before.kind in (BACKUP, METRICS) and not (self._names_kind and self._names_paths):
+            raise UserError(
+                f"this user {before.describe()}, so these options would widen its rights. Nothing was changed. To give "
+                "it access to znodes, pass --read-only or --read-write, and also --below PATH or --everywhere."
+            )
+        is_reader = self.read_only if self._names_kind or before is None else before.kind == READ
+        below = self.below if self._names_paths or before is None else before.below
         try:
-            rights = Rights(kind, self.below)
+            return Rights(READ if is_reader else WRITE, below) if is_reader or below else None
         except ValueError as wrong:
             raise UserError(f"{wrong}. Nothing was changed.") from None
+
+    @property
+    def _names_kind(self) -> bool:
+        return self.read_only or self.read_write
+
+    @property
+    def _names_paths(self) -> bool:
+        return bool(self.below) or self.everywhere
+
+    def _check(self, hosts: str) -> None:
+        if sum((self._names_kind or self._names_paths, self.backup_only, self.metrics_only, self.unlimited)) > 1:
+            raise UserError(
+                "--backup-only, --metrics-only and --unlimited cannot be combined with other rights. Nothing was "
+                "changed. Create one user for each purpose."
+            )
+        if (self.read_only and self.read_write) or (self.below and self.everywhere):
+            raise UserError(
+                "--read-only contradicts --read-write, and --below contradicts --everywhere. Nothing was changed. Pass "
+                "at most one option of each pair."
+            )
         chroot = split_chroot(hosts)[1]
         for path in self.below:
             if chroot and not f"{path}/".startswith(f"{chroot}/"):
@@ -70,7 +103,6 @@ class Asked(NamedTuple):
                     f"--below takes a path of the whole cell, and {path} is outside the chroot {chroot}. Nothing was "
                     f"changed. Use --below {chroot}{path}, or remove the chroot from the cell's addresses."
                 )
-        return rights
 
 
 def rights_options(command: Callable[..., None]) -> Callable[..., None]:
@@ -78,6 +110,8 @@ def rights_options(command: Callable[..., None]) -> Callable[..., None]:
 
     @flag("--read-only", about="the user may read and watch znodes, but not change them")
     @option("--below", metavar="PATH", multiple=True, about="the user may use only this subtree; can be repeated")
+    @flag("--read-write", about="lift --read-only")
+    @flag("--everywhere", about="lift --below")
     @flag("--backup-only", about="the user may run `synod backup`, and nothing else")
     @flag("--metrics-only", about="the user may read the replicas' metrics and status, but no znodes")
     @flag("--unlimited", about="the user is restricted only by ACLs")
