@@ -24,6 +24,7 @@ from synod.machine import Entry, SiteFile
 from synod.runtime.durable import write_file
 from synod.tools.common import raise_on_signals
 
+from ._access_left import PORTS_RENEWED
 from ._operator import Deadline, ask_leader, find_leader, members_at
 from ._output import print_error
 from ._survey import survey, with_status
@@ -96,8 +97,7 @@ def remove_site(hosts: str, which: str | int, timeout: float) -> ChangedMembers 
     # With the generation, the request cannot hit another site that has got this id in the meantime.
     answer = ask_leader(hosts, "member-remove", {"id": site["id"], "generation": known["generation"]}, deadline.left)
     sys.stderr.write(
-        f"the file of {site_name(site['address'])} is revoked. The site keeps the data that it has. If you no longer "
-        "trust it, restart your services' instances too, because it knows the secrets of their internal ports\n"
+        f"the file of {site_name(site['address'])} is revoked. The site keeps the data that it has. {PORTS_RENEWED}\n"
     )
     return answer
 
