@@ -52,7 +52,7 @@ def heartbeat(system: synod.DistributedSystem, name: str) -> Iterator[None]:
 
 def save_page(system: synod.DistributedSystem, http: httpx2.Client, url: str) -> None:
     """Download and save a page. A crash at any line leaves the page either saved or on the list."""
-    with system.lock(f"hosts/{urlsplit(url).netloc}", timeout=0, strict=True):
+    with system.lock(f"hosts/{urlsplit(url).netloc}", timeout=0):
         if system.read(f"todo/{url}"):  # another worker may have saved the page since the listing
             response = http.get(url)
             page = {"status": response.status_code, "text": response.text}

@@ -169,25 +169,28 @@ def generators() -> tuple[FrameType, ...]:
 
 
 def may_change_context() -> bool:
-    """Whether the program's code that calls synod is a generator whose steps may run in other contexts.
+    """Whether a lock that the program takes now may be held by a generator whose steps run in other contexts.
 
     That holds for the dependencies and streaming responses of web frameworks. It does not hold for a `contextmanager` in a
     `with` statement of the program, whose body continues in the same context.
     """
     frame: FrameType | None = sys._getframe()  # noqa: SLF001 -- as above
-    is_context_manager = False
+    can_yield = True  # until a plain function of the program is in between, which returns before any generator yields
+    is_entering = False
     while frame is not None:
         module, code = frame.f_globals.get("__name__", ""), frame.f_code
-        if module.startswith("synod.") or module == "contextlib":
-            pass
-        elif not code.co_flags & inspect.CO_GENERATOR or code.co_name == "<genexpr>":
-            return is_context_manager and module.startswith(_POOL_MODULES)
-        elif frame.f_back is None or frame.f_back.f_globals.get("__name__") != "contextlib":
-            return True
-        else:
-            is_context_manager = True
+        if module.startswith(_POOL_MODULES):
+            return is_entering
+        if module == "contextlib":
+            is_entering = code.co_name == "__enter__"
+        elif not module.startswith("synod."):
+            is_generator = bool(code.co_flags & inspect.CO_GENERATOR) and code.co_name != "<genexpr>"
+            driver = None if frame.f_back is None else frame.f_back.f_globals.get("__name__")
+            if is_generator and can_yield and driver != "contextlib":
+                return True
+            can_yield, is_entering = can_yield and is_generator, False
         frame = frame.f_back
-    return is_context_manager
+    return False
 
 
 _POOL_MODULES: Final = ("anyio.", "asgiref.", "concurrent.futures.", "trio.")

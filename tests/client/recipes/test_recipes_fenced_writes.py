@@ -52,10 +52,10 @@ async def test_a_canceled_block_writes_nothing_in_finally(client, hosts, root, w
 
 
 @pytest.mark.parametrize("write", WRITES)
-async def test_the_cell_refuses_a_write_whose_lock_was_just_broken(client, local_hosts, unique, write, monkeypatch):
+async def test_the_cell_refuses_a_write_whose_lock_was_just_broken(client, local_hosts, root, write, monkeypatch):
     """The holder has not noticed the loss, as after a short pause."""
     monkeypatch.setattr("synod.client._hold.WATCH_AFTER_S", 3600)
-    cell, operator, root = await client(local_hosts), await client(local_hosts), f"/{unique}"
+    cell, operator = await client(local_hosts), await client(local_hosts)
     await cell.create(f"{root}/tree/data", b"1", makepath=True)
     async with cell.lock(f"{root}/lock") as lock:
         await operator.delete(lock.holder_path)
@@ -125,15 +125,15 @@ async def test_acquire_fences_until_the_holder_has_released_or_asked(client, hos
     await cell.create(f"{root}/note")
 
 
-def test_a_blocking_acquire_fences_too(local_hosts, unique):
+def test_a_blocking_acquire_fences_too(local_hosts, root):
     with synod.BlockingCell(local_hosts) as cell, synod.BlockingCell(local_hosts) as operator:
-        lock = cell.lock(f"/{unique}")
+        lock = cell.lock(root)
         assert lock.acquire()
-        operator.delete(f"/{unique}/{operator.children(f'/{unique}')[0]}")
+        operator.delete(f"{root}/{operator.children(root)[0]}")
         with pytest.raises(synod.LockLost):
-            cell.create(f"/{unique}-note")
+            cell.create(f"{root}-note")
         lock.release()
-        cell.create(f"/{unique}-note")
+        cell.create(f"{root}-note")
 
 
 async def test_a_lost_block_still_releases_what_it_holds(client, hosts, root):

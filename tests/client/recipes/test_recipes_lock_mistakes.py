@@ -141,10 +141,10 @@ def test_a_client_without_a_variable_keeps_its_lock(blocking, hosts, root):
         lambda cell, root: synod.Counter(cell, root).value(),
     ],
 )
-async def test_a_call_without_await_is_not_true(local_hosts, unique, call):
+async def test_a_call_without_await_is_not_true(local_hosts, root, call):
     async with synod.connect(local_hosts) as cell:
         with pytest.raises(synod.UserError, match="without being awaited"):
-            bool(call(cell, f"/{unique}"))
+            bool(call(cell, root))
 
 
 async def test_a_plain_lock_waits_for_readers_and_they_wait_for_it(hosts, root):

@@ -40,13 +40,11 @@ def test_a_held_lock_keeps_its_system_until_the_release(other, local_hosts, uniq
     assert (lock.is_held, len(systems)) == (False, 0)
 
 
-def test_a_lock_that_ends_with_its_system_is_reported(other, local_hosts, unique, caplog):
-    DistributedSystem(NODES, local_hosts, namespace=unique).get_lock("k")
-    lock = other.get_lock("k", PATIENCE_S)
-    assert "garbage-collected, which releases its locks on 'k'" in caplog.text
+def test_a_lock_that_has_ended_with_its_system_begins_no_block(other):
+    lock = other.get_lock("k")
     other.close()
-    with lock:
-        assert "runs without its lock on 'k'" in caplog.text
+    with pytest.raises(synod.LockNotAcquired, match="did not run"), lock:
+        pytest.fail("the block has no lock")
 
 
 def test_a_lock_without_its_block_is_reported(other, caplog):

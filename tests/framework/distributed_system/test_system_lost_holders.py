@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import contextvars
 import gc
+import itertools
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
@@ -20,6 +21,7 @@ import synod
 from _waiting import wait_for, wait_until
 from framework.distributed_system.system_clients import client, simulated
 from framework.distributed_system.system_twins import NODES, opened
+from synod.service import KeyLock
 
 
 def is_collected(reference):
@@ -153,7 +155,7 @@ HOLDERS = {
 
 
 def break_lock(operator, lock):
-    if isinstance(lock, synod.KeyLock):
+    if isinstance(lock, KeyLock):
         operator.delete(lock.fence())
     else:
         operator.delete(f"/pools/job/{operator.children('/pools/job')[0]}")
@@ -163,8 +165,9 @@ def break_lock(operator, lock):
 @pytest.mark.parametrize("holder", HOLDERS)
 def test_the_jobs_of_a_pool_are_fenced(system, operator, holder, run):
     def save(key):
-        return is_refused(system.write, key, 1)
+        return is_refused(system.write, key, next(values))
 
+    values = itertools.count()
     with contextlib.suppress(synod.LockLost), HOLDERS[holder](system) as lock:
         before = run(save)
         break_lock(operator, lock)

@@ -8,7 +8,7 @@ import synod
 
 
 def work_on(system, name):
-    with system.lock(f"hosts/{name}", strict=True):
+    with system.lock(f"hosts/{name}"):
         system.write(f"todo/{name}", 1)
         for _ in system.watch(prefix=f"todo/{name}"):
             break
