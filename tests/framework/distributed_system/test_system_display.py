@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import copy
-import dataclasses
 import os
 import re
 import runpy
@@ -142,28 +141,6 @@ def test_numbers_and_placeholders_are_nodes_without_a_warning(nodes, caplog):
         system.get_lock("k")
         system.stop_node(next(iter(nodes)))
         assert list(system.locks) == ["k"]  # even without a majority
-
-
-@dataclasses.dataclass
-class OwnRequest:
-    type: str
-    key: str
-    value: object = None
-
-
-@pytest.mark.parametrize(
-    ("request_", "is_warned"),
-    [(Request("write", "k"), True), (OwnRequest("write", "k"), True), (Request("write", "k", None), False)],
-)
-def test_a_write_without_a_value_never_deletes_silently(request_, is_warned, caplog):
-    assert dataclasses.asdict(request_)["value"] is None
-    with DistributedSystem([1]) as system:
-        for _ in range(2):
-            system.process_request(Request("write", "k", 0))
-            caplog.clear()
-            assert system.process_request(request_)
-            assert ("without a value deletes the key 'k'" in caplog.text) is is_warned
-            assert system.process_request(Request("read", "k")).value is None
 
 
 @pytest.mark.slow

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
 import shlex
 import subprocess
@@ -15,7 +16,9 @@ from _waiting import wait_for, wait_until
 from framework.distributed_system.system_twins import NODES
 from framework.distributed_system.workers.simulated_workers import result_of, simulate, work
 from synod import Request
+from synod.client.recipes import Cache
 from synod.formats.state import Layout, UnreachableWorkers, WorkerEntry, WorkerLoad, WorkerRegistry
+from synod.framework.distributed_system import _forgotten_handler
 
 REGISTRY = WorkerRegistry(Layout("system:shop").workers)
 
@@ -49,11 +52,45 @@ def test_a_forgotten_handler_overwrites_nothing_while_the_workers_are_down(hosts
         assert early.process_request(Request("read", "ann")).value == 100
 
 
-def test_the_default_namespace_is_free_again_when_its_workers_have_left():
-    with synod.local() as cell, synod.DistributedSystem(NODES, cell.hosts) as unrelated:
+def test_the_default_namespace_remembers_its_workers_too():
+    with synod.local() as cell:
         with synod.DistributedSystem(NODES, cell.hosts, handler=deposit):
-            wait_for(lambda: refusal(unrelated))
-        wait_for(lambda: refusal(unrelated) is None)
+            pass
+        with synod.DistributedSystem(NODES, cell.hosts) as system:
+            assert "has had workers" in refusal(system)
+        with synod.DistributedSystem(NODES, cell.hosts, namespace="unrelated") as system:
+            assert refusal(system) is None
+
+
+def test_a_data_dir_remembers_its_workers_until_they_are_retired(tmp_path):
+    with synod.DistributedSystem(["node1"], data_dir=tmp_path, handler=deposit) as system:
+        system.process_request(Request("write", "ann", 100))
+    with synod.DistributedSystem(["node1"], data_dir=tmp_path) as system:
+        with pytest.raises(synod.UserError, match="has had workers") as raised:
+            system.process_request(Request("write", "ann", 5))
+        exec(re.search("`(system.cell.*?)`", str(raised.value))[1], {"system": system})
+        wait_for(lambda: refusal(system) is None)
+        assert system.process_request(Request("read", "ann")).value == 100
+
+
+async def test_no_request_is_stored_before_the_cell_has_told_of_its_workers(local_hosts, unique, monkeypatch):
+    may_read, start = asyncio.Event(), Cache.start
+
+    async def start_late(cache):
+        await may_read.wait()
+        await start(cache)
+
+    monkeypatch.setattr(Cache, "start", start_late)
+    monkeypatch.setattr(_forgotten_handler, "_FIRST_READ_WAIT_S", 0)
+    async with synod.AsyncDistributedSystem(NODES, local_hosts, namespace=unique) as system:
+
+        async def is_stored():
+            with contextlib.suppress(synod.Unavailable):
+                return await system.process_request(Request("write", "ann", 5))
+
+        assert not await is_stored()
+        may_read.set()
+        await wait_until(is_stored)
 
 
 def test_workers_return_after_their_registry_is_deleted():

@@ -13,7 +13,7 @@ from _waiting import wait_until
 from framework.keys.saving.simulated_world import _use_one_bucket
 from framework.state.simulated_service import repeatable_writes
 from synod.base import SECOND
-from synod.formats.state import POSTGRESQL, Layout, Location
+from synod.formats.state import POSTGRESQL, Layout, Location, WorkerRegistry
 from synod.framework.distributed_system.backends import _choice, _edge
 from synod.framework.service.instance import _instance
 from synod.framework.state.changes import _feed_marks
@@ -381,5 +381,21 @@ def test_named_nodes_read_at_a_site(monkeypatch):
             with pytest.raises(synod.Unavailable, match="can only read"):
                 await system.process_request(Request("write", "tea", 5))
             assert await read() == 4
+
+    simulate(script)
+
+
+def test_a_system_at_the_site_does_not_store_a_request_for_workers(monkeypatch):
+    monkeypatch.setenv("SYNOD_CELL", LOCAL)
+    monkeypatch.setattr(_edge, "connect_or_local", lambda hosts, **more: synod.connect(hosts or LOCAL, **more))
+    monkeypatch.setattr(_choice, "is_at_edge", lambda: True)
+
+    async def script(_here):
+        async with AsyncDistributedSystem(["a", "b"], cell=CELL) as system:
+            await system.cell.ensure_path(WorkerRegistry(Layout("system:default").workers).entries)
+        await asyncio.sleep(1)  # in virtual time
+        async with AsyncDistributedSystem(["a", "b"]) as system:
+            with pytest.raises(synod.UserError, match="has had workers"):
+                await system.process_request(Request("write", "tea", 1))
 
     simulate(script)
