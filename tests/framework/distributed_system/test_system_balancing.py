@@ -168,7 +168,7 @@ async def test_no_server_is_tried_after_the_lock_was_lost_at_a_full_one(cell, un
     assert (outcome.handled, outcome.lock_lost, len(one.seen + two.seen)) == (False, True, 1)
 
 
-async def test_a_write_that_times_out_says_that_it_may_overlap_the_next_one(cell, unique, servers, monkeypatch):
+async def test_a_write_that_times_out_says_what_happens_to_its_key(cell, unique, servers, monkeypatch):
     time_out = manual_timeout(monkeypatch)
 
     async def slow(_asked):
@@ -177,7 +177,7 @@ async def test_a_write_that_times_out_says_that_it_may_overlap_the_next_one(cell
 
     [server] = await servers(slow)
     async with AsyncDistributedSystem([server.url], cell) as system:
-        with pytest.raises(NodeLost, match=r"may still be running it .* Set request_timeout"):
+        with pytest.raises(NodeLost, match=r"key stays locked .* Set request_timeout"):
             await system.write(unique, 1)
         with pytest.raises(NodeLost, match=r"may have been applied$"):
             await system.read(unique)

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from contextlib import AbstractContextManager
 
@@ -26,6 +27,7 @@ from .requests import (
     RequestOutcome,
     confirmed,
     loaded,
+    lost_before,
     lost_unsaved,
     with_loss_logged,
     write_options_of,
@@ -113,6 +115,8 @@ class NodeRequests:
     ) -> RequestOutcome:
         """Load the key's state, try nodes on the event loop until one handles the request, and save the state."""
         system, state = self._system, self.new_state(request)
+        if lock is not None and (refused := await self.wait_for_earlier_write(lock, deadline)) is not None:
+            return refused
         if system.options.state is not None:
             await self.load(state, key, lock, deadline)
         dispatcher = Dispatcher(system.nodes, key, lock, deadline, is_write=check_request(request)[0])
@@ -129,6 +133,15 @@ class NodeRequests:
                         result = handler(request)
                         attempt.note_result(await result if inspect.isawaitable(result) else result)
         return await confirmed(self.finish(dispatcher.outcome, state, lock), deadline)
+
+    async def wait_for_earlier_write(self, lock: HeldLock, deadline: RequestDeadline) -> RequestOutcome | None:
+        """Wait for a write under the same lock that a server still runs. Return the new write's outcome if it cannot start."""
+        if (earlier := lock.running_write) is None:
+            return None
+        await asyncio.wait([earlier], timeout=deadline.lock_wait(self._system.options.request_timeout))
+        if not earlier.done():
+            return RequestOutcome(handled=False, reason="a server has not responded to an earlier write to the key")
+        return None if lock.is_held else lost_before(lock)
 
     def new_state(self, request: object) -> RequestState:
         """Return the state of a new request, in its caller's task or thread."""

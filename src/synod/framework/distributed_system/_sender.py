@@ -9,6 +9,9 @@ instance:
     301 to a POST    may have been applied too, as may a 301 back to a location that already received the write
     303              a write was applied, and its result is read from the new location
 
+A server usually continues a write whose caller has timed out or was canceled. With `keeps_locks`, such a write stays connected in
+a task of its own, and its key stays locked until that task ends.
+
 Start with `HttpSender.send`, then `_HttpCall.follow`.
 """
 
@@ -16,7 +19,10 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import re
+from collections.abc import Callable, Coroutine
+from functools import partial
 from types import ModuleType
 from typing import Any, Final
 from urllib.parse import quote_from_bytes, unquote
@@ -37,6 +43,11 @@ from synod.framework.key_locks import key_bytes
 from synod.framework.picking import CONNECT_S
 
 from .nodes import NodeFailed, NodeLost, NodeRefused, NodeUnreachable
+
+_log = logging.getLogger("synod.service._system")
+
+WRITE_S_MAX: Final = 60.0
+"""How long a write keeps its key without a response. Proxies such as nginx give up after the same time."""
 
 LOCATION_SHOWN: Final = 200  # characters of a redirect's location in an error message
 
@@ -61,9 +72,14 @@ class HttpSender:
             are in use, a request waits for one for the same time, and is then not sent. With a `transport`, a read may
             take `ATTEMPTS_MAX` times as long in all, and an instance may be silent for this time.
         transport: a `Transport` that picks the instances itself; None sends to the address.
+        keeps_locks: whether a write keeps its lock after its caller has stopped waiting, for up to `WRITE_S_MAX` in all.
     """
 
-    def __init__(self, http: ModuleType | None, timeout: float | None, transport: object = None) -> None:
+    def __init__(
+        self, http: ModuleType | None, timeout: float | None, transport: object = None, *, keeps_locks: bool = False
+    ) -> None:
+        self._keeps_locks = keeps_locks
+        self._writes: set[asyncio.Task[Any]] = set()
         self._transport = transport
         self._module = http
         self._timeout = timeout
@@ -79,6 +95,7 @@ class HttpSender:
         token: int | None,
         connect: float = CONNECT_S,
         longest: float | None = None,
+        keep_lock: Callable[[asyncio.Task[Any]], None] | None = None,
     ) -> tuple[Any, LoadReport | None]:
         """Send a request; return the decoded response and the load report that came with it.
 
@@ -89,6 +106,7 @@ class HttpSender:
             token: the fencing token of the lock that the request runs under.
             connect: timeout for opening a connection, in seconds.
             longest: timeout for the whole call, in seconds; None leaves only the sender's own timeout.
+            keep_lock: delays the release of the request's lock until a task has ended.
 
         Raises:
             BadArguments: the request cannot be encoded; nothing was sent.
@@ -114,9 +132,13 @@ class HttpSender:
             call.leave_attempts_to_transport(_key_of(request))
         if getattr(request, "path", None) is None and "%" in path:
             call.quoted_key = unquote(path)
+        follow = partial(call.follow, method, below(address, path), headers, body)
         try:
             async with call.limit:
-                response = await call.follow(method, below(address, path), headers, body)
+                if self._keeps_locks and keep_lock is not None:
+                    response = await self._follow_in_task(call, follow, keep_lock)
+                else:
+                    response = await follow()
         except Exception as failure:
             if call.applied is not None:  # only the read of the result has failed
                 response = call.applied
@@ -126,11 +148,42 @@ class HttpSender:
                 raise call.error_for(failure, is_locked=token is not None) from failure
         return _value_of(response), parse_report(response.headers.get(LOAD_HEADER))
 
+    async def _follow_in_task(
+        self,
+        call: _HttpCall,
+        follow: Callable[[], Coroutine[Any, Any, Any]],
+        keep_lock: Callable[[asyncio.Task[Any]], None],
+    ) -> Any:  # noqa: ANN401 - of either library
+        """Return the response to a write. If the caller stops waiting while a server has the write, the task continues."""
+        write = asyncio.create_task(call.follow_for_at_most(WRITE_S_MAX, follow))
+        self._writes.add(write)
+        write.add_done_callback(self._forget)
+        keep_lock(write)  # now, because an interrupted thread releases its lock without waiting for this coroutine
+        try:
+            await asyncio.wait([write])
+        except asyncio.CancelledError:
+            if not call.abandon():
+                write.cancel()
+            raise
+        if write.cancelled():
+            raise ConnectionAbortedError("this system was closed")
+        return write.result()
+
+    def _forget(self, write: asyncio.Task[Any]) -> None:
+        self._writes.discard(write)
+        if not write.cancelled():
+            write.exception()  # a caller that has stopped waiting already knows that the outcome is unknown
+
     async def close(self) -> None:
-        """Close every connection; the next request opens new ones."""
+        """Close every connection, without waiting for any server; the next request opens new ones."""
         client, self._client = self._client, None
+        writes = [*self._writes]
+        for write in writes:
+            write.cancel()
         if client is not None:
             await client.aclose()
+        if writes:
+            await asyncio.wait(writes, timeout=CONNECT_S)
 
 
 class _HttpCall:
@@ -159,6 +212,8 @@ class _HttpCall:
         self._is_write = is_write
         self._progress = RequestProgress(is_traced=True)
         self._has_begun = False
+        self._is_abandoned = False
+        self._keeps_lock = False
         self._extensions: dict[str, object] = {}
         self.quoted_key = ""
         """The key, if it is the path of the request and has characters that are quoted there."""
@@ -173,18 +228,39 @@ class _HttpCall:
             end = asyncio.get_running_loop().time() + self._seconds * ATTEMPTS_MAX
             self.limit = asyncio.timeout_at(end if self._end is None else min(end, self._end))
 
+    def abandon(self) -> bool:
+        """Send nothing more, because the caller has stopped waiting. Return whether a server may still run the request."""
+        self._is_abandoned = True
+        self._keeps_lock = self._progress.is_sent and self.applied is None
+        return self._keeps_lock
+
+    async def follow_for_at_most(self, seconds: float, follow: Callable[[], Coroutine[Any, Any, Any]]) -> Any:  # noqa: ANN401 - of either library
+        """Run `follow` in a task that may outlast the caller, and log if the server never responds."""
+        try:
+            async with asyncio.timeout(seconds) as limit:
+                return await follow()
+        finally:
+            if limit.expired():
+                _log.warning(
+                    "%s has not responded to a write within %g s, so the key is unlocked, and its next write may overlap. "
+                    "If writes take that long, set request_timeout above the longest one.",
+                    self._address,
+                    seconds,
+                )
+
     async def _begun(self, event: str, _info: dict[str, Any]) -> None:
         """Start the instance's timeout when the request has a connection, and send nothing after its end.
 
         anyio before 4.16 drops a cancellation that comes just as a connection opens. The request would then leave after the
         caller was told that it was not sent.
         """
-        if event.endswith("send_request_headers.started") and self.limit.expired():
+        is_over = self._is_abandoned or self.limit.expired()
+        if event.endswith("send_request_headers.started") and is_over:
             self._progress.is_sent = False
             raise TimeoutError
         if not self._has_begun:
             self._has_begun = True
-            if self._seconds is not None and not self.limit.expired():
+            if self._seconds is not None and not is_over:
                 end = asyncio.get_running_loop().time() + self._seconds
                 self.limit.reschedule(end if self._end is None else min(end, self._end))
 
@@ -284,7 +360,9 @@ class _HttpCall:
             is_unknown, outcome = classify_failure(failure, self._progress)
         if is_unknown:
             message = f"{self._address} did not respond ({why}); the request may have been applied"
-            if is_locked:
+            if self._keeps_lock:
+                message += f". Its key stays locked until the server responds, for at most {WRITE_S_MAX:g} s in all"
+            elif is_locked:
                 message += ". The server may still be running it when the key's next write starts"
             if self._is_write and isinstance(failure, TimeoutError):
                 message += ". Set request_timeout above your longest write, and pass no timeout to the call"

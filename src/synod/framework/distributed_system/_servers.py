@@ -19,7 +19,7 @@ class Servers:
 
     def __init__(self, options: SystemOptions) -> None:
         self._options = options
-        self.sender = HttpSender(options.http, options.request_timeout)
+        self.sender = HttpSender(options.http, options.request_timeout, keeps_locks=not options.has_request_timeout)
         self.discovery: Discovery | None = None
 
     async def open(self, cell: Cell, closing: AsyncExitStack) -> None:
