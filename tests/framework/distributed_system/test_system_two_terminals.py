@@ -1,9 +1,10 @@
-"""Two processes either share their locks, or are told that they do not."""
+"""Two processes either share their locks, or are told that they do not. Two runs of one file never hold the same lock."""
 
 from __future__ import annotations
 
 import contextlib
 import os
+import re
 import subprocess
 import sys
 import uuid
@@ -32,13 +33,16 @@ def terminal(tmp_path):
     """Start programs as a user does, outside pytest. `output` of the result returns what one has printed."""
     with contextlib.ExitStack() as stack:
 
-        def start(code, until, **variables):
-            environment = clean_environment(**variables)
+        def start(code, until, *, file=None, **variables):
+            if file is not None:
+                (tmp_path / file).write_text(code)
+            command = [sys.executable, "-u", *(["-c", code] if file is None else [tmp_path / file])]
+            environment = clean_environment(TMPDIR=str(tmp_path), **variables)
             environment.pop("PYTEST_CURRENT_TEST", None)
             path = tmp_path / uuid.uuid4().hex
             with path.open("w") as output:
                 process = subprocess.Popen(
-                    [sys.executable, "-uc", code], env=environment, stdin=subprocess.PIPE, stdout=output, stderr=output
+                    command, env=environment, stdin=subprocess.PIPE, stdout=output, stderr=output
                 )
             stack.enter_context(process)
             stack.callback(process.kill)
@@ -123,3 +127,81 @@ def test_a_stopped_node_is_not_reported_as_a_lost_cell(caplog, monkeypatch):
         retries.clear()
         wait_for(lambda: len(retries) > 3, "attempts to reconnect")
     assert "lost the connection" not in caplog.text
+
+
+ASK = """
+import os, sys, synod
+system = synod.DistributedSystem({arguments}, namespace=os.environ.get("NAMESPACE", "default"))
+print("ready")
+for line in sys.stdin:
+    try:
+        print(line.strip(), "gives", bool(eval(line)), end=".\\n")
+    except synod.UserError as error:
+        print(line.strip(), "gives", error, end=".\\n")
+"""
+LOCK = "system.get_lock('k')"
+
+
+def ask(process, expression):
+    """Let a process that runs `ASK` evaluate an expression, and return "True", "False" or the error."""
+    before = len(process.output())
+    process.stdin.write(expression.encode() + b"\n")
+    process.stdin.flush()
+    result = re.compile(re.escape(expression) + r" gives (.*)\.\n")
+    return wait_for(lambda: result.search(process.output(), before), expression)[1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("nodes", "opt_out"), [("['node1']", "join=False"), ("[bool]", 'cell="local"')])
+def test_a_lock_that_another_run_of_the_file_holds_is_refused(terminal, nodes, opt_out):
+    first, second = (terminal(ASK.format(arguments=nodes), "ready", file="report.py") for _ in range(2))
+    assert ask(first, LOCK) == "True"
+    for attempt in (LOCK, "system.lock('k').__enter__()"):
+        assert re.search(rf"report\.py holds that lock.*SYNOD_CELL.*pass {opt_out}", ask(second, attempt))
+    assert ask(second, "system.locks") == "False"
+    assert ask(second, "system.get_lock('other')") == "True"
+    assert ask(first, "system.release_lock('k')") == "True"
+    assert ask(second, LOCK) == "True"
+    assert "holds that lock" in ask(first, LOCK)
+    crash(second)
+    assert ask(first, LOCK) == "True"
+
+    separate = ASK.format(arguments=f"{nodes}, {opt_out}")
+    assert ask(terminal(separate, "ready", file="report.py"), LOCK) == "True"
+
+
+@pytest.mark.slow
+def test_an_asyncio_system_refuses_the_lock_of_another_run_too(terminal):
+    code = """
+import asyncio, sys, synod
+async def main():
+    async with synod.AsyncDistributedSystem(["node1"]) as system, system.lock("k"):
+        print("result: holding")
+        await asyncio.to_thread(sys.stdin.read)
+try:
+    asyncio.run(main())
+except synod.UserError:
+    print("result: refused")
+"""
+    assert "result: holding" in terminal(code, "result:", file="report.py").output()
+    assert "result: refused" in terminal(code, "result:", file="report.py").output()
+
+
+@pytest.mark.slow
+def test_other_programs_and_writes_are_not_refused(terminal):
+    code = ASK.format(arguments="['node1'], handler=lambda *_: 1")
+    others = [{"file": "a.py"}, {"file": "b.py"}, {"file": "a.py", "NAMESPACE": "other"}, {}, {}]
+    for options in others:
+        assert ask(terminal(code, "ready", **options), LOCK) == "True", options
+    same = terminal(code, "ready", file="a.py")
+    assert ask(same, "system.update('k', str) and system.process_request(synod.Request('write', 'k'))") == "True"
+
+
+@pytest.mark.slow
+def test_the_systems_of_one_run_hold_a_lock_until_the_last_releases_it(terminal):
+    code = ASK.format(arguments="['node1']").replace("print(", "twin = synod.DistributedSystem(['node1'])\nprint(", 1)
+    first, second = (terminal(code, "ready", file="report.py") for _ in range(2))
+    assert ask(first, f"{LOCK} and twin.get_lock('k') and system.release_lock('k')") == "True"
+    assert "holds that lock" in ask(second, LOCK)
+    ask(first, "twin.close()")
+    assert ask(second, LOCK) == "True"

@@ -83,7 +83,7 @@ def announced(names: Sequence[str]) -> Iterator[None]:
     if _claims.enter(key):
         _log.warning(
             "another process on this machine also runs the nodes %s. Each process has its own copy of the nodes, so "
-            "the two share no values, and both can hold the same lock. %s If they should be separate, pass join=False.",
+            "the two share neither values nor locks. %s If they should be separate, pass join=False.",
             ", ".join(names),
             HOW_TO_SHARE,
         )
