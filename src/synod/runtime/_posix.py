@@ -97,6 +97,23 @@ def lock_file(fd: int, *, shared: bool) -> None:
     fcntl.flock(fd, fcntl.LOCK_NB | (fcntl.LOCK_SH if shared else fcntl.LOCK_EX))
 
 
+def lock_byte(fd: int, offset: int) -> None:
+    """Lock one byte of a file for this process, without waiting. Closing any descriptor of the file unlocks it.
+
+    Raises:
+        BlockingIOError: another process holds the lock.
+    """
+    try:
+        fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, offset)
+    except PermissionError as error:  # POSIX allows either error
+        raise BlockingIOError(errno.EAGAIN, error.strerror) from error
+
+
+def unlock_byte(fd: int, offset: int) -> None:
+    """Undo `lock_byte`."""
+    fcntl.lockf(fd, fcntl.LOCK_UN, 1, offset)
+
+
 def why_no_folders(_names: Iterable[str]) -> str | None:
     """Return why these names cannot each have a folder even with their punctuation escaped, or None."""
     return None

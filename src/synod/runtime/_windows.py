@@ -146,6 +146,21 @@ def lock_file(fd: int, *, shared: bool) -> None:
         raise
 
 
+def lock_byte(fd: int, offset: int) -> None:
+    """`msvcrt.locking` starts at the file's position."""
+    os.lseek(fd, offset, os.SEEK_SET)
+    try:
+        msvcrt.locking(fd, msvcrt.LK_NBLCK, 1)
+    except PermissionError as error:
+        raise BlockingIOError(errno.EAGAIN, error.strerror) from error
+
+
+def unlock_byte(fd: int, offset: int) -> None:
+    """Undo `lock_byte`."""
+    os.lseek(fd, offset, os.SEEK_SET)
+    msvcrt.locking(fd, msvcrt.LK_UNLCK, 1)
+
+
 def why_no_folders(names: Iterable[str]) -> str | None:
     """Windows reserves the names of devices, and ignores case."""
     seen: dict[bytes, str] = {}

@@ -99,6 +99,8 @@ sync_directory: Final = _native.sync_directory
 rename: Final = _native.rename
 delete_name: Final = _native.delete_name
 lock_file: Final = _native.lock_file
+lock_byte: Final = _native.lock_byte
+unlock_byte: Final = _native.unlock_byte
 set_mode: Final = _native.set_mode
 why_no_folders: Final = _native.why_no_folders
 
@@ -477,6 +479,23 @@ def claim_name(name: str) -> Callable[[], None] | None:
         os.close(fd)
         return None
     return lambda: os.close(fd)
+
+
+def open_file_of_account(name: str) -> int:
+    """Open or create a file in the temporary directory that the processes of this account share, and return its descriptor.
+
+    Raises:
+        OSError: the file cannot be created, or another account has put it there.
+    """
+    import tempfile
+    from pathlib import Path
+
+    path = Path(tempfile.gettempdir(), f"{name}-{user_name()}")
+    fd = os.open(path, os.O_CREAT | os.O_RDWR | getattr(os, "O_NOFOLLOW", 0), 0o600)
+    if IS_POSIX and not owns(os.fstat(fd))[0]:
+        os.close(fd)
+        raise PermissionError(f"{path} belongs to another account")
+    return fd
 
 
 def yield_processor() -> None:

@@ -46,6 +46,10 @@ def run_in_thread(
 ) -> RequestOutcome:
     """Do what `NodeRequests.run` does, but call a node function in this thread."""
     nodes, state = opened.connection.nodes, opened.runner.nodes.new_state(request)
+    if lock is not None and lock.running_write is not None:
+        refused = opened.loop.run(opened.runner.nodes.wait_for_earlier_write(lock, deadline))
+        if refused is not None:
+            return refused
     if opened.connection.options.state is not None:
         opened.loop.run(opened.runner.nodes.load(state, key, lock, deadline))
     dispatcher = Dispatcher(nodes, key, lock, deadline, is_write=check_request(request)[0])
