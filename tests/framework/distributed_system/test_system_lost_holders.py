@@ -95,6 +95,7 @@ async def test_the_tasks_of_a_get_lock_holder_stay_fenced_after_its_release(host
 def test_a_new_lock_does_not_hide_a_loss_that_the_holder_has_not_noticed(system, operator):
     lock = system.get_lock("stock")
     operator.delete(lock.fence())
+    wait_for(lambda: "held by" not in repr(lock), "the client to notice")
     with system.get_lock("audit"):
         assert is_refused(system.write, "stock/tea", 1)
 

@@ -78,13 +78,16 @@ class RequestState:
         """
         assert self.current is not None
         assert isinstance(self._loaded, StoredEntry)
-        if not outcome.lock_lost:
+        while not outcome.lock_lost:
+            fences = self._fences.locks()
             try:
-                self._loaded.add_fences(self._fences.paths())
+                self._loaded.set_fences(self._fences.paths())
                 await self.current.save()
             except (LockLost, NotApplied) as error:
-                are_lost = [await each.is_lost(cell) for each in (lock, *self._fences.locks())]
-                if not (isinstance(error, LockLost) or any(are_lost)):
+                await asyncio.gather(*(each.is_lost(cell) for each in (lock, *fences)))
+                if isinstance(error, LockLost) or not lock.is_valid or self._fences.lost() is not None:
+                    break
+                if fences == self._fences.locks():  # or else a holder has released its lock while its job was writing
                     raise
             else:
                 return outcome

@@ -55,9 +55,9 @@ class StoredEntry:
         self.response = None if slot is None else slot.value
         self._fences: tuple[Fence, ...] = ()
 
-    def add_fences(self, paths: Sequence[str]) -> None:
+    def set_fences(self, paths: Sequence[str]) -> None:
         """Let each save also depend on the znodes of other locks."""
-        self._fences += tuple((path, -1) for path in paths)
+        self._fences = tuple((path, -1) for path in paths)
 
     def commit_of(
         self, state: bytes | None, response: bytes | None, calls: Sequence[StoredCall], borrowed: Borrowed
