@@ -1,0 +1,153 @@
+"""The private cell of a directory keeps its data, is shared by its users, and is closed to other accounts."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import signal
+import stat
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import synod
+from _waiting import wait_for
+from synod.base import DataDirError
+from synod.server.embedded import NoPrivateDirectory, PrivateCell
+
+HOLDER = """
+import os, pathlib, sys, time, synod
+from synod.server.embedded import PrivateCell
+
+cell = PrivateCell(pathlib.Path(sys.argv[1]), may_pause=True)
+client = synod.BlockingCell(cell.hosts)
+client.create("/held", ephemeral=True)
+client.create("/kept", b"1")
+print(flush=True)
+sys.stdin.readline()
+if (child := os.fork()) != 0:
+    print(child, flush=True)
+time.sleep(600)
+"""
+
+
+@pytest.fixture
+def directory(tmp_path):
+    return tmp_path / "synod-local"
+
+
+@contextlib.contextmanager
+def joined(directory: Path) -> Iterator[synod.BlockingCell]:
+    with contextlib.closing(PrivateCell(directory, may_pause=True)) as cell, synod.BlockingCell(cell.hosts) as client:
+        yield client
+
+
+@contextlib.contextmanager
+def holder(directory: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """Another process that uses the cell, and holds an ephemeral znode. After a line of input, it forks."""
+    command = [sys.executable, "-c", HOLDER, str(directory)]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True) as process:
+        try:
+            assert process.stdout.readline()
+            yield process
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+
+
+@contextlib.contextmanager
+def system_in(directory: Path) -> Iterator[synod.DistributedSystem]:
+    with (
+        contextlib.closing(PrivateCell(directory, may_pause=True)) as cell,
+        synod.DistributedSystem(["a"], cell=cell.hosts) as system,
+    ):
+        yield system
+
+
+def new_token(client: synod.BlockingCell) -> int:
+    return client.exists(client.create("/token-", sequential=True)).czxid
+
+
+def test_each_start_issues_higher_tokens_than_a_temporary_cell_before_it(directory):
+    """Otherwise a database that a test has used would refuse the service's writes."""
+    with joined(directory) as client:
+        first = new_token(client)
+    with synod.local() as temporary:
+        between = new_token(temporary)
+    with joined(directory) as client:
+        assert first < between < new_token(client)
+        assert client.exists("/token-0000000000").czxid == first  # the replay gives the same zxids
+
+
+def test_a_start_after_a_kill_has_the_data_and_none_of_the_locks(directory):
+    with holder(directory):
+        pass
+    with joined(directory) as client:
+        assert client.get("/kept")[0] == b"1"
+        assert client.exists("/held") is None
+
+
+def test_lifetimes_pass_between_runs(directory, monkeypatch):
+    with system_in(directory) as system:
+        system.write("offer", 1, ttl_s=3_600)
+    time_ns = time.time_ns
+    monkeypatch.setattr(time, "time_ns", lambda: time_ns() + 7_200 * 10**9)
+    with system_in(directory) as system:
+        wait_for(lambda: system.read("offer") is None, "the end of the lifetime")
+
+
+def test_another_user_takes_over_and_sessions_continue(directory):
+    first = PrivateCell(directory, may_pause=True)
+    with contextlib.closing(first), joined(directory) as client:
+        client.create("/mine", ephemeral=True)
+        first.close()
+        wait_for(lambda: _responds(client), "the takeover")
+        assert client.exists("/mine") is not None
+
+
+def _responds(client: synod.BlockingCell) -> bool:
+    with contextlib.suppress(synod.SynodError):
+        return client.exists("/") is not None
+    return False
+
+
+@pytest.mark.slow
+def test_a_killed_process_loses_its_locks_and_the_replica_although_its_forked_child_lives(directory):
+    with holder(directory) as process, joined(directory) as client:
+        client.create("/mine", ephemeral=True)
+        process.stdin.write(b"\n")
+        process.stdin.flush()
+        assert process.stdout.readline()
+        process.kill()
+        wait_for(lambda: _responds(client), "the takeover")
+        wait_for(lambda: _responds(client) and client.exists("/held") is None, "the end of the dead session")
+        assert client.exists("/mine") is not None
+
+
+def test_only_the_owner_can_read_the_directory_even_after_a_copy(directory):
+    for _ in range(2):
+        with joined(directory):
+            assert stat.S_IMODE(directory.stat().st_mode) == 0o700
+        directory.chmod(0o755)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a directory away")
+def test_the_directory_of_another_account_is_refused_and_not_replaced_by_memory(directory):
+    directory.mkdir()
+    os.chown(directory, 65534, -1)
+    with pytest.raises(DataDirError, match="belongs to another account") as refusal:
+        PrivateCell(directory, may_pause=True).close()
+    assert not isinstance(refusal.value, NoPrivateDirectory)
+    assert not list(directory.iterdir())
+
+
+@pytest.mark.skipif(shutil.which("git") is None, reason="git is missing")
+def test_git_ignores_the_directory(directory, tmp_path):
+    subprocess.run(["git", "init", "-q"], cwd=tmp_path, check=True)
+    with joined(directory):
+        assert subprocess.check_output(["git", "status", "--porcelain"], cwd=tmp_path) == b""
