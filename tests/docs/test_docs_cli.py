@@ -52,7 +52,7 @@ def test_the_list_of_commands_is_that_of_the_code() -> None:
 def test_the_reference_says_that_run_makes_a_cell_of_its_own() -> None:
     """Other commands fall back to the cell of `synod up`. `synod run` does not, so its `--cell` is not the shared one."""
     section = commands().partition("### `synod run`")[2].partition("###")[0]
-    assert re.search(r"^\| `--cell HOSTS` \| .* a new one ", section, flags=re.MULTILINE)
+    assert re.search(r"^\| `--cell HOSTS` \| .* a private cell ", section, flags=re.MULTILINE)
 
 
 def test_the_reference_leaves_out_hidden_commands() -> None:

@@ -150,8 +150,8 @@ class Service:
             The decorators work in FastAPI, Starlette, Litestar, Flask and Django. With any other framework, use this
             argument.
         cell: The addresses of the cell. By default they come from `SYNOD_CELL` or your client config file. If no cell
-            is configured, the service logs a warning and uses an in-process cell, which does not protect you against
-            writes in other processes.
+            is configured, a server and `synod run` use the private cell in the directory `./synod-local`, which only
+            the processes of this machine share. Tests, scripts and `--reload` use a temporary cell in memory.
         state: Where the data of `synod.state()` is kept: `True` for the cell, or a URL such as
             `"postgresql://host/shop"`. By default, the service has no state. All instances must use the same store.
         state_ttl_s: How many seconds after its last change a key's state is deleted. By default, it is kept forever.
@@ -251,7 +251,7 @@ class Service:
         )
         self._maker = InstanceMaker(name, self._keys, self._state, new_settings, is_fenced=fenced or atomic)
         self._drain_s = arguments.seconds_or_none(drain_s, "drain_s")
-        self._lifecycle = InstanceLifecycle(name, self._make_instance, drain_s=DRAIN_S)
+        self._lifecycle = InstanceLifecycle(name, self._make_instance, hosts=cell, drain_s=DRAIN_S)
         self._websocket_start = WebSocketStart(self._lifecycle, has_state=self._state.has_state)
         self._access = ServiceAccess(name, self._app, self._lifecycle, self._make_provisional)
         self._lifespan = ServiceLifespan(name, self._lifecycle, self._access, self._serves_jobs)

@@ -1,8 +1,10 @@
-"""Workers of one server that share no cell are reported, and other groups of processes are not."""
+"""A server's second worker does not start with a temporary cell of its own, but other groups of processes do."""
 
 from __future__ import annotations
 
 import contextlib
+import os
+import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -14,6 +16,9 @@ from _cells import clean_environment, free_ports, wait_for
 
 SHOP = """
 import synod
+from synod.framework.service.hosting import _workers
+
+_workers.WAIT_S = WAITING
 
 async def nothing(scope, receive, send):
     assert scope["type"] == "http"
@@ -24,6 +29,8 @@ async def app(scope, receive, send):
     async def noting(message):
         if message["type"] == "lifespan.startup.complete":
             print("joined", flush=True)
+        elif message["type"] == "lifespan.startup.failed":
+            print("refused:", message["message"], flush=True)
         await send(message)
 
     await service(scope, receive, noting)
@@ -54,9 +61,9 @@ WORKERS = {
 
 
 @contextlib.contextmanager
-def running(command: str, directory: Path) -> Iterator[Callable[[int], str]]:
+def running(command: str, directory: Path, *, wait_s: float = 0.5) -> Iterator[Callable[[int], str]]:
     """Run a command, and yield a function that returns its output once so many instances have joined."""
-    (directory / "shop.py").write_text(SHOP)
+    (directory / "shop.py").write_text(SHOP.replace("WAITING", str(wait_s)))
     program, *arguments = command.replace("PORT", str(*free_ports(1))).split()
     log = directory / "output.log"
 
@@ -85,23 +92,34 @@ def running(command: str, directory: Path) -> Iterator[Callable[[int], str]]:
     "server",
     ["gunicorn", *(pytest.param(name, marks=pytest.mark.thorough) for name in ("uvicorn", "hypercorn", "granian"))],
 )
-def test_workers_without_a_shared_cell_are_reported(tmp_path, server):
-    with running(WORKERS[server], tmp_path) as output_after:
-        output = output_after(2)
-    assert output.count(f"shop runs in several workers of {server}") == 1
+def test_a_second_worker_with_a_temporary_cell_is_refused(tmp_path, server):
+    with running(WORKERS[server], tmp_path):
+        log = tmp_path / "output.log"
+        wait_for(lambda: "refused:" in log.read_text() or log.read_text().count("joined") > 1, "the second worker")
+        output = log.read_text()
+    assert f"refused: shop runs in several workers of {server}" in output
     assert "set SYNOD_CELL" in output
 
 
+@pytest.mark.slow
+def test_a_new_worker_waits_for_the_one_that_it_replaces(tmp_path):
+    command = "gunicorn shop:app -k uvicorn_worker.UvicornWorker --bind 127.0.0.1:PORT --pid pid --preload"
+    with running(command, tmp_path, wait_s=60) as output_after:
+        output_after(1)
+        os.kill(int((tmp_path / "pid").read_text()), signal.SIGHUP)
+        assert "refused" not in output_after(2)
+
+
 @pytest.mark.thorough
-def test_a_reloader_is_not_reported(tmp_path):
+def test_a_reloader_is_not_refused(tmp_path):
     with running("uvicorn shop:app --reload --port PORT", tmp_path) as output_after:
         output_after(1)
-        (tmp_path / "shop.py").write_text(SHOP + "\n")
+        (tmp_path / "shop.py").write_text((tmp_path / "shop.py").read_text() + "\n")
         assert "SYNOD_CELL" not in output_after(2)
 
 
 @pytest.mark.slow
-def test_parallel_test_workers_are_not_reported(tmp_path):
+def test_parallel_test_workers_are_not_refused(tmp_path):
     (tmp_path / "parallel.py").write_text(PARALLEL_TESTS)
     with running("python parallel.py", tmp_path) as output_after:
         assert "SYNOD_CELL" not in output_after(2)

@@ -11,9 +11,11 @@ from ._lifespan import Lifespan, StartupGate
 from ._middleware_deadline import DEADLINE_IN_SCOPE, MiddlewareDeadline
 from ._probe import probe, unreachable
 from ._request_watches import RequestWatches, release_with_request
+from ._server_cell import server_cell
+from ._servers import is_lasting_server, server_of_worker
 from ._site_calls import RETRY_AFTER_S, SiteCalls
 from ._startup_code import has_lifespan
-from ._workers import report_sibling_workers, server_of_worker
+from ._workers import become_only_worker
 from ._wsgi import THREAD_WAIT_S, WsgiAdapter, as_asgi
 
 __all__ = [
@@ -28,6 +30,7 @@ __all__ = [
     "StartupGate",
     "WsgiAdapter",
     "as_asgi",
+    "become_only_worker",
     "close_streams",
     "contain_exits",
     "exit_as_error",
@@ -35,10 +38,11 @@ __all__ = [
     "has_lifespan",
     "install_generator_hook",
     "is_in_request",
+    "is_lasting_server",
     "on_loop",
     "probe",
     "release_with_request",
-    "report_sibling_workers",
+    "server_cell",
     "server_of_worker",
     "unkeyed_request",
     "unreachable",

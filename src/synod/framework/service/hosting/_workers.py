@@ -1,59 +1,71 @@
-"""Detects that an ASGI server runs a service in several worker processes that share no cell.
+"""Lets only one worker of a server run a service whose cell is in the worker's memory.
 
-With a cell inside each process, every worker owns every key, and updates are lost. Servers take their number of workers from
-flags, files and environment variables, so none of those is read. Instead each worker claims a name made of its parent process
-and the service, and the second worker finds the name taken. A reloader stops the old worker first, so it causes no report.
+With a cell inside each process, every worker would own every key, and have its own records. So each worker claims a name made of
+its parent process and the service. A second worker waits for the name, because gunicorn starts a new worker before it stops
+the old one. If the first worker keeps running, the second refuses to start.
 
-Only workers of the same server are detected. Processes that are started separately with `SYNOD_CELL=local` cannot
-notice each other.
+Processes that are started separately with `SYNOD_CELL=local` are meant to be independent, and claim different names.
 """
 
 from __future__ import annotations
 
-import contextlib
+import asyncio
 import hashlib
-import logging
 import multiprocessing
 import os
-import traceback
+import time
+from collections.abc import Callable
 from typing import Final
 
+from synod.base import UserError
+from synod.runtime.forks import after_fork_in_child, notice_fork
 from synod.runtime.platform import claim_name
 
-_log = logging.getLogger("synod.service._workers")
+from ._servers import server_of_worker
 
-_SERVERS: Final = frozenset({"granian", "gunicorn", "hypercorn", "uvicorn"})
+WAIT_S: Final = 20.0
+"""Longest wait for the previous worker. gunicorn kills a worker that has not started after 30 s."""
 
-_claims: Final[dict[tuple[int, str], object]] = {}
-"""By process id and service. A claim lasts until the process ends."""
+_POLL_S: Final = 0.1
+
+_claims: Final[dict[str, Callable[[], None]]] = {}
+"""For each service, the function that ends its claim. A claim lasts until the process ends."""
 
 
-def server_of_worker() -> str | None:
-    """Return the name of the server whose worker this process is, or None.
+async def become_only_worker(service: str) -> None:
+    """Wait until no other worker of the same server runs this service.
 
-    The call stack tells which server runs the event loop. Parallel test runners have workers too, but their workers are
-    meant to be independent.
+    Raises:
+        UserError: another worker keeps running.
     """
-    packages = {frame.f_globals.get("__name__", "").partition(".")[0] for frame, _ in traceback.walk_stack(None)}
-    if "gunicorn" in packages:  # it always forks
-        return "gunicorn"
-    return None if multiprocessing.parent_process() is None else min(packages & _SERVERS, default=None)
-
-
-def report_sibling_workers(service: str) -> None:
-    """Log an error if another worker of the same server also runs this service with a cell of its own."""
-    server, key = server_of_worker(), (os.getpid(), service)
-    if server is None or key in _claims:
+    server = server_of_worker()
+    if server is None:
         return
+    notice_fork()
     parent = multiprocessing.parent_process()  # on Windows, a launcher stands between it and this process
     parent_pid = os.getppid() if parent is None else parent.pid
-    with contextlib.suppress(OSError):  # this system cannot tell
-        _claims[key] = claim_name(f"synod-{parent_pid}-{hashlib.sha256(service.encode()).hexdigest()[:16]}")
-        if _claims[key] is None:
-            _log.error(
-                "%s runs in several workers of %s, and each worker has a separate cell, so writes to one key run "
-                "concurrently and updates are lost. Run `synod up` and set SYNOD_CELL to its address, or use `synod "
-                "run --instances N`, or use one worker.",
-                service,
-                server,
+    name = f"synod-{parent_pid}-{hashlib.sha256(service.encode()).hexdigest()[:16]}"
+    deadline_s = time.monotonic() + WAIT_S
+    while service not in _claims:
+        try:
+            release = claim_name(name)
+        except OSError:  # this system cannot tell
+            return
+        if release is not None:
+            _claims[service] = release
+        elif time.monotonic() < deadline_s:
+            await asyncio.sleep(_POLL_S)
+        else:
+            raise UserError(
+                f"{service} runs in several workers of {server}, and each worker would have a separate temporary cell "
+                "with its own records and keys. This worker was not started. Use one worker, or `synod run "
+                "--instances N`, or run `synod up` and set SYNOD_CELL to its address."
             )
+
+
+def _leave_claims_to_parent() -> None:
+    while _claims:
+        _claims.popitem()[1]()
+
+
+after_fork_in_child(_leave_claims_to_parent)

@@ -23,6 +23,7 @@ from synod.base import NotApplied, SynodError, UserError
 from synod.client._internal import keep_in_process_cell
 from synod.framework.http.asgi import Problem, Send
 from synod.framework.http.serving import supervisor
+from synod.framework.service.hosting import server_cell
 from synod.runtime.background import reported
 
 from ._instance import LocalInstance, start_instance
@@ -36,10 +37,11 @@ class InstanceLifecycle:
     Args:
         service: the name of the service.
         make: creates a new instance; it may raise `UserError`.
+        hosts: the service's argument `cell`.
         drain_s: maximum seconds that shutdown waits for the runs in flight.
     """
 
-    def __init__(self, service: str, make: Callable[[], LocalInstance], *, drain_s: float) -> None:
+    def __init__(self, service: str, make: Callable[[], LocalInstance], *, hosts: str | None, drain_s: float) -> None:
         self.instance: LocalInstance | None = None
         """This instance, from the end of its start until it has left."""
         self.is_leaving = False
@@ -50,10 +52,16 @@ class InstanceLifecycle:
         """Whether a request has started this instance, so that no lifespan ends it."""
         self._service = service
         self._make = make
+        self._hosts = hosts
         self._starting: asyncio.Task[LocalInstance] | None = None
         self._beginning: asyncio.Task[None] | None = None
         self._closed_on: asyncio.AbstractEventLoop | None = None
         """The event loop on which `close` was called: its requests must not start a new instance."""
+
+    def notice_server(self) -> None:
+        """Look for a server among the callers. A task that they start later may not show it on its stack."""
+        if self.instance is None:
+            server_cell.notice_server(self._hosts)
 
     async def start(self, state: dict[str, Any] | None = None) -> LocalInstance:
         """Join the other instances, unless that is done. Replace an instance that an earlier event loop has left behind.
@@ -84,6 +92,7 @@ class InstanceLifecycle:
         if self.instance is not None and not self.is_leaving and not self.instance.is_stranded:
             return self.instance
         if self._starting is None:
+            self.notice_server()
             self._starting = asyncio.create_task(self._start(state or self.state or {}))
             self._starting.add_done_callback(self._has_started)
         starting = self._starting
@@ -137,6 +146,7 @@ class InstanceLifecycle:
     def begin(self) -> None:
         """Join in the background, unless that is done. A load balancer sends no request before its health check succeeds."""
         if self.instance is None and self._starting is None and not self._refuses_to_join:
+            self.notice_server()
             self._beginning = reported(f"the start of {self._service}", asyncio.create_task(self._join()))
 
     async def _join(self) -> None:
