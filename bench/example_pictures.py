@@ -57,6 +57,7 @@ def take_picture(example: str, use: Callable[[Page, httpx.Client], None], direct
     url = f"http://127.0.0.1:{port}"
     command = [sys.executable, "-m", "synod", "run", f"{example}:app", "--instances", "3", "--port", str(port)]
     environment = {name: value for name, value in os.environ.items() if name not in ("SYNOD_CELL", "DATABASE_URL")}
+    environment["SYNOD_CELL"] = "local"  # each picture starts empty
     with subprocess.Popen(command, cwd=EXAMPLES / example, env=environment, stdout=subprocess.PIPE, text=True) as run:
         try:
             print(run.stdout.readline(), end="")  # the instances are ready

@@ -32,6 +32,7 @@ def test_files_that_must_last_are_written_by_one_module() -> None:
         "processes/_windows.py",  # a pipe
         "server/_host.py",  # a place for a backup on its way to a client
         "server/_recorder.py",  # a log
+        "server/embedded/_private_directory.py",  # locks
         "tools/backup/_file.py",  # temporary
         "tools/backup/_output.py",  # verifies a backup before `durable.rename` gives it its name
         "tools/backup/_source.py",  # temporary

@@ -41,6 +41,9 @@ NAMING_VERSION: Final = 3
 NAMING_LEVEL: Final = 3
 """Feature level from which on the leader names disks. At this level, every member can read such a change."""
 
+BY_CLOCK_AT_EACH_START: Final = "clock at each start"
+"""Like `BY_CLOCK`, but every leader raises the zxid by the wall clock. Only a private cell, which has one replica, uses it."""
+
 BY_CLOCK: Final = "clock"
 """Takes the place of the digest of a backup; see `Configuration.zxid_first`."""
 
@@ -120,7 +123,7 @@ class Configuration:
     @property
     def restored_from(self) -> str | None:
         """The digest of the backup from which the cell began; None if it began empty."""
-        return None if self.backup in ("", BY_CLOCK) else self.backup
+        return None if self.backup in ("", BY_CLOCK, BY_CLOCK_AT_EACH_START) else self.backup
 
     @property
     def zxid_first(self) -> int:
@@ -128,7 +131,7 @@ class Configuration:
 
         So the fencing tokens of a new cell are higher than those of any earlier cell.
         """
-        return int(self.backup == BY_CLOCK)
+        return int(self.backup in (BY_CLOCK, BY_CLOCK_AT_EACH_START))
 
     def member(self, id_: ReplicaId) -> Member | None:
         """The member with this id, or None."""

@@ -251,6 +251,11 @@ def group_name() -> str | None:
         return str(_os.getegid())
 
 
+def belongs_to_another_user(status: os.stat_result) -> bool:
+    """Whether a file has another owner than this process's user. Windows does not tell."""
+    return IS_POSIX and status.st_uid != _os.geteuid()
+
+
 def owns(status: os.stat_result) -> tuple[bool, bool]:
     """Return whether a file belongs to this process's user, and whether to one of its groups. Only for POSIX systems."""
     return status.st_uid == _os.geteuid(), status.st_gid in (_os.getegid(), *_os.getgroups())

@@ -31,7 +31,7 @@ from synod.base import (
     InvariantViolation,
     is_change,
 )
-from synod.base._internal import mark_acyclic
+from synod.base._internal import BY_CLOCK_AT_EACH_START, mark_acyclic
 from synod.wire import (
     ERR_AUTH_FAILED,
     ERR_MARSHALLING,
@@ -284,8 +284,10 @@ class PlainTree(TreeState):
                     if zxid_before > 0 and ballot_before == BALLOT_ZERO:
                         # The state comes from another cell, which may have continued since the backup. Clients and
                         # stores may have seen higher zxids of that cell, so the new cell must start above them.
-                        self.zxid = max(self.zxid + 1, min(parsed.wall_ms * ZXIDS_PER_MILLISECOND, ZXID_MAX >> 1))
+                        self._raise_zxid(parsed.wall_ms)
                         self._record_restore_zxid()
+                    elif self._follows_clock():
+                        self._raise_zxid(parsed.wall_ms)
                 elif isinstance(command, Raise):
                     self._raise_level(command.level, sink)
                 elif isinstance(command, AddressesOf):
@@ -304,6 +306,16 @@ class PlainTree(TreeState):
         if digest_now and not self._digest.backlogged:
             self.freeze()
         return True
+
+    def _raise_zxid(self, wall_ms: int) -> None:
+        self.zxid = max(self.zxid + 1, min(wall_ms * ZXIDS_PER_MILLISECOND, ZXID_MAX >> 1))
+
+    def _follows_clock(self) -> bool:
+        """Whether each leader starts above the zxids of any temporary cell that has run since the previous leader."""
+        try:
+            return Configuration.decode(self.configuration).backup == BY_CLOCK_AT_EACH_START
+        except ConfigError:  # a tree without a cell, as in tests, has no configuration
+            return False
 
     def _record_restore_zxid(self) -> None:
         """Keep the first zxid of a restored cell, as the czxid of a reserved znode: see `Reader._set_watches`."""
