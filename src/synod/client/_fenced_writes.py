@@ -16,10 +16,10 @@ import functools
 import sys
 from collections.abc import Callable, Coroutine, Sequence
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from synod.base import LockLost
-from synod.runtime.must_await import returns_coroutine
+from synod.runtime.must_await import CoroutineFunction, UnawaitedCall
 from synod.wire import ERR_NO_NODE, OK, OP_ERROR, VERSION_ANY, Check, Create, Delete, Multi, Reader, Request, SetData
 
 from ._acquisition import Held
@@ -29,12 +29,12 @@ from ._fences import BlockFence, fences_around, has_fences
 if TYPE_CHECKING:
     from ._cell import Cell
 
-P = ParamSpec("P")
-S = TypeVar("S")
+Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 T = TypeVar("T")
 
 Start = Callable[[], Coroutine[Any, Any, T]]
 Take = Callable[[Reader], Any]
+_Run = Callable[[Any, Start[Any]], Any]
 
 _BLOCKING_FORMS: Final = frozenset({"synod.client._blocking", "synod.client.recipes._blocking"})
 """The modules that call these methods in the program's thread, and on its behalf."""
@@ -43,33 +43,34 @@ locks_of_write: Final[ContextVar[Sequence[Held]]] = ContextVar("synod_locks_of_w
 """The locks that the running call depends on. It is empty once that call has ended, also in copies of its context."""
 
 
-def is_programs_call(*, depth: int) -> bool:
-    """Whether the program has called the function that asks. With a `depth` of 2, this skips one function between them."""
-    frame = sys._getframe(depth).f_back  # noqa: SLF001 -- documented, despite its name
+def is_programs_call() -> bool:
+    """Whether the program has called the function that asks."""
+    frame = sys._getframe(1).f_back  # noqa: SLF001 -- documented, despite its name
     module: str = "" if frame is None else frame.f_globals.get("__name__", "")
     return not module.startswith("synod.") or module in _BLOCKING_FORMS
 
 
-def for_program(
-    run: Callable[[Any, Start[Any]], Coroutine[Any, Any, Any]],
-) -> Callable[
-    [Callable[Concatenate[S, P], Coroutine[Any, Any, T]]], Callable[Concatenate[S, P], Coroutine[Any, Any, T]]
-]:
+class _MethodForProgram(CoroutineFunction):
+    """An `async def` method whose calls by the program pass through a function, and must be awaited."""
+
+    def __init__(self, method: Callable[..., Any], run: _Run) -> None:
+        super().__init__(method, None)
+        self._run = run
+
+    def __call__(self, /, *args: object, **kwargs: object) -> Any:  # noqa: ANN401 -- `for_program` restores the signature
+        if not is_programs_call():
+            return self._function(*args, **kwargs)
+        return UnawaitedCall(self._run(args[0], functools.partial(self._function, *args, **kwargs)), self._name)
+
+
+def for_program(run: _Run) -> Callable[[Method], Method]:
     """Return a decorator for a coroutine method, which passes the program's calls through `run`, and not synod's own.
 
     `run` is called in the caller's own context, with the object and a function that starts the method.
     """
 
-    def decorate(
-        method: Callable[Concatenate[S, P], Coroutine[Any, Any, T]],
-    ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T]]:
-        @functools.wraps(method)
-        def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]:
-            if is_programs_call(depth=2):  # `returns_coroutine` is in between
-                return run(self, functools.partial(method, self, *args, **kwargs))
-            return method(self, *args, **kwargs)
-
-        return returns_coroutine(call)
+    def decorate(method: Method) -> Method:
+        return cast("Method", _MethodForProgram(method, run))
 
     return decorate
 
@@ -96,8 +97,14 @@ async def _run_under(locks: list[Held], start: Start[T]) -> T:
         locks_of_write.set(outer)  # not `reset`: garbage collection may close this coroutine in another context
 
 
-fenced_write: Final = for_program(lambda writer, start: fenced(getattr(writer, "_cell", writer), start)())
-"""Decorates a method that writes: of a `Cell`, or of an object that has its client in `_cell`."""
+def fenced_write(method: Method) -> Method:
+    """Decorate a method that writes: of a `Cell`, or of an object that has its client in `_cell`."""
+    return for_program(_start_fenced)(method)
+
+
+def _start_fenced(writer: Any, start: Start[T]) -> Coroutine[Any, Any, T]:  # noqa: ANN401 -- see `fenced_write`
+    cell: Cell = getattr(writer, "_cell", writer)
+    return fenced(cell, start)()
 
 
 def with_checks(cell: Cell, request: Request, take: Take | None) -> tuple[Request, Take | None]:

@@ -79,14 +79,15 @@ class Fence:
     Args:
         cell: the client that holds the lock.
         name: equal for all acquisitions of the same lock.
-        find_caller: returns the task or thread that is running. Its result at this moment is the fence's owner.
+        owner: the task or thread that begins the fence.
+        find_caller: returns the task or thread that is running, in the same form.
     """
 
-    def __init__(self, cell: Cell, name: Hashable, find_caller: Callable[[], object]) -> None:
+    def __init__(self, cell: Cell, name: Hashable, owner: object, find_caller: Callable[[], object]) -> None:
         self.cell, self.name, self.number = cell, name, next(_numbers)
         self.lock: Held | None = None
         self._find_caller = find_caller
-        self._owner = weakref.ref(find_caller())  # the context of a task refers to this fence
+        self._owner = weakref.ref(owner)  # the context of a task refers to this fence
 
     @property
     def is_active(self) -> bool:
@@ -121,7 +122,7 @@ class BlockFence(Fence):
     def __init__(
         self, cell: Cell, name: Hashable, lock: Held, find_caller: Callable[[], object] = task_or_thread
     ) -> None:
-        super().__init__(cell, name, find_caller)
+        super().__init__(cell, name, find_caller(), find_caller)
         self.lock = lock
         self._has_ended = self._has_left_its_context = False
         self._token: Token[_ByClient] | None = _begin_block(self)
@@ -177,11 +178,13 @@ class AcquireFence(Fence):
     ends_when_told = False
     """Whether the owner is free as soon as it has asked the lock, and has learned of the loss."""
 
-    def __init__(self, cell: Cell, name: Hashable, find_caller: Callable[[], object] = task_or_thread) -> None:
-        super().__init__(cell, name, find_caller)
+    def __init__(
+        self, cell: Cell, name: Hashable, owner: object, find_caller: Callable[[], object] = task_or_thread
+    ) -> None:
+        super().__init__(cell, name, owner, find_caller)
         self._is_pending = True
         self._has_refused = False
-        self._thread_id = threading.get_ident() if isinstance(self._owner(), ThreadCaller) else None
+        self._thread_id = threading.get_ident() if isinstance(owner, ThreadCaller) else None
         _begin_acquire(self)
 
     def settle(self, lock: Held | None) -> None:
@@ -239,14 +242,15 @@ def _begin_block(new: BlockFence) -> Token[_ByClient]:
 def _begin_acquire(new: AcquireFence) -> None:
     pass_to_pool_jobs(_inherited, _fences_for_job)
     listed = _own_fences(new.cell, is_acquiring=True)
-    _begun.set(_with(_begun.get(), new.cell, listed._replace(acquired=(*listed.acquired, new))))
+    longer = _Listed(listed.blocks, (*listed.acquired, new), listed.losses_seen, listed.scan_at)
+    _begun.set({**_begun.get(), new.cell: longer})
 
 
 def _own_fences(cell: Cell, *, is_acquiring: bool = False) -> _Listed:
     """Return a client's fences in the caller's context, after removing those that have ended for this caller."""
     if (listed := _begun.get().get(cell)) is None:
         return _Listed(losses_seen=Losses.count, scan_at=_CHECKED_ACQUISITIONS_MAX)
-    blocks = tuple(block for block in listed.blocks if block.is_active)
+    blocks = listed.blocks and tuple(block for block in listed.blocks if block.is_active)
     if listed.losses_seen == Losses.count and len(listed.acquired) < listed.scan_at:
         end = len(listed.acquired)
         while end and not listed.acquired[end - 1].is_active:
@@ -277,8 +281,9 @@ def _scanned(blocks: tuple[BlockFence, ...], acquired: Iterable[AcquireFence], *
 
 def forget_released() -> None:
     """Call this after a release, so that the tasks that the owner starts next do not copy the fence of a lost lock."""
-    for cell in _begun.get():
-        _own_fences(cell)
+    for cell, listed in _begun.get().items():
+        if listed.losses_seen != Losses.count:
+            _own_fences(cell)
 
 
 def _all_fences(cell: Cell) -> _Listed:

@@ -20,7 +20,7 @@ import weakref
 from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
 from pathlib import Path
-from types import CodeType, FrameType
+from types import CodeType, FrameType, FunctionType
 from typing import Any, Final, TypeVar
 
 from synod.runtime.libraries import PYTHON, unsupported
@@ -115,13 +115,17 @@ def _job_of_pool() -> object:
     """
     codes = {}
     for module, name, methods, variables in _JOBS:
+        package = module.partition(".")[0]
+        if package not in sys.modules:
+            continue
         run = getattr(sys.modules.get(module), name, None)
-        if present := [method for method in methods if hasattr(run, method)]:  # a generator could swallow a signal
-            run = getattr(run, present[0])
-        if inspect.isfunction(run) and {*variables} <= {*run.__code__.co_varnames, *run.__code__.co_cellvars}:
+        for method in methods:
+            if hasattr(run, method):
+                run = getattr(run, method)
+                break
+        if isinstance(run, FunctionType) and {*variables} <= {*run.__code__.co_varnames, *run.__code__.co_cellvars}:
             codes[id(run.__code__)] = variables
         elif _is_thread_of(module):
-            package = module.partition(".")[0]
             error = unsupported(
                 PYTHON if package in sys.stdlib_module_names else package, f"the internals of {module}.{name}"
             )

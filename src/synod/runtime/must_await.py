@@ -33,7 +33,7 @@ def must_await(
     The error names the function. For a `__call__` method, it uses the `__name__` of the object. `on_call` gets each
     `UnawaitedCall` with its positional arguments, so that a transaction can ask later whether the call was forgotten.
     """
-    return _CoroutineFunction(function, on_call)
+    return CoroutineFunction(function, on_call)
 
 
 def returns_coroutine(function: Callable[P, Coroutine[Any, Any, R]]) -> Callable[P, Coroutine[Any, Any, R]]:
@@ -41,12 +41,12 @@ def returns_coroutine(function: Callable[P, Coroutine[Any, Any, R]]) -> Callable
 
     Otherwise a framework would call it in a thread, and drop the coroutine. Python 3.11 lacks `markcoroutinefunction`.
     """
-    proxy, code = _CoroutineFunction(function, None), function.__code__
+    proxy, code = CoroutineFunction(function, None), function.__code__
     vars(proxy)["__code__"] = code.replace(co_flags=code.co_flags | inspect.CO_COROUTINE)  # only inspected, never run
     return proxy
 
 
-class _CoroutineFunction:
+class CoroutineFunction:
     """An `async def` function that returns an `UnawaitedCall`."""
 
     __slots__ = ("__dict__", "__weakref__", "_function", "_is_call_method", "_name", "_on_call")
@@ -57,6 +57,7 @@ class _CoroutineFunction:
         functools.update_wrapper(self, function)
 
     def __call__(self, /, *args: object, **kwargs: object) -> Any:  # noqa: ANN401 -- `must_await` restores the signature
+        """Return the function's coroutine, without a truth value."""
         coroutine = self._function(*args, **kwargs)
         name = getattr(args[0], "__name__", self._name) if self._is_call_method else self._name
         call = UnawaitedCall(coroutine, name)

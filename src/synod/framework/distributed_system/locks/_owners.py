@@ -10,7 +10,7 @@ import socket
 
 from synod.client import is_simulated, threads
 
-from ._notebook import Notebook, notebook_of
+from ._notebook import notebook_of
 
 
 def this_owner() -> object:
@@ -19,11 +19,6 @@ def this_owner() -> object:
         if (task := asyncio.current_task()) is not None:
             return notebook_of(task) or task
     return threads.this_caller()
-
-
-def is_notebook(owner: object) -> bool:
-    """Whether an owner stands for the cells of a notebook."""
-    return isinstance(owner, Notebook)
 
 
 def holder_name(owner: object) -> str:

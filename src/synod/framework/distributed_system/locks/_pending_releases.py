@@ -40,6 +40,8 @@ class PendingReleases:
 
     def of_no_block(self) -> Tickets:
         """Return the latest ticket that no open block will use."""
+        if not self.blocks:
+            return self._tickets[-1:]
         of_blocks = [ticket for block in tuple(self.blocks) for ticket in self.of_block(block)]
         return [ticket for ticket in self._tickets if ticket not in of_blocks][-1:]
 
