@@ -12,7 +12,7 @@ import pytest
 import uvloop
 
 import synod
-from _waiting import PATIENCE_S, wait_until
+from _waiting import PATIENCE_S, wait_for, wait_until
 from client.client_systems import ManualClock, Relay, expire, wait_for_children
 from synod.base import (
     MILLISECOND,
@@ -488,17 +488,17 @@ def test_only_an_acquire_looks_at_the_callers_stack(local_hosts, root, monkeypat
         cell.exists("/")
         assert not looks
         with lock:
-            assert len(looks) == 1
+            assert len(looks) == 2  # for the owner of the lock, and for that of its fence
 
 
-def test_a_blocking_client_that_is_garbage_collected_releases_its_locks(local_hosts, root):
-    """No caller can release them any more, so they are free at once, and not only at the end of the process."""
+def test_a_blocking_client_that_is_garbage_collected_ends_its_session(local_hosts, root):
+    """No caller can delete its ephemeral znodes any more, so they go at once, and not only at the end of the process."""
     cell = synod.BlockingCell(local_hosts, session_timeout_ms=60_000)
-    assert cell.lock(root).acquire()
+    cell.create(root, ephemeral=True)
     del cell
     gc.collect()
     with synod.BlockingCell(local_hosts) as other:
-        assert other.lock(root).acquire(timeout=30)
+        wait_for(lambda: other.exists(root) is None, "the end of the session", 30)
 
 
 def test_a_generator_that_the_clients_thread_closes_releases_what_it_holds(local_hosts, root):

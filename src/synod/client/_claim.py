@@ -43,6 +43,7 @@ from synod.formats.jobs import RUN as RUN
 from synod.formats.jobs import JobRecord
 from synod.wire import CREATE_EPHEMERAL, Change, Create, Delete, SetData, Stat, path_problem, validate_path
 
+from ._acquisition import Acquisition
 from ._background import start_task
 from ._clock import clock_here, is_simulated
 from ._environment import current_environment, wrong_environment
@@ -380,6 +381,7 @@ class Claim:
         self._limit: asyncio.Timeout | None = None
         self._lease = cell.lease(f"the run of the job {path}", session_id=session_id)
         run = child_of(path, RUN)
+        self.latest_acquisition = Acquisition(self._lease, run)  # for the fence of a job
         self._hold = Hold(cell, self._lease, run, token, partial(delete_created, cell, [run], token))
 
     @property
@@ -457,6 +459,7 @@ class Claim:
         self._end_as(self._known.record.end(outcome, took=took, error=error, by_stop=by_stop))
 
     def _end_as(self, record: JobRecord) -> None:
+        self.latest_acquisition.note_released()
         self._ending = self._hold.close_with(partial(self._write, record))
 
     async def _wait_ended(self) -> None:

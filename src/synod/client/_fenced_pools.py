@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 import sys
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import ContextVar
 from typing import Any, Final, TypeVar
 
@@ -19,31 +19,42 @@ T = TypeVar("T")
 _THREAD_POOL_METHODS: Final = ("apply_async", "map", "map_async", "starmap", "starmap_async", "imap", "imap_unordered")
 """Of `multiprocessing.pool.ThreadPool`. Its `apply` calls `apply_async`."""
 
+_FUNCTION_KEYWORDS: Final = ("fn", "func", "callback", "error_callback")
+
 _adapted: Final[set[type]] = set()
 
 
 def pass_to_pool_jobs(variable: ContextVar[T], of_caller: Callable[[], T]) -> None:
-    """From now on, run each job with the variable set to what `of_caller` returned to the code that submitted it."""
-    pools: dict[type, tuple[str, ...]] = {ThreadPoolExecutor: ("submit",)}
-    if (thread_pool := getattr(sys.modules.get("multiprocessing.pool"), "ThreadPool", None)) is not None:
-        pools[thread_pool] = _THREAD_POOL_METHODS
-    for pool in pools.keys() - _adapted:
-        for name in pools[pool]:
-            setattr(pool, name, _passing_on(getattr(pool, name), variable, of_caller))
-        _adapted.add(pool)
+    """From now on, run each job and its callbacks with the variable set to what `of_caller` returned to their submitter."""
+    kinds: dict[type, tuple[str, ...]] = {ThreadPoolExecutor: ("submit",), Future: ("add_done_callback",)}
+    if "multiprocessing.pool" in sys.modules or "multiprocessing.dummy" in sys.modules:
+        from multiprocessing.pool import ThreadPool  # only here: it takes a while to load
+
+        kinds[ThreadPool] = _THREAD_POOL_METHODS
+    for kind in kinds.keys() - _adapted:
+        for name in kinds[kind]:
+            setattr(kind, name, _passing_on(getattr(kind, name), variable, of_caller))
+        _adapted.add(kind)
 
 
 def _passing_on(submit: Callable[..., Any], variable: ContextVar[T], of_caller: Callable[[], T]) -> Callable[..., Any]:
     @functools.wraps(submit)
     def submit_fenced(pool: object, /, *args: Any, **kwargs: Any) -> object:  # noqa: ANN401 -- those of the pool
-        if fences := of_caller():
+        if (fences := of_caller()) and not _has_other_interpreters(pool):
             if args:
                 args = (_with_value(args[0], variable, fences), *args[1:])
-            elif "func" in kwargs:
-                kwargs["func"] = _with_value(kwargs["func"], variable, fences)
+            if not isinstance(pool, ThreadPoolExecutor):  # whose keywords belong to the job
+                for name in kwargs.keys() & _FUNCTION_KEYWORDS:
+                    kwargs[name] = kwargs[name] and _with_value(kwargs[name], variable, fences)
         return submit(pool, *args, **kwargs)
 
     return submit_fenced
+
+
+def _has_other_interpreters(pool: object) -> bool:
+    """Whether it is Python 3.14's subclass whose jobs share no client with this interpreter, and must be picklable."""
+    module = sys.modules.get("concurrent.futures.interpreter")
+    return isinstance(pool, getattr(module, "InterpreterPoolExecutor", ()))
 
 
 def _with_value(job: Callable[..., object], variable: ContextVar[T], value: T) -> Callable[..., object]:

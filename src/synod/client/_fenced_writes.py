@@ -39,6 +39,10 @@ _Run = Callable[[Any, Start[Any]], Any]
 _BLOCKING_FORMS: Final = frozenset({"synod.client._blocking", "synod.client.recipes._blocking"})
 """The modules that call these methods in the program's thread, and on its behalf."""
 
+_CHECKED_CHANGES_MAX: Final = 4_096
+_CHECKED_BYTES_MAX: Final = 512 << 10
+"""Half of what one transaction may have. A larger write gets no checks in the cell, which could push it over that limit."""
+
 locks_of_write: Final[ContextVar[Sequence[Held]]] = ContextVar("synod_locks_of_write", default=())
 """The locks that the running call depends on. It is empty once that call has ended, also in copies of its context."""
 
@@ -118,6 +122,9 @@ def with_checks(cell: Cell, request: Request, take: Take | None) -> tuple[Reques
     if not znodes or cell.is_apache_zookeeper or not isinstance(request, Create | SetData | Delete | Multi):
         return request, take
     changes = request.changes if isinstance(request, Multi) else (request,)
+    size = sum(len(change.path) + len(getattr(change, "data", None) or b"") for change in changes)
+    if len(changes) > _CHECKED_CHANGES_MAX or size > _CHECKED_BYTES_MAX:
+        return request, take
 
     def take_after_checks(reader: Reader) -> object:
         for znode in znodes:

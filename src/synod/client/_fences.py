@@ -24,8 +24,9 @@ from __future__ import annotations
 
 import itertools
 import threading
+import time
 import weakref
-from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from contextvars import ContextVar, Token
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -40,6 +41,9 @@ if TYPE_CHECKING:
 _CHECKED_ACQUISITIONS_MAX: Final = 4
 """Of a caller that holds many locks, a write checks only the newest in the cell. The locks of a session end together, so
 the others matter only if an operator has broken one, which the client notices within a moment."""
+
+_UNRELEASED_S_MAX: Final = 60.0
+"""How long a lost lock of `get_lock` or `acquire` refuses the writes of its whole client, because it may never be released."""
 
 
 class _Listed(NamedTuple):
@@ -86,7 +90,7 @@ class Fence:
     def __init__(self, cell: Cell, name: Hashable, owner: object, find_caller: Callable[[], object]) -> None:
         self.cell, self.name, self.number = cell, name, next(_numbers)
         self.lock: Held | None = None
-        self._find_caller = find_caller
+        self.find_caller = find_caller
         self._owner = weakref.ref(owner)  # the context of a task refers to this fence
 
     @property
@@ -99,9 +103,20 @@ class Fence:
         """Whether its owner has yet to end the block, or to release the lock."""
         raise NotImplementedError
 
-    def is_callers(self) -> bool:
-        """Whether the running task or thread is the owner."""
-        return self._find_caller() is self._owner()
+    @property
+    def may_reach_client(self) -> bool:
+        """Whether `reach_whole_client` still applies."""
+        return self.is_open
+
+    def is_owned_by(self, caller: object) -> bool:
+        """Whether a result of `find_caller` is the owner."""
+        return caller is self._owner()
+
+    def is_replaced(self, others: Iterable[Fence]) -> bool:
+        """Whether its lock was released, and a newer acquisition of the same lock has taken its place."""
+        if self.lock is None or not self.lock.is_released:
+            return False
+        return any(other.name == self.name and other.number > self.number and other.lock for other in others)
 
     def reach_whole_client(self) -> None:
         """Fence every caller of the client, because the code under the lock may run in another context."""
@@ -146,10 +161,8 @@ class BlockFence(Fence):
         return self in _begun.get().get(self.cell, _Listed()).blocks
 
     def is_replaced(self, others: Iterable[Fence]) -> bool:
-        """Whether its lock was released, and a newer acquisition of the same lock has taken its place."""
-        if not self.lock.is_released or not (self.may_lock_again or self._has_ended):
-            return False
-        return any(other.name == self.name and other.number > self.number and other.lock for other in others)
+        """See `Fence.is_replaced`."""
+        return (self.may_lock_again or self._has_ended) and super().is_replaced(others)
 
     def end(self) -> None:
         """Stop fencing the code after the block. In another context than the block's, the release ends the fence."""
@@ -183,7 +196,7 @@ class AcquireFence(Fence):
     ) -> None:
         super().__init__(cell, name, owner, find_caller)
         self._is_pending = True
-        self._has_refused = False
+        self._refused_at_s: float | None = None
         self._thread_id = threading.get_ident() if isinstance(owner, ThreadCaller) else None
         _begin_acquire(self)
 
@@ -205,18 +218,28 @@ class AcquireFence(Fence):
         """See `Fence.is_open`."""
         return self._is_pending if self.lock is None else not (self.lock.is_released or self.cell.is_closed)
 
+    @property
+    def may_reach_client(self) -> bool:
+        """A program that has learned of a loss often skips the release, and no other caller could make up for that."""
+        if self.lock is not None and self.lock.has_told_loss:
+            return False
+        return self.is_open and (
+            self._refused_at_s is None or time.monotonic() < self._refused_at_s + _UNRELEASED_S_MAX
+        )
+
     def note_refusal(self) -> None:
         """Note that it refuses a write, which tells the program of the loss."""
-        self._has_refused = True
+        if self._refused_at_s is None:
+            self._refused_at_s = time.monotonic()
 
-    def is_behind_owner(self, *, has_other_lock: bool) -> bool:
-        """Whether the caller is the owner of this lost lock, and has left it behind.
+    def is_behind_owner(self, caller: object, *, has_other_lock: bool) -> bool:
+        """Whether a caller is the owner of this lost lock, and has left it behind.
 
-        Programs often do not release what they have lost. So a caller that knows of the loss is also free once it works
+        Programs often do not release what they have lost. So a caller that knows of the loss is also free once it writes
         under another lock, as a worker does with its next job, and a scheduler with its other devices.
         """
         assert self.lock is not None
-        caller, knows = self._find_caller(), self._has_refused or self.lock.has_told_loss
+        knows = self._refused_at_s is not None or self.lock.has_told_loss
         if caller is not self._owner():  # the later jobs of a pool's thread find the owner's context there
             is_later_job = isinstance(caller, ThreadCaller) and self._thread_id == threading.get_ident()
             return is_later_job and (knows or not self.is_open)
@@ -233,62 +256,73 @@ def _with(by_client: _ByClient, cell: Cell, listed: _Listed) -> _ByClient:
 
 
 def _begin_block(new: BlockFence) -> Token[_ByClient]:
-    pass_to_pool_jobs(_inherited, _fences_for_job)
-    listed = _own_fences(new.cell)
+    listed = _prepare(new.cell)
     blocks = [block for block in listed.blocks if not block.is_replaced([new])]
-    return _begun.set(_with(_begun.get(), new.cell, listed._replace(blocks=(*blocks, new))))
+    return _begun.set({**_begun.get(), new.cell: listed._replace(blocks=(*blocks, new))})
 
 
 def _begin_acquire(new: AcquireFence) -> None:
-    pass_to_pool_jobs(_inherited, _fences_for_job)
-    listed = _own_fences(new.cell, is_acquiring=True)
+    listed = _prepare(new.cell)
     longer = _Listed(listed.blocks, (*listed.acquired, new), listed.losses_seen, listed.scan_at)
     _begun.set({**_begun.get(), new.cell: longer})
 
 
-def _own_fences(cell: Cell, *, is_acquiring: bool = False) -> _Listed:
+def _prepare(cell: Cell) -> _Listed:
+    """Return the fences that a new fence of a client joins. A context must not keep the clients that it has closed."""
+    pass_to_pool_jobs(_inherited, _fences_for_job)
+    for other in _begun.get():
+        if other is not cell and other.is_closed:
+            _begun.set(_with(_begun.get(), other, _Listed()))
+    return _own_fences(cell, is_for_write=False)
+
+
+def _own_fences(cell: Cell, *, is_for_write: bool) -> _Listed:
     """Return a client's fences in the caller's context, after removing those that have ended for this caller."""
     if (listed := _begun.get().get(cell)) is None:
         return _Listed(losses_seen=Losses.count, scan_at=_CHECKED_ACQUISITIONS_MAX)
     blocks = listed.blocks and tuple(block for block in listed.blocks if block.is_active)
-    if listed.losses_seen == Losses.count and len(listed.acquired) < listed.scan_at:
+    if len(listed.acquired) >= listed.scan_at or (is_for_write and listed.losses_seen != Losses.count):
+        tidied = _scanned(blocks, listed.acquired, is_for_write=is_for_write)
+    else:
         end = len(listed.acquired)
         while end and not listed.acquired[end - 1].is_active:
             end -= 1
         tidied = _Listed(blocks, listed.acquired[:end], listed.losses_seen, listed.scan_at)
-    else:
-        tidied = _scanned(blocks, listed.acquired, is_acquiring=is_acquiring)
     if tidied != listed:
         _begun.set(_with(_begun.get(), cell, tidied))
     return tidied
 
 
-def _scanned(blocks: tuple[BlockFence, ...], acquired: Iterable[AcquireFence], *, is_acquiring: bool) -> _Listed:
+def _scanned(blocks: tuple[BlockFence, ...], acquired: Iterable[AcquireFence], *, is_for_write: bool) -> _Listed:
     """Leave out the locks that were released intact, and the lost locks that the caller has left behind."""
     losses = Losses.count
     active = [fence for fence in acquired if fence.is_active]
     settled = {fence: fence.lock for fence in active if fence.lock is not None}
     lost = [fence for fence, lock in settled.items() if lock.is_known_lost]
-    has_other_lock = is_acquiring or len(lost) < len(settled)
-    behind = {fence for fence in lost if fence.is_behind_owner(has_other_lock=has_other_lock)}
+    has_other_lock = is_for_write and len(lost) < len(settled)
+    callers = {find: find() for find in {fence.find_caller for fence in lost}}
+    behind = {f for f in lost if f.is_behind_owner(callers[f.find_caller], has_other_lock=has_other_lock)}
     for fence in behind:
         _client_wide.pop(fence, None)
     kept = tuple(fence for fence in active if fence not in behind)
-    return _Listed(
-        blocks, kept, losses if len(behind) == len(lost) else None, 2 * len(kept) + _CHECKED_ACQUISITIONS_MAX
-    )
+    losses_seen = losses if len(behind) == len(lost) else None
+    return _Listed(blocks, kept, losses_seen, 2 * len(kept) + _CHECKED_ACQUISITIONS_MAX)
 
 
-def forget_released() -> None:
+def forget_released(lock: Held | None) -> None:
     """Call this after a release, so that the tasks that the owner starts next do not copy the fence of a lost lock."""
+    if lock is None or lock.was_released_intact or not lock.is_released:
+        return
     for cell, listed in _begun.get().items():
-        if listed.losses_seen != Losses.count:
-            _own_fences(cell)
+        kept = [
+            fence for fence in listed.acquired if fence.lock is not lock or not fence.is_owned_by(fence.find_caller())
+        ]
+        _begun.set(_with(_begun.get(), cell, listed._replace(acquired=tuple(kept))))
 
 
 def _all_fences(cell: Cell) -> _Listed:
     """Return a client's fences that the caller has inherited as a job, followed by its own."""
-    own = _own_fences(cell)
+    own = _own_fences(cell, is_for_write=True)
     if (inherited := _inherited.get().get(cell)) is None:
         return own
     return _Listed(
@@ -301,7 +335,10 @@ def _all_fences(cell: Cell) -> _Listed:
 def _fences_for_job() -> _ByClient:
     found: _ByClient = _NONE
     for cell in (*_inherited.get(), *_begun.get()):
-        found = _with(found, cell, _all_fences(cell))
+        listed = _all_fences(cell)
+        if cell in _inherited.get():  # in a chain of jobs, the released locks would add up
+            listed = listed._replace(acquired=tuple(dict.fromkeys(f for f in listed.acquired if f.is_active)))
+        found = _with(found, cell, listed)
     return found
 
 
@@ -310,42 +347,35 @@ def has_fences() -> bool:
     return bool(_begun.get() or _inherited.get() or _client_wide)
 
 
-def fences_around(cell: Cell, written: Collection[Hashable] = ()) -> list[Fence]:
-    """Return the fences for a write of the calling task or thread through a client. Each has its `lock`.
-
-    Args:
-        cell: the client.
-        written: the names of the locks of the written keys, if the write is for keys.
-    """
+def fences_around(cell: Cell) -> list[Fence]:
+    """Return the fences for a write of the calling task or thread through a client. Each has its `lock`."""
     listed = _all_fences(cell)
     needed: list[Fence] = [
         block for block in listed.blocks if not block.is_replaced(itertools.chain(listed.blocks, listed.acquired))
     ]
     if listed.acquired:
-        needed += _needed_acquisitions(listed, written)
+        needed += _needed_acquisitions(listed)
     if _client_wide:
         needed += _lost_or_newest(_fences_of_others(cell, {*listed.blocks, *listed.acquired}), 1)
     return needed
 
 
-def _needed_acquisitions(listed: _Listed, written: Collection[Hashable]) -> list[Fence]:
+def _needed_acquisitions(listed: _Listed) -> list[Fence]:
     held = (fence for fence in reversed(listed.acquired) if fence.lock is not None and fence.is_active)
     newest: list[Fence] = [*itertools.islice(held, _CHECKED_ACQUISITIONS_MAX)]
     if not newest or (listed.losses_seen == Losses.count and newest[0].lock is not None and newest[0].lock.is_valid):
         return newest
-    # A lock is lost. A newer acquisition of it takes its place, and a key with its own lock does not depend on the others.
-    by_name = {fence.name: fence for fence in sorted([*listed.blocks, *newest, *held], key=lambda fence: fence.number)}
-    if written and all(name in by_name for name in written):
-        by_name = {name: by_name[name] for name in written}
-    acquired = [fence for fence in by_name.values() if isinstance(fence, AcquireFence)]
-    return _lost_or_newest(sorted(acquired, key=lambda fence: fence.number), _CHECKED_ACQUISITIONS_MAX)
+    oldest_first = [*newest, *held][::-1]
+    latest = {fence.name: fence for fence in sorted([*listed.blocks, *oldest_first], key=lambda fence: fence.number)}
+    remaining = [fence for fence in oldest_first if not fence.is_replaced([latest[fence.name]])]
+    return _lost_or_newest(remaining, _CHECKED_ACQUISITIONS_MAX)
 
 
 def _fences_of_others(cell: Cell, own: set[Fence]) -> list[Fence]:
     """Return the fences that reach the whole client, and forget those that have ended."""
     found = []
     for fence in tuple(_client_wide):
-        if not fence.is_open:
+        if not fence.may_reach_client:
             _client_wide.pop(fence, None)
         elif fence.cell is cell and fence.lock is not None and fence.is_active and fence not in own:
             found.append(fence)

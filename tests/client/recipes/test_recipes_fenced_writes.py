@@ -79,6 +79,7 @@ async def test_a_fenced_write_has_the_results_and_errors_of_any_write(client, ho
             await cell.multi([SetData(path, b"", -1), SetData(path, b"", 0)])
         with pytest.raises(synod.NodeExists):
             await cell.create(path)
+        await cell.multi([SetData(path, b"", -1)] * 8_192)
         await cell.delete("/a", recursive=True)
         assert await cell.exists("/a") is None
 

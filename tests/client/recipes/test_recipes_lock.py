@@ -758,9 +758,10 @@ async def test_a_lost_lock_does_not_keep_its_task_from_waiting(local_hosts, clie
     cell = await client(local_hosts)
     lost = cell.lock(root)
     await lost.acquire()
+    operator = await client(local_hosts)
     lost._lease.lose("a test")
     waiting = cell.lock(root)
-    asyncio.get_running_loop().call_later(0, lambda: asyncio.ensure_future(cell.delete(lost._contender.path)))
+    asyncio.get_running_loop().call_later(0, lambda: asyncio.ensure_future(operator.delete(lost._contender.path)))
     assert await waiting.acquire()
 
 

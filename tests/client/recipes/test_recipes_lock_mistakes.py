@@ -153,3 +153,27 @@ async def test_a_plain_lock_waits_for_readers_and_they_wait_for_it(hosts, root):
             assert not await cell.lock(root).acquire(timeout=0)
         async with cell.lock(root, timeout=30):
             assert not await synod.RWLock(other, root).read().acquire(timeout=0)
+
+
+async def test_a_task_whose_wait_for_has_timed_out_releases_nothing(hosts, root):
+    async def next_holder():
+        return await shared.acquire()
+
+    async with synod.connect(hosts) as cell, synod.connect(hosts) as other:
+        shared = cell.lock(root)
+        async with other.lock(root):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(shared.acquire(), 0.1)
+        assert await asyncio.create_task(next_holder())
+        await shared.release()
+        assert shared.held
+
+
+def test_a_standby_does_not_keep_the_clients_that_it_has_closed(blocking, hosts, root):
+    clients = []
+    with blocking.lock(root):
+        for _ in range(2):
+            with synod.BlockingCell(hosts) as standby:
+                assert not standby.lock(root).acquire(blocking=False)
+                clients.append(weakref.ref(standby.cell))
+    wait_for(lambda: is_collected(clients[0]), "the collection of a closed client")

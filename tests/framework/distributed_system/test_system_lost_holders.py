@@ -346,3 +346,71 @@ async def test_a_call_without_await_is_not_true(local_hosts, unique, call):
     async with synod.AsyncDistributedSystem(NODES, local_hosts, namespace=unique) as system:
         with pytest.raises(synod.UserError, match="without being awaited"):
             bool(call(system))
+
+
+# -- a lock inside a lost lock, callbacks and jobs ------------------------------------------------------------
+
+
+def test_the_block_of_a_lock_stays_fenced_whatever_it_locks_inside(system, operator):
+    """The lock comes from another thread, as from a dependency that returns it."""
+    with in_thread(system.get_lock, "job") as lock:
+        operator.delete(lock.fence())
+        wait_for(lambda: not lock.is_valid)
+        with system.get_lock("audit"):
+            assert is_refused(system.write, "audit", 1)
+        assert is_refused(system.write, "result", 1)
+
+
+@pytest.mark.parametrize("key", ["job", "result"])
+def test_locking_the_written_key_does_not_hide_a_loss(system, operator, key):
+    lock = system.get_lock("job")
+    operator.delete(lock.fence())
+    wait_for(lambda: "held by" not in repr(lock), "the client to notice")
+    assert system.get_lock(key, reentrant=True)
+    assert is_refused(system.write, "result", 1)
+
+
+def test_the_callback_of_a_job_is_fenced(system, operator):
+    refused, may_end = [], threading.Event()
+    with contextlib.suppress(synod.LockLost), system.lock("job") as lock, ThreadPoolExecutor(1) as pool:
+        pool.submit(may_end.wait).add_done_callback(lambda _: refused.append(is_refused(system.write, "result", 1)))
+        operator.delete(lock.fence())
+        may_end.set()
+    assert refused == [True]
+
+
+def test_a_dependency_that_skips_the_release_of_a_lost_lock_does_not_stop_its_system(system, operator):
+    def locked():
+        lock = system.get_lock("job")
+        yield operator.delete(lock.fence())
+        wait_for(lambda: not lock.is_held)
+
+    steps = locked()
+    in_thread(next, steps)
+    assert is_refused(system.write, "result", 1)
+    in_thread(next, steps, None)
+    system.write("later", 1)
+
+
+@pytest.mark.parametrize("schedule", [synod.leader(name="work"), synod.every(1, name="work")], ids=["leader", "every"])
+def test_a_job_that_has_lost_its_run_writes_nothing(system, operator, unique, schedule):
+    refused = []
+
+    def work(run):
+        if not refused:
+            system.write("before", 1)
+            [session] = {stat.ephemeral_owner for stat in ephemerals(f"/jobs/{unique}/work").values()}
+            assert session != system.cell.session_id
+            for path in ephemerals(f"/jobs/{unique}/work"):
+                operator.delete(path)
+            refused.append(is_refused(system.write, "stale", 1))
+
+    def ephemerals(path):
+        found = {path: stat} if (stat := operator.exists(path)).ephemeral_owner else {}
+        for name in operator.children(path):
+            found |= ephemerals(f"{path}/{name}")
+        return found
+
+    with synod.Jobs(unique, schedule(work), cell=system.cell):
+        wait_for(lambda: refused, "the job's first run")
+    assert (refused, system.keys()) == ([True], ["before"])

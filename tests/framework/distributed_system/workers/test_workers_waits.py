@@ -130,7 +130,7 @@ def test_a_nested_write_that_waits_for_its_key_does_not_stall_its_siblings():
     async def test(deployment):
         await deployment.add_workers(1, handler=fan_out)
         caller = await deployment.caller()
-        assert await caller.get_lock("locked")
+        assert await (await deployment.caller()).get_lock("locked")
         assert await caller.process_request(work("read", "k", 0, "parent"))
 
     simulate(test)
