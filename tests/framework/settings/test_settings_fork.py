@@ -116,6 +116,37 @@ def test_a_worker_that_starts_the_settings_itself_has_one_watch(cell):
     run(cell.hosts, program)
 
 
+@pytest.mark.parametrize("enter", ["with_block()", "asyncio.run(async_block())", "failed_start()"])
+def test_a_worker_that_leaves_its_own_block_still_follows_in_that_of_its_parent(cell, enter):
+    program = f"""
+    def with_block():
+        with shop:
+            pass
+
+    async def async_block():
+        async with shop:
+            pass
+
+    def failed_start():
+        import contextlib, logging
+        logging.disable(logging.ERROR)
+        os.environ["SHOP_DISCOUNT"] = "many"
+        with contextlib.suppress(synod.base.UserError), shop:
+            raise AssertionError
+        del os.environ["SHOP_DISCOUNT"]
+
+    def work():
+        for discount in (10, 20):
+            {enter}
+            publish(discount)
+            assert shop.now.discount == discount
+
+    with synod.Settings(Shop, PATH, cell=HOSTS) as shop:
+        in_child(work)
+    """
+    run(cell.hosts, program)
+
+
 def test_a_worker_keeps_the_inherited_values_during_an_outage(cell):
     """It catches up when the cell is back."""
     program = """

@@ -1,8 +1,12 @@
-"""A secret that has reached the cell is erased once a class declares it, unless a running release still needs it."""
+"""A secret that has reached the cell is erased once a class declares it, unless another release may read it."""
 
 from __future__ import annotations
 
 import asyncio
+import json
+import re
+import shlex
+from typing import Annotated
 
 import pytest
 from pydantic import BaseModel, Field, SecretStr
@@ -10,14 +14,21 @@ from pydantic import BaseModel, Field, SecretStr
 from _waiting import wait_until
 from synod.client import ACL, PERM_ALL, PERM_READ
 from synod.core.replica import digest_identity
-from synod.framework.settings import _secrets
-from synod.settings import Editor, Settings, Version
+from synod.framework.settings import _disk_cache
+from synod.framework.settings._known_fields import plain_fields, store_fields
+from synod.framework.settings._shape import ANY, ShapeNode
+from synod.settings import Editor, Settings
 
 PATH = "/settings/shop"
 SECRET = "not-for-readers"
+READ_ONLY = [ACL(PERM_ALL, "digest", digest_identity(b"admin:password").decode()), ACL(PERM_READ, "world", "anyone")]
 
 
-class Database(BaseModel):
+class EarlierDatabase(BaseModel):
+    host: str = "localhost"
+
+
+class Database(EarlierDatabase):
     password: SecretStr = SecretStr("")
 
 
@@ -25,16 +36,19 @@ class Shop(BaseModel):
     discount: int = 0
     token: SecretStr = Field(SecretStr(""), alias="apiToken")
     database: Database = Database()
+    replicas: list[Database] = []
+    codes: list[SecretStr] = []
+    keys: dict[str, Annotated[SecretStr, "key"] | None] = {}
 
 
 class EarlierShop(BaseModel):
     discount: int = 0
     token: str = ""
+    database: EarlierDatabase = EarlierDatabase()
 
 
-@pytest.fixture(autouse=True)
-def start_waits_for_erasure(monkeypatch):
-    monkeypatch.setattr(_secrets, "START_S", 60.0)
+class FirstShop(BaseModel):
+    discount: int = 0
 
 
 def leaks(cell, path=PATH):
@@ -55,6 +69,9 @@ async def stored_in(cell):
         ({"apiToken": SECRET}, ""),
         ({"database.password": SECRET}, ""),
         ({"database": {"password": SECRET}}, ""),
+        ({"replicas": [{"password": SECRET}]}, ""),
+        ({"codes": [SECRET, SECRET]}, ""),
+        ({"keys": {"mail": SECRET}}, ""),
     ],
 )
 async def test_the_first_instance_erases_a_secret_everywhere(cell, tmp_path, caplog, values, environment):
@@ -94,45 +111,152 @@ async def until_erased(editor):
     await wait_until(is_erased)
 
 
-async def test_a_release_that_reads_the_field_from_the_cell_keeps_it_until_it_stops(cell):
-    """A deploy turns a plain string into a secret."""
-    new = Settings(Shop, PATH, cell=cell, timeout=60)
+async def start(model, cell, **options):
+    """Run an instance for a moment, and return its values."""
+    async with Settings(model, PATH, cell=cell, timeout=60, **options) as settings:
+        async with cell.connect() as client:
+            await wait_until(lambda: client.children(f"{PATH}/instances"))
+        return settings.now
+
+
+async def run_advice(editor, caplog):
+    """Make the resets that the log names."""
+    commands = set(re.findall(f"`synod settings set {PATH} (.*?)`", caplog.text))
+    assert commands
+    for words in map(shlex.split, commands):
+        options = dict(zip(words[::2], words[1::2], strict=True))
+        await editor.change({}, reset=(options["--reset"],), environment=options.get("--env", ""))
+
+
+async def test_an_erased_secret_is_never_written_to_the_cache_file(cell, tmp_path, monkeypatch):
+    written = []
+    monkeypatch.setattr(_disk_cache, "_replace", lambda _, data: written.append(SECRET.encode() in data))
+    async with cell.connect() as client:
+        await Editor(client, PATH).change({"token": SECRET})
+    await start(Shop, cell, keep=tmp_path / "kept")
+    assert written == [False]
+
+
+async def test_an_instance_of_one_environment_erases_nothing_of_another(cell):
+    async with cell.connect() as client:
+        await Editor(client, PATH).change({"token": SECRET}, environment="production")
+    await start(Shop, cell, environment="staging")
+    assert PATH in await stored_in(cell)
+    await start(Shop, cell, environment="production")
+    assert await stored_in(cell) == []
+
+
+async def test_a_new_field_is_erased_although_other_classes_have_run(cell):
+    await start(FirstShop, cell)
+    async with cell.connect() as client:
+        await Editor(client, PATH).change({"token": SECRET})
+    await start(Shop, cell)
+    assert await stored_in(cell) == []
+
+
+@pytest.mark.parametrize(
+    ("values", "kept"),
+    [
+        ({"database.host": "db", "database.password": SECRET}, {"/database/host": "db"}),
+        ({"database": {"host": "db", "password": SECRET}}, {"database": {"host": "db"}}),
+        ({"replicas": [{"host": "db", "password": SECRET}]}, {"replicas": [{"host": "db"}]}),
+    ],
+)
+@pytest.mark.parametrize("is_automatic", [True, False])
+async def test_the_plain_values_of_a_group_are_never_erased(cell, caplog, values, kept, is_automatic):
+    async with cell.connect() as client:
+        editor = Editor(client, PATH)
+        await editor.change(values)
+        if not is_automatic:
+            await client.create(f"{PATH}/instances/gone")
+            await client.delete(f"{PATH}/instances/gone")
+        async with Settings(Shop, PATH, cell=cell, timeout=60) as shop:
+            if not is_automatic:
+                await wait_until(lambda: client.children(f"{PATH}/instances"))
+                await run_advice(shop.editor, caplog)
+        assert all(version.values == kept for version in (await editor.read(), (await editor.history())[-1]))
+    assert await stored_in(cell) == []
+
+
+async def test_a_release_that_adds_a_secret_to_a_group_can_be_rolled_back(cell, caplog):
     async with Settings(EarlierShop, PATH, cell=cell) as old:
-        await old.change({"token": SECRET})
-        await new.__aenter__()
-        stored = await old.editor.read()
-    try:
-        assert stored.values == {"token": SECRET}
-        await until_erased(new.editor)
-    finally:
-        await new.__aexit__(None, None, None)
+        await old.change({"database.host": "db"})
+    await start(Shop, cell)
+    assert (await start(EarlierShop, cell)).database.host == "db"
+    assert "secret" not in "".join(caplog.messages)
+
+
+@pytest.mark.parametrize("environment", ["", "production"])
+async def test_a_field_that_a_class_has_read_from_the_cell_stays_until_it_is_reset(cell, caplog, tmp_path, environment):
+    """That class is neither running nor the last one that started. Meanwhile, other fields can be changed."""
+    async with cell.connect() as client:
+        editor = Editor(client, PATH)
+        await editor.change({"token": SECRET}, environment=environment)
+        for model in (EarlierShop, FirstShop, Shop, Shop):
+            await start(model, cell, keep=tmp_path / "kept")
+        assert SECRET in (tmp_path / "kept").read_text()  # for a rollback during an outage
+        assert (await start(EarlierShop, cell, environment=environment)).token == SECRET
+        async with Settings(Shop, PATH, cell=cell) as shop:
+            await shop.change({"discount": 5})
+            await run_advice(shop.editor, caplog)
+    assert await stored_in(cell) == []
+
+
+async def test_a_reset_erases_a_secret_only_in_its_environment(cell):
+    async with Settings(EarlierShop, PATH, cell=cell) as old:
+        await old.editor.change({"token": SECRET}, environment="staging")
+        await old.editor.change({"token": "in use"})
+    await start(Shop, cell)
+    async with Settings(Shop, PATH, cell=cell) as shop:
+        await shop.editor.change({}, reset=("token",), environment="staging")
+    assert await stored_in(cell) == []
+    assert (await start(EarlierShop, cell)).token == "in use"
+
+
+async def test_a_secret_stays_if_an_earlier_synod_has_stored_the_fields(cell):
+    """Before 0.12.0, an instance replaces the record with its own class, which says nothing about other classes."""
+    await start(Shop, cell)
+    async with cell.connect() as client:
+        stored = json.loads((await client.get(f"{PATH}/fields"))[0])
+        del stored["plain"]
+        await client.set(f"{PATH}/fields", json.dumps(stored).encode())
+        await Editor(client, PATH).change({"token": SECRET}, force=True)
+    for _ in range(2):
+        await start(Shop, cell)
+    assert PATH in await stored_in(cell)
+
+
+async def test_classes_that_start_together_are_all_recorded(cell):
+    await start(FirstShop, cell)
+    async with cell.connect() as client:
+        shapes = [(ShapeNode("object", {name: ANY}),) for name in ("a", "b", "c")]
+        await asyncio.gather(*(store_fields(client, PATH, shape, ()) for shape in shapes))
+        assert await plain_fields(client, PATH) == {"discount", "a", "b", "c"}
+
+
+async def test_a_secret_stays_if_an_acl_allows_instances_that_leave_no_record(cell):
+    async with cell.connect(auth=[("digest", "admin:password")]) as admin:
+        await Editor(admin, PATH).change({"token": SECRET})
+        await admin.set_acl(PATH, READ_ONLY)
+        try:
+            async with Settings(Shop, PATH, cell=admin, timeout=60):
+                assert PATH in await stored_in(cell)
+        finally:
+            await admin.delete(PATH, recursive=True)
 
 
 async def test_an_instance_that_may_only_read_names_the_reset_that_erases_a_secret(cell, caplog):
     async with cell.connect(auth=[("digest", "admin:password")]) as admin:
-        acl = [ACL(PERM_ALL, "digest", digest_identity(b"admin:password").decode()), ACL(PERM_READ, "world", "anyone")]
         await Editor(admin, PATH).change({"token": SECRET})
-        await admin.set_acl(PATH, acl)
+        await admin.set_acl(PATH, READ_ONLY)
         await Editor(admin, PATH).change({"discount": 10})
         try:
             await admin.create(f"{PATH}/fields")
             async with Settings(Shop, PATH, cell=cell, timeout=60) as shop:
                 assert shop.now.discount == 10
-                assert f"Run `synod settings set {PATH} --reset token`" in caplog.text
+                assert f"`synod settings set {PATH} --reset token`" in caplog.text
                 await wait_until(lambda: admin.children(f"{PATH}/instances"))
                 await Editor(admin, PATH).change({}, reset=("token",))
                 assert await stored_in(cell) == []
         finally:
             await admin.delete(PATH, recursive=True)
-
-
-async def test_a_start_without_the_cell_erases_a_secret_from_the_cache_file(tmp_path, cell):
-    kept = tmp_path / "kept"
-    kept.write_bytes(Version(3, {"discount": 10, "token": SECRET}).encode())
-    cell.cut(seconds=3_600)
-    try:
-        async with Settings(Shop, PATH, cell=cell, keep=kept, timeout=0.1) as shop:
-            assert shop.now.discount == 10
-            assert SECRET not in kept.read_text()
-    finally:
-        cell.end_cuts()

@@ -1,7 +1,7 @@
 """What applications tell about their settings class, below the znode of the settings.
 
     instances/NAME  ephemeral: a `SettingsEntry`
-    fields          the `StoredFields` of the instance that started last
+    fields          the `StoredFields` of the instance that started last, and the fields that any instance has read
 
 A shape is the table of `framework.settings._shape`, which is opaque here.
 """
@@ -66,15 +66,22 @@ class FieldDescription(NamedTuple):
 
 
 class StoredFields(NamedTuple):
-    """A settings class, for the times when no instance runs. Without a shape, the znode belongs to the user."""
+    """A settings class, for the times when no instance runs. Without a shape, the znode belongs to the user.
+
+    Attributes:
+        plain: the fields that any class has ever read from the cell, or None if they are unknown. A release before
+            0.12.0 stores only its own class, and so drops this list.
+    """
 
     shape: object = None
     description: Sequence[FieldDescription] = ()
+    plain: frozenset[str] | None = None
 
     @staticmethod
-    def encode(*, shape: object, description: object) -> bytes:
+    def encode(*, shape: object, description: object, plain: frozenset[str] | None = None) -> bytes:
         """Return the value of the znode."""
-        return compact_json({"shape": shape, "description": description})
+        known = {} if plain is None else {"plain": sorted(plain)}
+        return compact_json({"shape": shape, "description": description, **known})
 
     @classmethod
     def decode(cls, data: bytes) -> StoredFields:
@@ -85,4 +92,5 @@ class StoredFields(NamedTuple):
             return cls()
         rows = objects_of(stored, "description")
         description = [FieldDescription(*(text_of(row, key) for key in FieldDescription._fields)) for row in rows]
-        return cls(stored.get("shape"), description)
+        plain = frozenset(map(str, stored["plain"])) if isinstance(stored.get("plain"), list) else None
+        return cls(stored.get("shape"), description, plain)

@@ -11,8 +11,6 @@ from synod.formats.settings import Version
 from synod.runtime.durable import replacing
 from synod.runtime.files import MIB, read_file
 
-from ._secrets import SecretFields
-
 _log = logging.getLogger("synod.settings._kept")
 
 _BYTES_MAX = 2 * MIB  # a version fits into one znode
@@ -23,11 +21,9 @@ class DiskCache:
 
     Args:
         file: the file's path; None disables the cache.
-        secrets: the fields whose values are left out.
     """
 
-    def __init__(self, file: str | os.PathLike[str] | None, secrets: SecretFields) -> None:
-        self._secrets = secrets
+    def __init__(self, file: str | os.PathLike[str] | None) -> None:
         self._file = None if file is None else Path(file)
         self._saved = b""
         self._writing = asyncio.Lock()
@@ -40,14 +36,9 @@ class DiskCache:
         except (OSError, ValueError):
             return None
 
-    async def erase_secrets(self) -> None:
-        """Rewrite the file if an earlier release has left a secret in it."""
-        if self._secrets.names and (kept := self.load()) is not None and self._secrets.found_in(kept):
-            await self.save(kept)
-
     async def save(self, version: Version) -> None:
         """Replace the file atomically, so that a crash leaves the old or the new version. Errors are only logged."""
-        data = self._secrets.removed_from(version).encode()
+        data = version.encode()
         async with self._writing:
             if self._file is None or data == self._saved:
                 return

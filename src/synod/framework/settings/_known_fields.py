@@ -1,22 +1,22 @@
 """What the cell knows about the fields of a settings class.
 
 Each running instance describes its class in its entry below `instances`. The instance that started last also leaves its
-description in the znode `fields`, for the times when no instance runs.
+description in the znode `fields`, for the times when no instance runs. That znode also collects the fields that
+any class has read from the cell, which decide whether a secret may be erased.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 from typing import Final, NamedTuple
 
-from synod.base import NoAuth, NoNode, SynodError
-from synod.client import PERM_READ, PERM_WRITE, Cell
+from synod.base import BadVersion, NoAuth, NodeExists, NoNode, QuotaExceeded, SynodError
+from synod.client import PERM_CREATE, PERM_READ, PERM_WRITE, Cell, waiting
 from synod.formats.settings import SettingsEntry, StoredFields
 
 from ._acl import child_acl
-from ._shape import ANY, Shape, ShapeNode, decode
+from ._shape import ANY, Shape, ShapeNode, decode, encode, kinds
 
 READ_MAX: Final = 50
 """How many of the oldest instances, and how many of the newest ones, are read."""
@@ -88,14 +88,49 @@ async def running_environments(cell: Cell, path: str) -> set[str]:
     return set() if None in found or len(found) >= 2 * READ_MAX else set(map(str, found))
 
 
-async def store_fields(cell: Cell, path: str, table: object, description: object) -> None:
+async def plain_fields(cell: Cell, path: str) -> frozenset[str] | None:
+    """Return the fields that any class has ever read from the cell, or None if an instance may have left no record."""
+    try:
+        acl, _ = await cell.get_acl(path)
+        if any(entry.perms & PERM_READ and not entry.perms & PERM_CREATE for entry in acl):
+            return None  # such a reader cannot create the record
+        return (await _stored_fields(cell, path))[0].plain
+    except (NoNode, NoAuth):
+        return None
+
+
+async def _stored_fields(cell: Cell, path: str) -> tuple[StoredFields, int | None]:
+    """Return the znode `fields`, and its version if it exists."""
+    instances = await cell.exists(
+        f"{path}/instances"
+    )  # first, because an instance lists itself after it has stored its fields
+    try:
+        data, stat = await cell.get(f"{path}/fields")
+    except NoNode:
+        has_run = instances is not None and instances.cversion > 0
+        return StoredFields(plain=None if has_run else frozenset()), None
+    return StoredFields.decode(data), stat.version
+
+
+async def store_fields(cell: Cell, path: str, shape: Shape, description: object) -> None:
     """Leave the description of a class in the cell, if this client is allowed to."""
-    znode, data = f"{path}/fields", StoredFields.encode(shape=table, description=description)
-    with contextlib.suppress(SynodError):
+    while True:
         try:
-            stored, _ = await cell.get(znode)
-        except NoNode:
-            await cell.create(znode, data, acl=await child_acl(cell, path, PERM_READ, PERM_WRITE))
-        else:
-            if stored != data and StoredFields.decode(stored).shape is not None:
-                await cell.set(znode, data)
+            await _store_fields(cell, path, shape, description)
+        except (BadVersion, NodeExists):
+            continue  # another instance came first
+        except SynodError as error:
+            if isinstance(error, waiting.TRANSIENT_ERRORS) and not isinstance(error, QuotaExceeded):
+                raise  # the caller retries, because the record must not miss this class
+        return
+
+
+async def _store_fields(cell: Cell, path: str, shape: Shape, description: object) -> None:
+    stored, version = await _stored_fields(cell, path)
+    own = {name for name, field in shape[0].fields.items() if kinds(field) != {"secret"}}
+    plain = None if stored.plain is None else stored.plain | own
+    znode, data = f"{path}/fields", StoredFields.encode(shape=encode(shape), description=description, plain=plain)
+    if version is None:
+        await cell.create(znode, data, acl=await child_acl(cell, path, PERM_READ, PERM_WRITE))
+    elif stored.shape is not None and stored != StoredFields.decode(data):
+        await cell.set(znode, data, version=version)

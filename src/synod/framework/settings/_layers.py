@@ -132,28 +132,52 @@ def try_everywhere(
     supply required fields that the cell does not set.
 
     Raises:
-        Invalid: the class refuses the values for one of them, or the version has a secret.
+        Invalid: the class refuses the values for one of them, or the version sets a secret.
     """
+    for _, parts, _ in _stored_values(version) - _stored_values(before):  # what is stored already blocks no change
+        if parts[0] in model.secret:
+            raise Invalid(
+                f"{parts[0]} is a secret, which the cell does not store. Set it in an environment variable of each "
+                "process"
+            )
     merged = merge(model, path, version, environment, environ)
     own, _ = _layered(model, path, version, environment, environ)
     needed = {name: own[name] for name in model.required if name in own}
+
+    def usable(values: Mapping[str, Any]) -> dict[str, Any]:
+        """Leave out the secret fields, whose stored values are for a release that reads them as plain values."""
+        return {name: value for name, value in values.items() if paths.field_of(name) not in model.secret}
+
     for name in ("", *version.environments):
         values, known = version.published(name), before.published(name)
         if json.dumps(values, sort_keys=True) == json.dumps(known, sort_keys=True):  # for Python, true equals 1
             continue
-        for secret in model.secret & set(map(paths.field_of, values)):
-            raise Invalid(
-                f"{secret} is a secret, which the cell does not store. Set it in an environment variable of each "
-                "process, and reset any value that the cell has"
-            )
         try:
-            model.make({**needed, **values})
+            model.make({**needed, **usable(values)})
         except Invalid as refusal:
             is_own_change = not name or version.environments[name] != before.environments.get(name)
-            if is_own_change or model.takes({**needed, **known}):
+            if is_own_change or model.takes({**needed, **usable(known)}):
                 raise Invalid(f"{refusal} (for {name or 'processes without an environment'})") from refusal
             # It was wrong before: that must not keep others from being changed.
     return merged
+
+
+def _stored_values(version: Version) -> set[tuple[str, paths.Parts, str]]:
+    """Return the environment, the place and the JSON of each stored value. Objects are taken apart."""
+
+    def flatten(parts: paths.Parts, value: object) -> Iterator[tuple[paths.Parts, str]]:
+        if isinstance(value, dict):
+            for key, inner in value.items():
+                yield from flatten((*parts, key), inner)
+        else:
+            yield parts, json.dumps(value)
+
+    return {
+        (environment, parts, text)
+        for environment, values in (("", version.values), *version.environments.items())
+        for name, value in values.items()
+        for parts, text in flatten(paths.split(name), value)
+    }
 
 
 def _layered(

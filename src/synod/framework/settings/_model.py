@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import json
-import re
 import types
 import typing
 from collections.abc import Mapping
@@ -24,7 +23,7 @@ from ._defaults import GeneratedDefaults, restore
 from ._description import describe
 from ._errors import Invalid
 from ._input import InputReader, parse_json
-from ._shape import shape_of
+from ._shape import is_secret, shape_of
 
 T = TypeVar("T")
 
@@ -264,21 +263,16 @@ def _inside(kind: object) -> tuple[object, ...]:
     return ()
 
 
-def _is_secret(kind: object) -> bool:
-    """Whether a type is `SecretStr` or one of its relatives, or a subclass of one."""
-    return isinstance(kind, type) and any(re.match(r"Secrets?(?![a-z])", base.__name__) for base in kind.__mro__)
-
-
 def _has_secret(kind: object, above: tuple[object, ...] = ()) -> bool:
     """Whether a type is a secret, or has one inside: in a list, or as a field of another model."""
-    if _is_secret(typing.get_origin(kind) or kind):
+    if is_secret(typing.get_origin(kind) or kind):
         return True
     inner = (*typing.get_args(kind), *_inside(kind), *_named(kind))
     return any(_has_secret(one, (*above, kind)) for one in inner if one not in above and one is not kind)
 
 
 def _is_text(kind: object) -> bool:
-    return any(one is str or (_is_secret(one) and not _inside(one)) for one in _options(kind))
+    return any(one is str or (is_secret(one) and not _inside(one)) for one in _options(kind))
 
 
 def _is_only_text(kind: object) -> bool:
@@ -286,11 +280,11 @@ def _is_only_text(kind: object) -> bool:
     origin, inner = typing.get_origin(kind), typing.get_args(kind)
     if origin is typing.Literal:
         return all(isinstance(one, str) for one in inner)
-    if origin is typing.Annotated or _is_secret(origin):
+    if origin is typing.Annotated or is_secret(origin):
         return _is_only_text(inner[0])
     if origin in (typing.Union, types.UnionType):
         return all(_is_only_text(one) for one in inner if one is not type(None))
-    return kind is str or (_is_secret(kind) and not _inside(kind)) or any(map(_is_only_text, _named(kind)))
+    return kind is str or (is_secret(kind) and not _inside(kind)) or any(map(_is_only_text, _named(kind)))
 
 
 def _is_plain(kind: object) -> bool:

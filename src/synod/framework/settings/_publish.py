@@ -18,7 +18,7 @@ from ._acl import child_acl
 from ._errors import Invalid
 from ._input import FORCE, InputReader
 from ._known_fields import KnownFields, known_fields
-from ._secrets import SecretFields, erase
+from ._secrets import erase_reset
 from ._shape import kinds
 
 HISTORY_MAX: Final = 100
@@ -157,9 +157,9 @@ class Editor:
             return after
 
         published = await self._publish(make, seen)
-        # An instance with only read access cannot erase a secret, and asks the operator for this reset.
+        names = [InputReader(known.shape).name(given)[0] for given in reset]
         with contextlib.suppress(SynodError):  # the version is published, and the next instance reports what is left
-            await erase(self._cell, self._path, SecretFields(known.shape, among=reset))
+            await erase_reset(self._cell, self._path, known.shape, names=names, environment=environment)
         return published
 
     async def back_to(self, version: int, *, why: str = "", by: str = "", seen: int | None = None) -> Version:

@@ -1,10 +1,12 @@
-"""Erases the values of secret fields from the cell.
+"""Erases secrets from the stored versions of settings.
 
-Only the user's class knows which fields are secret. A value can therefore reach the cell before the first instance starts,
-or while an earlier release declares the field as a plain string. Each instance erases such values from the current version
-and from the history. The versions are rewritten in place, because a new version would leave the old one readable.
+Only the user's class knows which values are secret, so a secret can reach the cell before that class has run. It is erased
+from the current version and from the history. The versions are rewritten in place, because a new version would leave the
+old one readable. The other values of a group that contains a secret always stay.
 
-An instance of that earlier release still uses the stored value, so the value stays until the last such instance has stopped.
+An erasure cannot be undone, and another class may read the same field as a plain value. That class need not be running: it
+may be paused, a nightly job, or the target of a rollback. So an instance erases a secret only if no class has ever read its
+field from the cell (`plain_fields`). Otherwise it logs the reset with which the operator erases the secret.
 """
 
 from __future__ import annotations
@@ -12,62 +14,86 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Iterable, Mapping
+import shlex
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, NamedTuple
 
 from synod.base import BadVersion, NoAuth, NoNode, SynodError
 from synod.client import Cell
 from synod.formats.settings import Version, paths
 
-from ._known_fields import entries
-from ._shape import Shape, child, decode, kinds
+from ._known_fields import plain_fields
+from ._shape import Shape, child, items, kinds
 
 _log = logging.getLogger("synod.settings._secrets")
 
-START_S: Final = 2.0
-"""How long the start of an instance waits for the erasure, which then continues in the background."""
 
-RETRY_S: Final = 5.0
-"""Pause before the erasure is repeated after an error."""
-
-
-class SecretFields:
-    """The secret fields of a class, or those of them that are in `among`.
+class StoredSecret(NamedTuple):
+    """The place of one secret in a version.
 
     Attributes:
-        names: of the fields.
+        environment: "" for the values of all environments.
+        name: the stored name of the secret itself, even if a surrounding group is stored as a whole.
     """
 
-    def __init__(self, shape: Shape, *, among: Iterable[str] | None = None) -> None:
-        self._shape = shape
-        fields = {name for node in shape for name in node.fields} if among is None else among
-        self.names = frozenset(name for name in fields if kinds(child(shape, name)[1]) == {"secret"})
-
-    def found_in(self, version: Version) -> frozenset[str]:
-        """Return the fields that have a value in a version, in any environment."""
-        return self.names.intersection(map(self._field_of, version.names))
-
-    def removed_from(self, version: Version) -> Version:
-        """Return a version without the values of these fields."""
-
-        def cleaned(values: Mapping[str, Any]) -> dict[str, Any]:
-            return {name: value for name, value in values.items() if self._field_of(name) not in self.names}
-
-        environments = {name: cleaned(values) for name, values in version.environments.items()}
-        return replace(version, values=cleaned(version.values), environments=environments)
-
-    def _field_of(self, stored_name: str) -> str:
-        """Resolve an alias too, which is stored as it was typed while the class is unknown."""
-        return child(self._shape, paths.field_of(stored_name))[0]
+    environment: str
+    name: str
 
 
-async def erase(cell: Cell, path: str, secrets: SecretFields) -> None:
-    """Remove the values of secret fields from every stored version. Log the result, which the operator must act on."""
-    if not secrets.names:
-        return
-    erased: set[str] = set()
-    protected: dict[str, frozenset[str]] = {}
+def secrets_in(version: Version, shape: Shape) -> set[StoredSecret]:
+    """Return the secrets of a version. A field counts only if all builds in `shape` take it from a variable."""
+    found: set[StoredSecret] = set()
+    for environment, values in (("", version.values), *version.environments.items()):
+        for name, value in values.items():
+            parts = paths.split(name)
+            field = child(shape, parts[0])[1]  # this resolves an alias, which is stored while the class is unknown
+            if kinds(field) == {"secret"}:
+                inner = tuple(content for node in field for content in node.rest)
+                for key in parts[1:]:
+                    inner = _shape_at(inner, key)
+                found.update(StoredSecret(environment, paths.join(leaf)) for leaf in _leaves(value, parts, inner))
+    return found
+
+
+def _shape_at(shape: Shape, key: str) -> Shape:
+    """Return the shape of the value at a key or an index. Each part of a secret is secret."""
+    return shape if "secret" in kinds(shape) else (*child(shape, key)[1], *items(shape))
+
+
+def _leaves(value: object, parts: paths.Parts, shape: Shape) -> Iterator[paths.Parts]:
+    if "secret" in kinds(shape) | kinds(items(shape)):  # a list of secrets is one secret, so that no index shifts
+        yield parts
+    elif isinstance(value, dict | list):
+        for key, inner in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from _leaves(inner, (*parts, str(key)), _shape_at(shape, str(key)))
+
+
+def _without(version: Version, secrets: Collection[StoredSecret]) -> Version:
+    def cleaned(environment: str, values: Mapping[str, Any]) -> dict[str, Any]:
+        leaves = {paths.split(secret.name) for secret in secrets if secret.environment == environment}
+        kept = [name for name in values if paths.split(name) not in leaves]
+        return {name: _pruned(values[name], paths.split(name), leaves) for name in kept}
+
+    environments = {name: cleaned(name, values) for name, values in version.environments.items()}
+    return replace(version, values=cleaned("", version.values), environments=environments)
+
+
+def _pruned(value: object, parts: paths.Parts, leaves: Collection[paths.Parts]) -> object:
+    if isinstance(value, dict):
+        kept = [key for key in value if (*parts, key) not in leaves]
+        return {key: _pruned(value[key], (*parts, key), leaves) for key in kept}
+    if isinstance(value, list):
+        return [_pruned(item, (*parts, str(index)), leaves) for index, item in enumerate(value)]
+    return value
+
+
+async def _erase(
+    cell: Cell, path: str, shape: Shape, may_erase: Callable[[StoredSecret], bool]
+) -> tuple[set[StoredSecret], set[StoredSecret]]:
+    """Erase secrets from every stored version. Return those that were erased, and those that are left."""
+    erased: set[StoredSecret] = set()
+    left: set[StoredSecret] = set()
 
     async def rewrite(znode: str) -> None:
         while True:
@@ -76,89 +102,99 @@ async def erase(cell: Cell, path: str, secrets: SecretFields) -> None:
                 version = Version.decode(data)
             except (NoNode, NoAuth, ValueError):
                 return  # deleted since, for others, or not a version
-            if not (found := secrets.found_in(version)):
-                return
-            try:
-                await cell.set(znode, secrets.removed_from(version).encode(), version=stat.version)
-            except (BadVersion, NoNode):
-                continue
-            except NoAuth:
-                protected[znode] = found
-            else:
-                erased.update(found)
+            found = secrets_in(version, shape)
+            if erasable := set(filter(may_erase, found)):
+                try:
+                    await cell.set(znode, _without(version, erasable).encode(), version=stat.version)
+                except (BadVersion, NoNode):
+                    continue
+                except NoAuth:
+                    erasable = set()
+            erased.update(erasable)
+            left.update(found - erasable)
             return
 
     await rewrite(path)  # first, because each new version copies its values into the history
     with contextlib.suppress(NoNode, NoAuth):
         names = await cell.children(f"{path}/history")
         await asyncio.gather(*(rewrite(f"{path}/history/{name}") for name in names))
-    if erased:
-        _log.warning(
-            "settings: %s: the secret %s was stored in the cell, and has been erased. Replace the secret, because "
-            "readers and backups may have a copy. Pass it in an environment variable",
-            path,
-            ", ".join(sorted(erased)),
-        )
-    if protected:
-        fields = sorted(frozenset().union(*protected.values()))
-        _log.error(
-            "settings: %s: the secret %s is stored in the cell, and this process may not erase it. Run `synod settings "
-            "set %s %s`, and replace the secret. It is in %s",
-            path,
-            ", ".join(fields),
-            path,
-            " ".join(f"--reset {field}" for field in fields),
-            ", ".join(sorted(protected)),
-        )
+    return erased, left
+
+
+async def erase_reset(cell: Cell, path: str, shape: Shape, *, names: Iterable[str], environment: str) -> None:
+    """Erase the secrets at or inside the stored names that were reset in an environment."""
+
+    def resolved(name: str) -> str:
+        inner, parts = shape, list[str]()
+        for part in paths.split(name):
+            key, inner = child(inner, part)
+            parts.append(key)
+        return paths.join(tuple(parts))
+
+    outer = [resolved(name) for name in names]
+
+    def was_reset(secret: StoredSecret) -> bool:
+        return secret.environment == environment and any(paths.is_within(resolved(secret.name), name) for name in outer)
+
+    if any(kinds(child(shape, paths.field_of(name))[1]) == {"secret"} for name in outer):
+        await _erase(cell, path, shape, was_reset)
 
 
 class SecretEraser:
     """Keeps the secrets of a running instance's class out of the cell."""
 
-    def __init__(self, cell: Cell, path: str, shape: Shape) -> None:
+    def __init__(self, cell: Cell, path: str, shape: Shape, *, environment: str) -> None:
+        self._environment = environment
         self._cell = cell
         self._path = path
         self._shape = shape
-        self._secrets = SecretFields(shape)
-        self._has_tried = asyncio.Event()
+        self._left: set[StoredSecret] | None = None  # by the last erasure
 
-    async def tried(self) -> None:
-        """Wait for the first erasure, but not for long: the instance works without it as well."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(START_S):
-                await self._has_tried.wait()
+    async def check(self, data: bytes | None) -> bool:
+        """Erase what may be erased, at the first call and if the current version, `data`, has a new secret.
 
-    async def run(self) -> None:
-        """Erase the secrets now, and whenever a new version has one, until this is canceled."""
-        while self._secrets.names:
-            with contextlib.suppress(SynodError):  # the watch on the settings reports an outage
-                await self._erase_when_unused()
-                async for change in self._cell.watch(self._path):
-                    with contextlib.suppress(ValueError):  # not a version
-                        if self._secrets.found_in(Version.decode(change.data)):
-                            await self._erase_when_unused()
-            self._has_tried.set()
-            await asyncio.sleep(RETRY_S)
-        self._has_tried.set()
-
-    async def _erase_when_unused(self) -> None:
-        """Erase each field as soon as no running instance takes its value from the cell."""
-        erased: frozenset[str] = frozenset()
-        async for _ in self._cell.watch(f"{self._path}/instances", children=True):
-            unused = self._secrets.names - await self._plain_fields()
-            await erase(self._cell, self._path, SecretFields(self._shape, among=unused - erased))
-            self._has_tried.set()
-            erased = unused
-            if unused == self._secrets.names:
-                return
-
-    async def _plain_fields(self) -> set[str]:
-        """Return the fields that some running instance does not treat as secret."""
+        Returns:
+            Whether `data` is outdated, because a secret in it was erased.
+        """
         try:
-            running = await entries(self._cell, self._path)
-        except NoAuth:
-            return set()
-        plain: set[str] = set()
-        for entry in running.values():
-            plain.update(set(entry.fields) - SecretFields(decode(entry.shape)).names)
-        return plain
+            found = secrets_in(Version.decode(data), self._shape)
+        except ValueError:
+            found = set()
+        if self._left is not None and found <= self._left:
+            return False
+        try:
+            plain = await plain_fields(self._cell, self._path)
+
+            def is_unused(secret: StoredSecret) -> bool:
+                if self._environment and secret.environment not in ("", self._environment):
+                    return False  # that environment may get another release, which has not started yet
+                return plain is not None and paths.field_of(secret.name) not in plain
+
+            erased, self._left = await _erase(self._cell, self._path, self._shape, is_unused)
+            self._report(erased, self._left)
+            return bool(found) and (await self._cell.get(self._path))[0] != data
+        except SynodError as error:  # the settings are followed anyway
+            _log.warning(
+                "settings: %s: cannot check for stored secrets; retrying at the next change: %s", self._path, error
+            )
+            return False
+
+    def _report(self, erased: Collection[StoredSecret], left: Collection[StoredSecret]) -> None:
+        if erased:
+            _log.warning(
+                "settings: %s: the secret %s was stored in the cell, and has been erased. Replace the secret, because "
+                "readers and backups may have a copy. Pass it in an environment variable",
+                self._path,
+                ", ".join(sorted({paths.dotted(secret.name) for secret in erased})),
+            )
+        for secret in sorted(left):
+            words = ["synod", "settings", "set", self._path, "--reset", paths.unambiguous(secret.name)]
+            if secret.environment:
+                words += ["--env", secret.environment]
+            _log.error(
+                "settings: %s: the secret %s is stored in the cell, where another release may still read it. When none "
+                "does, erase it from the settings and their history with `%s`, and replace the secret",
+                self._path,
+                paths.dotted(secret.name),
+                shlex.join(words),
+            )

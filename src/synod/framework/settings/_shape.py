@@ -11,6 +11,7 @@ from __future__ import annotations
 import collections.abc
 import decimal
 import enum
+import re
 import typing
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -37,6 +38,7 @@ class ShapeNode:
         fields: the known keys of an object.
         aliases: other spellings of those keys.
         rest: the items of a list, or the values under any other key of an object; empty if other keys are unknown.
+            A field that is or contains a secret has the kind "secret" as a whole, and its declared type as `rest`.
     """
 
     kind: str
@@ -77,8 +79,14 @@ def shape_of(model: type, secret: Iterable[str]) -> Shape:
     for member in class_fields(model):
         root.fields[member.name] = _describe(member.annotation, seen)
         root.aliases.update(dict.fromkeys(member.keys, member.name))
-    root.fields.update(dict.fromkeys(secret, (ShapeNode("secret"),)))
+    for name in secret:
+        root.fields[name] = (ShapeNode("secret", rest=root.fields.get(name, ())),)
     return (root,)
+
+
+def is_secret(kind: object) -> bool:
+    """Whether a type is `SecretStr` or one of its relatives, or a subclass of one."""
+    return isinstance(kind, type) and any(re.match(r"Secrets?(?![a-z])", base.__name__) for base in kind.__mro__)
 
 
 def _describe(annotation: object, seen: dict[int, ShapeNode]) -> Shape:
@@ -87,6 +95,8 @@ def _describe(annotation: object, seen: dict[int, ShapeNode]) -> Shape:
 
 def _describe_plain(kind: Any, seen: dict[int, ShapeNode]) -> Shape:  # noqa: ANN401 -- any annotation
     origin, inner = typing.get_origin(kind) or kind, typing.get_args(kind)
+    if is_secret(origin):
+        return (ShapeNode("secret"),)
     if origin is typing.Literal or isinstance(origin, enum.EnumMeta):
         choices = [getattr(one, "value", one) for one in inner or kind]
         return tuple(ShapeNode(name) for name in dict.fromkeys(_scalar(type(one)) for one in choices))

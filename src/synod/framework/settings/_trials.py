@@ -90,6 +90,7 @@ class SettingsInstance:
         self._cell = cell
         self._path = path
         self._fields = tuple(shape[0].fields)
+        self._shape = shape
         self._table = encode(shape)
         self._description = description
         self._try = attempt
@@ -160,7 +161,7 @@ class SettingsInstance:
         """Keep an entry of this process, in every session."""
         await self.leave()  # after a failure, the previous entry may still exist
         directory = await self._directory("instances")
-        await store_fields(self._cell, self._path, self._table, self._description)
+        await store_fields(self._cell, self._path, self._shape, self._description)
         while True:
             told = self._state
             acl = await child_acl(self._cell, self._path, PERM_READ, PERM_WRITE | PERM_DELETE)
