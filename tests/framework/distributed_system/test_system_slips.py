@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import bisect
+import contextlib
 import copy
 import dataclasses
+import logging
 import pickle
+import random
 from functools import partial
 
 import pytest
 from pydantic import BaseModel
 
 from framework.distributed_system.system_twins import opened
-from synod import Request, UserError
+from synod import AsyncDistributedSystem, Request, UserError
 
 
 class Model(BaseModel):
@@ -80,7 +84,56 @@ def add_without_return(value):
     value.append(3)
 
 
+def withdraw(account, amount):
+    account["balance"] -= amount
+
+
+def with_unrelated_none(value, other):
+    coupon = None
+    return add_without_return(value), coupon
+
+
+def delete_or_slip(value, other):
+    if other is None:
+        return None, None
+    return withdraw(value, 10), other
+
+
+def slip_in_variable(value, other):
+    result = None
+    if value:
+        result = withdraw(value, 10)
+    return result, other
+
+
+def slip_in_list(value, other):
+    results = [None, other]
+    results[0] = withdraw(value, 10)
+    return results
+
+
+def slip_in_handler(value, other):
+    try:
+        return None, value["missing"]
+    except KeyError:
+        return withdraw(value, 10), other
+
+
+def through_helper(helper):
+    return lambda value, other: helper(value, other)
+
+
 ACCIDENTS = {
+    "a helper changes a dict": ({"balance": 100}, lambda value, other: (withdraw(value, 10), other + 10)),
+    "shuffle": ([*range(50)], lambda value, other: (random.shuffle(value), other + 1)),
+    "update without source": ({"x": 1}, eval("lambda value, other: (value.update(y=1), other)")),
+    "unrelated None": ([1], with_unrelated_none),
+    "None in another branch": ({"balance": 100}, delete_or_slip),
+    "None in a variable": ({"balance": 100}, slip_in_variable),
+    "None in a list": ({"balance": 100}, slip_in_list),
+    "None before an exception": ({"balance": 100}, slip_in_handler),
+    "a helper slips": ({"balance": 100}, through_helper(delete_or_slip)),
+    "an equal value": ([1, 2], lambda value, other: (add_without_return(value), [1, 2, 3])),
     "append": ([1, 2], lambda value, other: (value.append(3), other + 1)),
     "append beside a deletion": ([1, 2], lambda value, other: (value.append(other), None)),
     "append to the default": (None, lambda value, other: (value.append(3), other + 1)),
@@ -130,11 +183,62 @@ def archive_copy(job, done):
     return None, dict(job)
 
 
-def through_helper(helper):
-    return lambda value, other: helper(value, other)
+def checkout(cart, order, fee):
+    cart.append(fee)
+    return None, {"total": sum(cart)}
 
+
+def retry_or_drop(job, log):
+    job["attempts"] += 1
+    if job["attempts"] < 2:
+        return dict(job, state="waiting"), log
+    if job["attempts"] < 3:
+        return {name: job[name] for name in job if name != log}, log
+    if job["attempts"] < 4:
+        return job.update(state="last") or job, log
+    job = None
+    return job, "again" if log else "dropped"
+
+
+def take_first_match(items, found):
+    with contextlib.nullcontext():
+        for item in items:
+            if item > 1:
+                items.append((len(items), item))
+                return [None, item]
+    return items, found
+
+
+def logged(function):
+    def wrapper(*values):
+        result = function(*values)
+        logging.getLogger(__name__).debug("returned %r", result)
+        return result
+
+    return wrapper
+
+
+class Shop:
+    def __call__(self, cart, order):
+        return self.close(cart, order)
+
+    def close(self, cart, order):
+        return checkout(cart, order, fee=5)
+
+
+SHOP = Shop()
 
 INTENTIONS = {
+    "a helper adds": ([1], lambda cart, order: checkout(cart, order, 5)),
+    "partial": ([1], partial(checkout, fee=5)),
+    "method": ([1], lambda cart, order: SHOP.close(cart, order)),
+    "callable object": ([1], SHOP),
+    "decorator": ([2, 1], logged(rank)),
+    "branches": ({"attempts": 3}, retry_or_drop),
+    "loop": ([1, 2], take_first_match),
+    "constants": ([1, 2], lambda value, other: value.append(3) or (None, 1)),
+    "unchanged": ({"step": 1}, lambda value, other: (value.get("next"), 1)),
+    "moved": ([1, 2], lambda value, other: (add_without_return(value), {"archived": value})),
     "flush": ([1, 2], flush),
     "counter": ({"count": 2}, count_attempt),
     "sort": ([2, 1], rank),
@@ -154,3 +258,29 @@ async def test_an_update_may_change_a_value_and_then_delete_it(twin, local_hosts
             await system.write_many({"value": value, "other": 0})
             await system.update(["value", "other"], change)
             assert await system.keys() == ["other"], name
+
+
+async def test_an_async_function_may_delete_through_a_helper(local_hosts, unique):
+    async def close(cart, order):
+        return checkout(cart, order, await asyncio.sleep(0, 5))
+
+    async def change(cart, order):
+        return await close(cart, order)
+
+    async with AsyncDistributedSystem(["node1"], local_hosts, namespace=unique) as system:
+        await system.write("cart", [1])
+        assert await system.update(["cart", "order"], change) == [None, {"total": 6}]
+
+
+async def test_the_advised_clear_deletes_where_the_intent_is_unclear(twin, local_hosts, unique):
+    def spend(value, other, *, clears):
+        code = value.pop("code")
+        if clears:
+            value.clear()
+        return value.get("rest"), code
+
+    async with opened(twin, local_hosts, namespace=unique) as system:
+        await system.write("value", {"code": 7, "owner": "ann"})
+        with pytest.raises(UserError, match=r"call clear\(\)"):
+            await system.update(["value", "other"], partial(spend, clears=False))
+        assert await system.update(["value", "other"], partial(spend, clears=True)) == [None, 7]
