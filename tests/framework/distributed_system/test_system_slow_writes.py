@@ -12,6 +12,7 @@ from framework.distributed_system.system_twins import opened, run_blocking
 from framework.http.transport.http_world import answer_of, instance_of
 from synod import AsyncDistributedSystem, DistributedSystem, LockNotAcquired, Request
 from synod.framework.distributed_system import _sender
+from synod.framework.distributed_system.backends import _options
 from synod.service import NodeLost
 
 PATIENCE_S = 30.0
@@ -81,14 +82,35 @@ async def test_the_key_stays_locked_until_the_server_has_finished(
     assert [asked.body for asked in server.instance.seen] == [b"1", b"3"]
 
 
-async def test_a_canceled_write_keeps_its_key(server, other, local_hosts, unique):
-    async with AsyncDistributedSystem(server.urls, local_hosts) as system:
+@pytest.mark.parametrize("options", [{}, {"request_timeout": 120}, {"request_timeout": None}], ids=str)
+async def test_a_canceled_write_keeps_its_key(server, other, local_hosts, unique, options):
+    async with AsyncDistributedSystem(server.urls, local_hosts, **options) as system:
         write = asyncio.create_task(system.write(unique, 1))
         server.on_arrival = write.cancel
         await asyncio.wait([write])
         assert not await is_free(other, unique)
         server.finish.set()
         assert await is_free(other, unique, wait_s=PATIENCE_S)
+
+
+@pytest.mark.parametrize("request_timeout", [120, None])
+async def test_a_calls_timeout_keeps_the_key_with_any_request_timeout(server, local_hosts, unique, request_timeout):
+    server.on_arrival = lambda: None
+    async with (
+        AsyncDistributedSystem(server.urls, local_hosts, request_timeout=request_timeout) as system,
+        system.lock(unique),
+    ):
+        with pytest.raises(NodeLost, match=f"stays locked .* at most {request_timeout or 60} s"):
+            await system.write(unique, 1, timeout=2)
+        assert not await system.process_request(Request("write", unique, 2), timeout=0.1)
+        server.finish.set()
+
+
+async def test_a_caller_without_a_timeout_waits_for_as_long_as_it_takes(server, local_hosts, unique, monkeypatch):
+    monkeypatch.setattr(_options, "WRITE_S_MAX", 0.0)
+    server.on_arrival = server.finish.set
+    async with AsyncDistributedSystem(server.urls, local_hosts, request_timeout=None) as system:
+        await system.write(unique, 1)
 
 
 async def test_a_holders_next_write_waits_for_its_earlier_one(twin, server, local_hosts, unique):
@@ -119,7 +141,7 @@ async def test_a_late_redirect_is_not_followed(server, other, local_hosts, uniqu
 
 
 async def test_a_hung_server_keeps_the_key_for_a_limited_time(server, other, local_hosts, unique, monkeypatch, caplog):
-    monkeypatch.setattr(_sender, "WRITE_S_MAX", 2.0)
+    monkeypatch.setattr(_options, "WRITE_S_MAX", 2.0)
     async with AsyncDistributedSystem(server.urls, local_hosts) as system:
         with pytest.raises(NodeLost):
             await system.write(unique, 1)
@@ -128,14 +150,36 @@ async def test_a_hung_server_keeps_the_key_for_a_limited_time(server, other, loc
 
 
 async def test_a_chosen_request_timeout_frees_the_key(server, other, local_hosts, unique):
-    async with AsyncDistributedSystem(server.urls, local_hosts, request_timeout=10.0) as system:
+    server.on_arrival = lambda: None
+    async with AsyncDistributedSystem(server.urls, local_hosts, request_timeout=2.0) as system:
         with pytest.raises(NodeLost, match=r"may still be running it .* Set request_timeout"):
             await system.write(unique, 1)
         assert await is_free(other, unique)
 
 
+async def test_a_closed_system_keeps_the_key_until_its_session_expires(twin, server, other, local_hosts, unique):
+    async def write_and_close():
+        async with opened(twin, local_hosts, nodes=server.urls, session_timeout_ms=4_000) as system:
+            assert await system.get_lock(f"{unique}-idle")
+            with pytest.raises(NodeLost, match="closing this system can free it earlier"):
+                await system.write(unique, 1)
+
+    await (asyncio.to_thread(run_blocking, write_and_close()) if twin is DistributedSystem else write_and_close())
+    assert not await is_free(other, unique)
+    assert await is_free(other, f"{unique}-idle")
+    assert await is_free(other, unique, wait_s=PATIENCE_S)
+
+
+async def test_closing_frees_the_key_of_a_write_that_ends_meanwhile(server, other, local_hosts, unique):
+    async with AsyncDistributedSystem(server.urls, local_hosts) as system:
+        with pytest.raises(NodeLost):
+            await system.write(unique, 1)
+        server.finish.set()
+    assert await is_free(other, unique)
+
+
 @pytest.mark.parametrize("is_caller_waiting", [False, True])
-async def test_closing_frees_the_key_also_on_the_programs_own_client(server, cell, unique, is_caller_waiting):
+async def test_closing_frees_the_key_on_the_programs_own_client(server, cell, unique, is_caller_waiting):
     if is_caller_waiting:
         server.on_arrival = lambda: None
     async with AsyncDistributedSystem(server.urls, cell) as system:

@@ -141,7 +141,8 @@ class NodeRequests:
         """Wait for a write under the same lock that a server still runs. Return the new write's outcome if it cannot start."""
         if (earlier := lock.running_write) is None:
             return None
-        await asyncio.wait([earlier], timeout=deadline.lock_wait(self._system.options.request_timeout))
+        options = self._system.options
+        await asyncio.wait([earlier], timeout=deadline.lock_wait(options.request_timeout or options.write_s_max))
         if not earlier.done():
             return RequestOutcome(handled=False, reason="a server has not responded to an earlier write to the key")
         return None if lock.is_held else lost_before(lock)

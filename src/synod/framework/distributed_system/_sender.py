@@ -9,7 +9,7 @@ instance:
     301 to a POST    may have been applied too, as may a 301 back to a location that already received the write
     303              a write was applied, and its result is read from the new location
 
-A server usually continues a write whose caller has timed out or was canceled. With `keeps_locks`, such a write stays connected in
+A server usually continues a write whose caller has timed out or was canceled. Under a lock, such a write stays connected in
 a task of its own, and its key stays locked until that task ends.
 
 Start with `HttpSender.send`, then `_HttpCall.follow`.
@@ -46,9 +46,6 @@ from .nodes import NodeFailed, NodeLost, NodeRefused, NodeUnreachable
 
 _log = logging.getLogger("synod.service._system")
 
-WRITE_S_MAX: Final = 60.0
-"""How long a write keeps its key without a response. Proxies such as nginx give up after the same time."""
-
 LOCATION_SHOWN: Final = 200  # characters of a redirect's location in an error message
 
 REDIRECTS_MAX: Final = 5  # one for a missing slash and one for a moved resource are usual; more are probably a loop
@@ -72,13 +69,13 @@ class HttpSender:
             are in use, a request waits for one for the same time, and is then not sent. With a `transport`, a read may
             take `ATTEMPTS_MAX` times as long in all, and an instance may be silent for this time.
         transport: a `Transport` that picks the instances itself; None sends to the address.
-        keeps_locks: whether a write keeps its lock after its caller has stopped waiting, for up to `WRITE_S_MAX` in all.
+        write_s_max: a write whose caller has stopped waiting keeps its lock until this long after its start.
     """
 
     def __init__(
-        self, http: ModuleType | None, timeout: float | None, transport: object = None, *, keeps_locks: bool = False
+        self, http: ModuleType | None, timeout: float | None, transport: object = None, *, write_s_max: float = 0.0
     ) -> None:
-        self._keeps_locks = keeps_locks
+        self._write_s_max = write_s_max
         self._writes: set[asyncio.Task[Any]] = set()
         self._transport = transport
         self._module = http
@@ -135,8 +132,8 @@ class HttpSender:
         follow = partial(call.follow, method, below(address, path), headers, body)
         try:
             async with call.limit:
-                if self._keeps_locks and keep_lock is not None:
-                    response = await self._follow_in_task(call, follow, keep_lock)
+                if keep_lock is not None:
+                    response = await self._follow_in_task(address, call, follow, keep_lock)
                 else:
                     response = await follow()
         except Exception as failure:
@@ -150,29 +147,50 @@ class HttpSender:
 
     async def _follow_in_task(
         self,
+        address: str,
         call: _HttpCall,
         follow: Callable[[], Coroutine[Any, Any, Any]],
         keep_lock: Callable[[asyncio.Task[Any]], None],
     ) -> Any:  # noqa: ANN401 - of either library
         """Return the response to a write. If the caller stops waiting while a server has the write, the task continues."""
-        write = asyncio.create_task(call.follow_for_at_most(WRITE_S_MAX, follow))
+        write = asyncio.create_task(follow())
         self._writes.add(write)
         write.add_done_callback(self._forget)
         keep_lock(write)  # now, because an interrupted thread releases its lock without waiting for this coroutine
         try:
             await asyncio.wait([write])
         except asyncio.CancelledError:
-            if not call.abandon():
+            if (end := call.abandon(self._write_s_max)) is not None:
+                timer = asyncio.get_running_loop().call_at(end, self._give_up, write, address)
+                write.add_done_callback(lambda _: timer.cancel())
+            else:
                 write.cancel()
+                if call.is_sent:  # so that the key is free when the call ends
+                    await asyncio.wait([write], timeout=CONNECT_S)
             raise
         if write.cancelled():
             raise ConnectionAbortedError("this system was closed")
         return write.result()
 
+    def _give_up(self, write: asyncio.Task[Any], address: str) -> None:
+        write.cancel()
+        _log.warning(
+            "%s has not responded to a write within %g s, so the key is unlocked, and its next write may overlap. "
+            "If writes take that long, set request_timeout above the longest one.",
+            address,
+            self._write_s_max,
+        )
+
     def _forget(self, write: asyncio.Task[Any]) -> None:
         self._writes.discard(write)
         if not write.cancelled():
             write.exception()  # a caller that has stopped waiting already knows that the outcome is unknown
+
+    async def wait_for_writes(self, seconds: float) -> bool:
+        """Wait for the writes that keep a lock, and return whether all have ended."""
+        if self._writes:
+            await asyncio.wait(self._writes, timeout=seconds)
+        return all(write.done() for write in self._writes)
 
     async def close(self) -> None:
         """Close every connection, without waiting for any server; the next request opens new ones."""
@@ -211,9 +229,9 @@ class _HttpCall:
         self._address = address
         self._is_write = is_write
         self._progress = RequestProgress(is_traced=True)
-        self._has_begun = False
+        self._began: float | None = None  # when the request got its first connection
         self._is_abandoned = False
-        self._keeps_lock = False
+        self._lock_s: float | None = None  # how long it keeps its lock, if that outlasts the caller
         self._extensions: dict[str, object] = {}
         self.quoted_key = ""
         """The key, if it is the path of the request and has characters that are quoted there."""
@@ -228,25 +246,22 @@ class _HttpCall:
             end = asyncio.get_running_loop().time() + self._seconds * ATTEMPTS_MAX
             self.limit = asyncio.timeout_at(end if self._end is None else min(end, self._end))
 
-    def abandon(self) -> bool:
-        """Send nothing more, because the caller has stopped waiting. Return whether a server may still run the request."""
-        self._is_abandoned = True
-        self._keeps_lock = self._progress.is_sent and self.applied is None
-        return self._keeps_lock
+    @property
+    def is_sent(self) -> bool:
+        """Whether a server may have received the latest request."""
+        return self._progress.is_sent
 
-    async def follow_for_at_most(self, seconds: float, follow: Callable[[], Coroutine[Any, Any, Any]]) -> Any:  # noqa: ANN401 - of either library
-        """Run `follow` in a task that may outlast the caller, and log if the server never responds."""
-        try:
-            async with asyncio.timeout(seconds) as limit:
-                return await follow()
-        finally:
-            if limit.expired():
-                _log.warning(
-                    "%s has not responded to a write within %g s, so the key is unlocked, and its next write may overlap. "
-                    "If writes take that long, set request_timeout above the longest one.",
-                    self._address,
-                    seconds,
-                )
+    def abandon(self, write_s_max: float) -> float | None:
+        """Send nothing more, because the caller has stopped waiting. Return until when a server may run the write, if at all."""
+        self._is_abandoned = True
+        if self._began is None or not self.is_sent or self.applied is not None:
+            return None
+        end = self._began + write_s_max
+        stopped = self.limit.when() if self.limit.expired() else asyncio.get_running_loop().time()
+        if stopped is not None and stopped >= end:
+            return None
+        self._lock_s = write_s_max
+        return end
 
     async def _begun(self, event: str, _info: dict[str, Any]) -> None:
         """Start the instance's timeout when the request has a connection, and send nothing after its end.
@@ -258,10 +273,10 @@ class _HttpCall:
         if event.endswith("send_request_headers.started") and is_over:
             self._progress.is_sent = False
             raise TimeoutError
-        if not self._has_begun:
-            self._has_begun = True
+        if self._began is None:
+            self._began = asyncio.get_running_loop().time()
             if self._seconds is not None and not is_over:
-                end = asyncio.get_running_loop().time() + self._seconds
+                end = self._began + self._seconds
                 self.limit.reschedule(end if self._end is None else min(end, self._end))
 
     async def follow(self, method: str, url: Any, headers: Any, body: bytes | None) -> Any:  # noqa: ANN401 - of either library
@@ -360,12 +375,15 @@ class _HttpCall:
             is_unknown, outcome = classify_failure(failure, self._progress)
         if is_unknown:
             message = f"{self._address} did not respond ({why}); the request may have been applied"
-            if self._keeps_lock:
-                message += f". Its key stays locked until the server responds, for at most {WRITE_S_MAX:g} s in all"
+            if self._lock_s is not None:
+                message += (
+                    f". Its key stays locked until the server responds, for at most {self._lock_s:g} s in all, but "
+                    "closing this system can free it earlier"
+                )
             elif is_locked:
                 message += ". The server may still be running it when the key's next write starts"
-            if self._is_write and isinstance(failure, TimeoutError):
-                message += ". Set request_timeout above your longest write, and pass no timeout to the call"
+            if self._is_write and isinstance(failure, TimeoutError) and outcome is Outcome.TIMEOUT:
+                message += ". Set request_timeout above your longest write"
             return NodeLost(message, outcome)
         return NodeUnreachable(f"{self._address} could not be reached: {why}; the request was not applied", outcome)
 
