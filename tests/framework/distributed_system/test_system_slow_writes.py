@@ -76,7 +76,9 @@ async def test_the_key_stays_locked_until_the_server_has_finished(
                 await system.write(unique, 1)
         assert lock is None or not lock.is_held
         assert not await is_free(other, unique)
-        assert not await system.process_request(Request("write", unique, 2), timeout=0)
+        retry = await system.process_request(Request("write", unique, 2), timeout=0)
+        assert not retry
+        assert "has not responded to an earlier write" in retry.reason
         server.finish.set()
         await system.write(unique, 3)
     assert [asked.body for asked in server.instance.seen] == [b"1", b"3"]

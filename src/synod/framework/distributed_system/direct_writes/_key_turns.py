@@ -53,6 +53,7 @@ class Verdict(Enum):
     USE_LOCK = ""
     BUSY = "another thread or task of this process holds it. A lock covers only the thread or task that took it"
     HELD = "another client holds it"
+    WRITING = "a server has not responded to an earlier write of this system to the key"
     UNREACHABLE = "the cell could not be reached"
     CLOSED = "this system was closed"
 
