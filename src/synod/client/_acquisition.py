@@ -95,7 +95,7 @@ class Acquisition:
         """Return the error of a write that this lock has refused."""
         return LockLost(
             f"{self._lease.what} was lost, so this write was refused. Nothing was saved. To record the failure, write "
-            "after the lock's block, or after its release."
+            "after the lock's block. Without a block, write after its release."
         )
 
     def check(self) -> None:

@@ -16,10 +16,8 @@ from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
-_THREAD_POOL_METHODS: Final = ("apply_async", "map", "map_async", "starmap", "starmap_async", "imap", "imap_unordered")
-"""Of `multiprocessing.pool.ThreadPool`. Its `apply` calls `apply_async`."""
-
-_FUNCTION_KEYWORDS: Final = ("fn", "func", "callback", "error_callback")
+_POOL_METHODS: Final = ("apply_async", "map", "map_async", "starmap", "starmap_async", "imap", "imap_unordered")
+"""Of the pools of `multiprocessing`. Their `apply` calls `apply_async`."""
 
 _adapted: Final[set[type]] = set()
 
@@ -27,10 +25,10 @@ _adapted: Final[set[type]] = set()
 def pass_to_pool_jobs(variable: ContextVar[T], of_caller: Callable[[], T]) -> None:
     """From now on, run each job and its callbacks with the variable set to what `of_caller` returned to their submitter."""
     kinds: dict[type, tuple[str, ...]] = {ThreadPoolExecutor: ("submit",), Future: ("add_done_callback",)}
-    if "multiprocessing.pool" in sys.modules or "multiprocessing.dummy" in sys.modules:
-        from multiprocessing.pool import ThreadPool  # only here: it takes a while to load
+    if "multiprocessing" in sys.modules:
+        from multiprocessing.pool import Pool  # only here: it takes a while to load
 
-        kinds[ThreadPool] = _THREAD_POOL_METHODS
+        kinds[Pool] = _POOL_METHODS
     for kind in kinds.keys() - _adapted:
         for name in kinds[kind]:
             setattr(kind, name, _passing_on(getattr(kind, name), variable, of_caller))
@@ -40,21 +38,25 @@ def pass_to_pool_jobs(variable: ContextVar[T], of_caller: Callable[[], T]) -> No
 def _passing_on(submit: Callable[..., Any], variable: ContextVar[T], of_caller: Callable[[], T]) -> Callable[..., Any]:
     @functools.wraps(submit)
     def submit_fenced(pool: object, /, *args: Any, **kwargs: Any) -> object:  # noqa: ANN401 -- those of the pool
-        if (fences := of_caller()) and not _has_other_interpreters(pool):
-            if args:
-                args = (_with_value(args[0], variable, fences), *args[1:])
+        if fences := of_caller():
+            functions = ["callback", "error_callback"]
+            if _runs_jobs_here(pool):
+                functions += ["fn", "func"]
+                args = (*(_with_value(job, variable, fences) for job in args[:1]), *args[1:])
             if not isinstance(pool, ThreadPoolExecutor):  # whose keywords belong to the job
-                for name in kwargs.keys() & _FUNCTION_KEYWORDS:
+                for name in kwargs.keys() & functions:
                     kwargs[name] = kwargs[name] and _with_value(kwargs[name], variable, fences)
         return submit(pool, *args, **kwargs)
 
     return submit_fenced
 
 
-def _has_other_interpreters(pool: object) -> bool:
-    """Whether it is Python 3.14's subclass whose jobs share no client with this interpreter, and must be picklable."""
-    module = sys.modules.get("concurrent.futures.interpreter")
-    return isinstance(pool, getattr(module, "InterpreterPoolExecutor", ()))
+def _runs_jobs_here(pool: object) -> bool:
+    """Whether its jobs run in this interpreter. Other jobs share no client with the caller, and must be picklable."""
+    if isinstance(pool, ThreadPoolExecutor):
+        module = sys.modules.get("concurrent.futures.interpreter")  # since Python 3.14
+        return not isinstance(pool, getattr(module, "InterpreterPoolExecutor", ()))
+    return isinstance(pool, (Future, getattr(sys.modules.get("multiprocessing.pool"), "ThreadPool", Future)))
 
 
 def _with_value(job: Callable[..., object], variable: ContextVar[T], value: T) -> Callable[..., object]:

@@ -7,11 +7,12 @@ and those writes must not depend on the locks of whoever happens to run them.
     with_checks    in `Cell.submit`  raises `LockLost`, or turns the write into a transaction that checks the locks' znodes
 
 A write never moves to a new session, so a valid lease at `submit` already covers every expiry. The check in the cell covers a
-lock that an operator has just broken. It cannot fail because of the holder's own release, which is sent later.
+lock that an operator has just broken, and that of a job, which another client may hold.
 """
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import sys
 from collections.abc import Callable, Coroutine, Sequence
@@ -45,6 +46,10 @@ _CHECKED_BYTES_MAX: Final = 512 << 10
 
 locks_of_write: Final[ContextVar[Sequence[Held]]] = ContextVar("synod_locks_of_write", default=())
 """The locks that the running call depends on. It is empty once that call has ended, also in copies of its context."""
+
+
+class _ReleasedMeanwhile(LockLost):
+    """Another client has released a valid lock while a write that checks it was under way. The write can be sent again."""
 
 
 def is_programs_call() -> bool:
@@ -95,7 +100,9 @@ async def _run_under(locks: list[Held], start: Start[T]) -> T:
     outer = locks_of_write.get()
     locks_of_write.set(locks)
     try:
-        return await start()
+        while True:
+            with contextlib.suppress(_ReleasedMeanwhile):
+                return await start()
     finally:
         locks.clear()
         locks_of_write.set(outer)  # not `reset`: garbage collection may close this coroutine in another context
@@ -117,9 +124,10 @@ def with_checks(cell: Cell, request: Request, take: Take | None) -> tuple[Reques
     Raises:
         LockLost: nothing was sent.
     """
-    znodes = [lock.fence() for lock in locks_of_write.get() if not lock.was_released_intact]
-    # No transaction can set an ACL. ZooKeeper omits the `Stat` of a create there, and has no command that breaks a lock.
-    if not znodes or cell.is_apache_zookeeper or not isinstance(request, Create | SetData | Delete | Multi):
+    znodes = {lock.fence(): lock for lock in locks_of_write.get() if not lock.was_released_intact}
+    if not znodes or not isinstance(request, Create | SetData | Delete | Multi):  # no transaction can set an ACL
+        return request, take
+    if cell.is_apache_zookeeper and isinstance(request, Create):  # in a transaction, ZooKeeper omits its `Stat`
         return request, take
     changes = request.changes if isinstance(request, Multi) else (request,)
     size = sum(len(change.path) + len(getattr(change, "data", None) or b"") for change in changes)
@@ -127,8 +135,10 @@ def with_checks(cell: Cell, request: Request, take: Take | None) -> tuple[Reques
         return request, take
 
     def take_after_checks(reader: Reader) -> object:
-        for znode in znodes:
+        for znode, lock in znodes.items():
             if (error := _take_error(reader)) == ERR_NO_NODE:
+                if lock.was_released_intact:
+                    raise _ReleasedMeanwhile(f"the lock {znode} was released during this write. Nothing was saved.")
                 raise LockLost(
                     f"the lock {znode.rpartition('/')[0]} was lost, so this write was refused. Nothing was saved."
                 )

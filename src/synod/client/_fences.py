@@ -42,6 +42,9 @@ _CHECKED_ACQUISITIONS_MAX: Final = 4
 """Of a caller that holds many locks, a write checks only the newest in the cell. The locks of a session end together, so
 the others matter only if an operator has broken one, which the client notices within a moment."""
 
+_CHECKED_BLOCKS_MAX: Final = 64
+"""The same for blocks. It exceeds the depth of nested handlers, whose callers' locks are in other sessions."""
+
 _UNRELEASED_S_MAX: Final = 60.0
 """How long a lost lock of `get_lock` or `acquire` refuses the writes of its whole client, because it may never be released."""
 
@@ -132,6 +135,9 @@ class BlockFence(Fence):
     may_lock_again = True
     """Whether the block continues under a new acquisition, after it has released a lost lock."""
 
+    reaches_handlers = False
+    """Whether it also fences the handlers of the requests that the block's tasks send. Such a handler fails after the release."""
+
     lock: Held
 
     def __init__(
@@ -220,8 +226,8 @@ class AcquireFence(Fence):
 
     @property
     def may_reach_client(self) -> bool:
-        """A program that has learned of a loss often skips the release, and no other caller could make up for that."""
-        if self.lock is not None and self.lock.has_told_loss:
+        """A program often skips the release of a lost lock, and no other caller could make up for that."""
+        if self.ends_when_told and self.lock is not None and self.lock.has_told_loss:
             return False
         return self.is_open and (
             self._refused_at_s is None or time.monotonic() < self._refused_at_s + _UNRELEASED_S_MAX
@@ -353,6 +359,9 @@ def fences_around(cell: Cell) -> list[Fence]:
     needed: list[Fence] = [
         block for block in listed.blocks if not block.is_replaced(itertools.chain(listed.blocks, listed.acquired))
     ]
+    if len(needed) > _CHECKED_BLOCKS_MAX:
+        older, needed = needed[:-_CHECKED_BLOCKS_MAX], needed[-_CHECKED_BLOCKS_MAX:]
+        needed += [block for block in older if block.lock is not None and block.lock.is_known_lost]
     if listed.acquired:
         needed += _needed_acquisitions(listed)
     if _client_wide:

@@ -9,6 +9,8 @@ import pytest
 
 import synod
 from _waiting import wait_for, wait_until
+from synod.client._fenced_writes import with_checks
+from synod.client._internal import BlockFence
 from synod.wire import SetData
 
 
@@ -161,3 +163,24 @@ async def test_a_callback_is_not_fenced_by_the_context_that_the_event_loop_is_in
             await asyncio.Event().wait()
     context.run(cell.tell, note)
     await wait_until(is_saved.is_set)
+
+
+async def test_a_write_outlives_a_valid_lock_that_another_client_releases(client, local_hosts, root, monkeypatch):
+    """A job's claim is in another client than its writes, so its release can overtake them."""
+
+    async def after_release(send):
+        await lock.release()
+        return await send()
+
+    def submit(request, *args, **options):
+        monkeypatch.undo()
+        checked, take = with_checks(cell, request, args[1])
+        return asyncio.ensure_future(after_release(lambda: cell.submit(checked, args[0], take, **options)))
+
+    cell, holder = await client(local_hosts), await client(local_hosts)
+    await cell.create(root)
+    await (lock := holder.lock(f"{root}-lock")).acquire()
+    fence = BlockFence(cell, lock.path, lock.latest_acquisition)
+    monkeypatch.setattr(cell, "submit", submit)
+    assert (await cell.set(root, b"saved")).version == 1
+    fence.end()

@@ -8,6 +8,7 @@ import contextlib
 import contextvars
 import gc
 import itertools
+import multiprocessing
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
@@ -379,17 +380,63 @@ def test_the_callback_of_a_job_is_fenced(system, operator):
     assert refused == [True]
 
 
-def test_a_dependency_that_skips_the_release_of_a_lost_lock_does_not_stop_its_system(system, operator):
+def test_a_lost_lock_of_a_generator_that_is_never_released_stops_its_system_only_for_a_while(
+    system, operator, monkeypatch
+):
     def locked():
-        lock = system.get_lock("job")
-        yield operator.delete(lock.fence())
-        wait_for(lambda: not lock.is_held)
+        yield system.get_lock("job")
 
-    steps = locked()
-    in_thread(next, steps)
+    lock = in_thread(next, locked())
+    operator.delete(lock.fence())
+    wait_for(lambda: not lock.is_valid)
     assert is_refused(system.write, "result", 1)
-    in_thread(next, steps, None)
+    monkeypatch.setattr("synod.client._fences._UNRELEASED_S_MAX", 0)
     system.write("later", 1)
+
+
+def test_a_process_pool_runs_under_a_lock_and_its_callbacks_are_fenced(system, operator):
+    refused = []
+    with (
+        contextlib.suppress(synod.LockLost),
+        multiprocessing.get_context("spawn").Pool(1) as pool,
+        system.lock("job") as lock,
+    ):
+        operator.delete(lock.fence())
+        pool.apply_async(abs, (-1,), callback=lambda one: refused.append(is_refused(system.write, "result", one))).get(
+            60
+        )
+    assert refused == [True]
+
+
+async def test_the_handlers_of_a_leaders_tasks_are_fenced_and_those_of_get_lock_outlive_it(cell, local_hosts, unique):
+    async def handler(request, system):
+        await may_write.wait()
+        try:
+            await system.write(request.key, 1)
+        except synod.LockLost:
+            refused.append(request.key)
+
+    def send(key):
+        return asyncio.create_task(system.process_request(synod.Request("write", key)))
+
+    async def is_running(key):
+        while key not in await system.locks:
+            pass
+
+    refused, may_write = [], asyncio.Event()
+    async with synod.AsyncDistributedSystem(["node1"], local_hosts, namespace=unique, handler=handler) as system:
+        async with await system.get_lock("dispatch"):
+            sent = [send("kept")]
+            await is_running("kept")
+        with contextlib.suppress(synod.LockLost):
+            async with system.cell.elect(f"/{unique}") as leadership:
+                sent.append(send("stale"))
+                await is_running("stale")
+                await cell.delete(leadership.holder_path)
+                await asyncio.Event().wait()
+        may_write.set()
+        await asyncio.gather(*sent, return_exceptions=True)
+        assert (refused, await system.keys()) == (["stale"], ["kept"])
 
 
 @pytest.mark.parametrize("schedule", [synod.leader(name="work"), synod.every(1, name="work")], ids=["leader", "every"])
