@@ -31,6 +31,8 @@ from contextvars import ContextVar, Token
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from synod.runtime.forks import after_fork_in_child
+
 from ._acquisition import Held, Losses
 from ._fenced_pools import pass_to_pool_jobs
 from ._lock_owner import ThreadCaller, task_or_thread
@@ -414,3 +416,13 @@ def call_unfenced(function: Callable[[], object]) -> None:
     finally:
         _begun.reset(begun)
         _inherited.reset(inherited)
+
+
+def _leave_to_parent() -> None:
+    """A forked child holds none of its parent's locks, so it has lost none."""
+    _begun.set(_NONE)
+    _inherited.set(_NONE)
+    _client_wide.clear()
+
+
+after_fork_in_child(_leave_to_parent)

@@ -86,6 +86,7 @@ async def test_calls_fail_and_waits_continue_until_the_file_is_valid(user: User,
         with pytest.raises(synod.Unavailable, match=CREDENTIALS):
             await asyncio.wait_for(timed_wait, PATIENCE_S)
         assert "credentials" in held.acquisition.reason
+        assert not held.is_valid  # until the holder knows that, its writes raise LockLost
         assert f"once {user.file} has a valid token" in caplog.text
         for call in (
             lambda: cell.get("/"),
