@@ -22,7 +22,8 @@ runs no jobs, and logs the error for each run. `migrate_once` fails only if a mi
 contact the cell otherwise. `KeyedRequests`, `Registration`, `Transport` and the recipes are passed a client, so they
 have no fallback.
 
-`Service` falls back to the private cell of its directory, or to an in-process cell, and logs that at startup. `DistributedSystem` and
+`Service` falls back to the private cell of its directory, or to an in-process cell, and logs that at startup. The other
+clients of a process follow its service into the private cell: see `_in_process`. `DistributedSystem` and
 `AsyncDistributedSystem` use an in-process cell, and warn at the first use of a lock. Named nodes form that cell themselves, and warn
 unless the program runs in a terminal.
 """

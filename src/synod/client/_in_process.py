@@ -10,10 +10,14 @@ The cell starts with its first client and stops with its last one, so that an ap
 the next test, finds an empty cell. A plain `connect()` is often short-lived and expects to find its data again, so it
 keeps the cell running until `stop_when_unused` or the end of the process. If only services, jobs, settings or
 `DistributedSystem` use the cell, its data is discarded when the last of them stops.
+
+If a service of this process keeps its records in a private cell on disk, that cell takes the place of the in-process cell, and
+clients without an address use it too. Otherwise a job would forget that it has changed those records. See `Replacement`.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import importlib
 import math
@@ -41,6 +45,16 @@ class _Replica(Protocol):
     def expire(self, session_id: int) -> None: ...
 
     def close(self) -> None: ...
+
+
+class Replacement(Protocol):
+    """The private cell of a service, which may take the place of the in-process cell."""
+
+    def is_needed(self) -> bool:
+        """Return whether it does so now. This may look at the caller's stack."""
+
+    def open(self) -> str | None:
+        """Join the cell, which blocks, and return its address; None if no such cell can exist here."""
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -108,7 +122,30 @@ hosted_here: Final[set[str]] = set()
 
 _mutex = threading.RLock()  # never held while a cell starts or stops, as a signal handler may wait for another client
 _shared: _Shared | None = None
+_replacement: Replacement | None = None
 _of_parents: Final[list[_Shared | None]] = []  # referenced, so that a child process never collects a parent's cell
+
+
+def offer_replacement(replacement: Replacement) -> None:
+    """Let a cell take the place of the in-process cell, for the clients that start while it is needed."""
+    global _replacement
+    _replacement = replacement
+
+
+def is_replaced() -> bool:
+    """Return whether a client without an address should use the private cell of a service."""
+    return _replacement is not None and _replacement.is_needed()
+
+
+async def replacing_hosts() -> str | None:
+    """Return the address of the cell that takes the place of the in-process cell, or None.
+
+    Raises:
+        SynodError: that cell cannot be used.
+    """
+    if _replacement is None or not _replacement.is_needed():
+        return None
+    return await asyncio.to_thread(_replacement.open)
 
 
 def join(user: User, *, keep: bool) -> str:

@@ -6,6 +6,7 @@ import contextlib
 import os
 import shutil
 import signal
+import socket
 import stat
 import subprocess
 import sys
@@ -18,7 +19,7 @@ import pytest
 import synod
 from _waiting import wait_for
 from synod.base import DataDirError
-from synod.server.embedded import NoPrivateDirectory, PrivateCell
+from synod.server.embedded import NoPrivateDirectory, PrivateCell, find_directory
 
 HOLDER = """
 import os, pathlib, sys, time, synod
@@ -38,7 +39,7 @@ time.sleep(600)
 
 @pytest.fixture
 def directory(tmp_path):
-    return tmp_path / "synod-local"
+    return find_directory(tmp_path)
 
 
 @contextlib.contextmanager
@@ -129,6 +130,36 @@ def test_a_killed_process_loses_its_locks_and_the_replica_although_its_forked_ch
         assert client.exists("/mine") is not None
 
 
+@pytest.mark.parametrize("loss", ["all", "data", "replaced"])
+def test_the_replica_stops_when_its_directory_is_deleted(directory, caplog, loss):
+    """Otherwise it would acknowledge writes that reach no file, beside the new cell of the next process."""
+    with contextlib.closing(PrivateCell(directory, may_pause=True)) as cell:
+        if loss == "replaced":
+            (directory / "copy").touch()
+            (directory / "copy").replace(directory / "users.lock")
+        else:
+            shutil.rmtree(directory if loss == "all" else directory / "data")
+        wait_for(lambda: not _listens(cell.hosts), "the end of the replica")
+    assert f"{directory} was deleted or moved" in caplog.text
+
+
+def _listens(hosts: str) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", int(hosts.partition(":")[2]))) == 0
+
+
+def test_a_cell_in_the_state_directory_stays_there_when_its_home_becomes_writable(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    for home in ("shop", "blog"):
+        (tmp_path / home).mkdir()
+        (tmp_path / home / "synod-local").touch()  # this stops root too
+    spare = find_directory(tmp_path / "shop")
+    assert spare.is_relative_to(tmp_path / "state")
+    assert spare != find_directory(tmp_path / "blog")
+    (tmp_path / "shop" / "synod-local").unlink()
+    assert find_directory(tmp_path / "shop") == spare
+
+
 def test_only_the_owner_can_read_the_directory_even_after_a_copy(directory):
     for _ in range(2):
         with joined(directory):
@@ -138,7 +169,6 @@ def test_only_the_owner_can_read_the_directory_even_after_a_copy(directory):
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a directory away")
 def test_the_directory_of_another_account_is_refused_and_not_replaced_by_memory(directory):
-    directory.mkdir()
     os.chown(directory, 65534, -1)
     with pytest.raises(DataDirError, match="belongs to another account") as refusal:
         PrivateCell(directory, may_pause=True).close()

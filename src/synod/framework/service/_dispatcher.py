@@ -25,6 +25,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from urllib.parse import unquote
 
+from synod.base import UserError
 from synod.framework.http.asgi import (
     READY_PATH,
     RESERVED_PREFIX,
@@ -110,6 +111,7 @@ class Dispatcher:
         self._max_body_bytes = max_body_bytes
         self._concurrency = concurrency
         self._is_drained = False
+        self._checked_server: object = object()  # unlike any address, and unlike None
 
     def follow_drain(self) -> bool:
         """Close each connection after its response while the instance is drained. Return whether it should accept none."""
@@ -143,7 +145,14 @@ class Dispatcher:
             return Problem(404, "keyed functions can only be called by instances of the service").respond(send)
         if DEADLINE_IN_SCOPE in scope:
             return self._arrive(scope, receive, send)
-        self._traffic.server = scope.get("server")
+        server = self._traffic.server = scope.get("server")
+        if server != self._checked_server:  # a mounted service gets no lifespan, so only a request shows it its server
+            try:
+                self._lifecycle.refuse_temporary_data(in_request=True)
+            except UserError as refusal:
+                _log.error("%s", refusal)
+                return Problem(503, str(refusal)).respond(send)
+            self._checked_server = server
         scope["headers"] = [*scope["headers"]]  # uvicorn adds trailers to its own list, after the checks below
         for name, value in scope["headers"]:
             if name == b"idempotency-key" and RESERVED_PREFIX in value:

@@ -62,7 +62,7 @@ from ._state_reads import StateReads
 from ._state_watch import StateWatch
 from ._table_functions import Task, TransactionFunction
 from .admission import ThreadPools
-from .hosting import RequestWatches, as_asgi, on_loop
+from .hosting import RequestWatches, as_asgi, on_loop, server_cell
 from .instance import (
     InstanceLifecycle,
     InstanceSettings,
@@ -251,7 +251,9 @@ class Service:
         )
         self._maker = InstanceMaker(name, self._keys, self._state, new_settings, is_fenced=fenced or atomic)
         self._drain_s = arguments.seconds_or_none(drain_s, "drain_s")
-        self._lifecycle = InstanceLifecycle(name, self._make_instance, hosts=cell, drain_s=DRAIN_S)
+        if cell is None:
+            server_cell.expect()
+        self._lifecycle = InstanceLifecycle(name, self._make_instance, drain_s=DRAIN_S)
         self._websocket_start = WebSocketStart(self._lifecycle, has_state=self._state.has_state)
         self._access = ServiceAccess(name, self._app, self._lifecycle, self._make_provisional)
         self._lifespan = ServiceLifespan(name, self._lifecycle, self._access, self._serves_jobs)
@@ -982,6 +984,7 @@ class Service:
         elif scope["type"] == "lifespan":
             await self.run_lifespan(self._app, scope, receive, send)
         else:
+            self._lifecycle.refuse_temporary_data(in_request=True)
             async with self._websocket_start.joined():
                 watches = RequestWatches()
                 try:

@@ -11,7 +11,7 @@ from synod.base import UserError
 from synod.framework._job_context import LIFESPAN_JOBS, StopJobs
 from synod.framework.http.asgi import App, Receive, Scope, Send
 
-from .hosting import Lifespan, StartupGate, has_lifespan, is_lasting_server
+from .hosting import Lifespan, StartupGate, has_lifespan
 from .instance import InstanceLifecycle, ServiceAccess
 
 _log = logging.getLogger("synod.service")
@@ -49,7 +49,7 @@ class ServiceLifespan:
 
         async def start() -> None:
             if was_started:
-                self._refuse_temporary_data()
+                self._lifecycle.refuse_temporary_data(in_request=False)
             startup.is_joining = True
             instance = await self._lifecycle.start(scope.get("state"))
             if instance.is_standby and instance.loop is not None:  # the server runs inside `async with app`
@@ -69,16 +69,6 @@ class ServiceLifespan:
         finally:
             startup.end()
             LIFESPAN_JOBS.set(outer)
-
-    def _refuse_temporary_data(self) -> None:
-        """Keep a server from serving an instance that had chosen the in-process cell before the server existed."""
-        instance = self._lifecycle.instance
-        if instance is not None and instance.loses_data_by_default and is_lasting_server():
-            raise UserError(
-                f"{self._service} was started before its server and without a cell, so its data is in memory and would "
-                "be lost. No request was served. Remove `async with` or `start()` around the server, which starts the "
-                "service itself. Or set SYNOD_CELL to the addresses of a cell, or to `local` for a temporary cell."
-            )
 
     @contextlib.contextmanager
     def skipped(self, app: App) -> Iterator[None]:

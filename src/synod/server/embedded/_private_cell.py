@@ -8,6 +8,7 @@ One of them runs the replica. The others are its clients, and wait to take over:
     no other process uses the cell  starts the replica on a new port, and expires the sessions of the earlier run
     others use the cell             connects to their address
     the replica's process ends      starts the replica at the same address, where the clients resume their sessions
+    the directory is deleted        stops the replica for good, because its writes would reach no file
 
 A database may have seen the fencing tokens of a temporary cell since the last run. So each start of the replica raises the
 zxid by the wall clock: see `BY_CLOCK_AT_EACH_START`. Start with `PrivateCell._join`.
@@ -54,7 +55,7 @@ class PrivateCell:
     """This process's use of the cell in a directory. Creating it blocks until the cell has an address.
 
     Args:
-        directory: holds the data; it is created if it is missing.
+        directory: holds the data; see `find_directory`.
         may_pause: whether sessions outlast a breakpoint, while this process runs the replica.
         edit: that of `Server`. With it, the replica of this process has a dashboard.
 
@@ -62,7 +63,6 @@ class PrivateCell:
         hosts: the cell's address, which stays the same while any process uses the cell.
 
     Raises:
-        NoPrivateDirectory: the directory is missing, and cannot be created.
         SynodError: the directory cannot be used, or its data is damaged.
     """
 
@@ -120,16 +120,34 @@ class PrivateCell:
 
     def _watch(self) -> None:
         while not self._closed.wait(_POLL_S):
+            if self._is_deleted():
+                self._stop_without_directory()
+                return
             if self._replica is None:
                 self._take_over_if_free()
             else:
                 self._expire_dead_sessions(self._replica)
 
+    def _is_deleted(self) -> bool:
+        """Return whether the directory or its data is gone. A new directory of that name belongs to another cell."""
+        try:
+            (self._directory / "data").stat()
+        except OSError as failure:
+            return isinstance(failure, FileNotFoundError | NotADirectoryError)
+        return self._users_lock.is_unlinked
+
+    def _stop_without_directory(self) -> None:
+        _log.error(
+            "%s was deleted or moved while in use, so its private cell has stopped. Requests that need the cell fail. "
+            "Restart every server that used that directory.",
+            self._directory,
+        )
+        with contextlib.suppress(SynodError, OSError):  # the replica misses its files
+            self._leave()
+
     def _take_over_if_free(self) -> None:
         try:
-            # If the directory was deleted and made again, it belongs to another cell.
-            is_same_cell = read_file(self._directory / "address").decode() == self.hosts
-            if is_same_cell and self._replica_lock.try_acquire():
+            if self._replica_lock.try_acquire():
                 self._start_replica(port=int(split_address(self.hosts)[1]))
         except (SynodError, OSError) as failure:
             self._replica_lock.release()
@@ -146,8 +164,8 @@ class PrivateCell:
 
     def expire_disconnected(self) -> None:
         """Expire the sessions of dead processes now, if this process runs the replica."""
-        if self._replica is not None:
-            self._replica.expire()
+        if (replica := self._replica) is not None:
+            replica.expire()
 
     def close(self) -> None:
         """Stop using the cell. Another process takes the replica over. In a forked child, this does nothing."""

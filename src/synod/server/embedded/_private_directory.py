@@ -13,6 +13,7 @@ The operating system releases the locks of a process that dies, so a kill leaves
 from __future__ import annotations
 
 import errno
+import hashlib
 import os
 import time
 from pathlib import Path
@@ -31,7 +32,7 @@ _LOCK_WAIT_S: Final = 60.0
 
 _POLL_S: Final = 0.02
 
-_CANNOT_CREATE: Final = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EEXIST)
+_CANNOT_CREATE: Final = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EEXIST, errno.ENOTDIR)
 
 _OTHER_CELLS: Final = "set SYNOD_CELL to the addresses of a cell, or to `local` for a temporary cell"
 
@@ -42,18 +43,51 @@ class NoPrivateDirectory(DataDirError):
     """The directory does not exist and cannot be created, so no earlier run has stored anything."""
 
 
-def prepare_directory(directory: Path) -> None:
-    """Create the directory if it is missing, and close it to other accounts.
+def find_directory(home: Path, name: str = PRIVATE_DIRECTORY) -> Path:
+    """Return the directory of a private cell, and create it if it is missing.
+
+    It is in `home`. If that is read-only, it is in the user's state directory, and stays there when `home` becomes writable.
 
     Raises:
-        NoPrivateDirectory: there is no such directory, and the working directory does not allow one.
+        NoPrivateDirectory: neither place has such a directory, or allows one.
+        DataDirError: it cannot be created for another reason, such as a full disk or a broken link.
+    """
+    usual = home / name
+    spare = _in_state_directory(usual)
+    places = [usual] if spare is None else [usual, spare]
+    if spare is not None and os.path.isdir(spare) and not (os.path.isdir(usual) or os.path.islink(usual)):  # noqa: PTH112, PTH114 -- `Path` can raise
+        return spare
+    failures = []
+    for directory in places:
+        try:
+            make_directory(directory, mode=0o700, parents=directory == spare)
+        except OSError as failure:
+            failures.append(f"{directory} cannot be created: {failure.strerror}")
+            if failure.errno not in _CANNOT_CREATE or os.path.islink(directory):  # noqa: PTH114 -- as above
+                raise DataDirError(failures[-1]) from failure
+        else:
+            return directory
+    raise NoPrivateDirectory(
+        f"{', and '.join(failures)}. To keep the data, create {usual} for the account that runs the service, or set "
+        "XDG_STATE_HOME to a writable directory, or set SYNOD_CELL to the addresses of a cell."
+    )
+
+
+def _in_state_directory(usual: Path) -> Path | None:
+    """Return the place that stands in for a directory; None if the user has no home."""
+    try:
+        state = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state")
+    except RuntimeError:
+        return None
+    return state.absolute() / "synod" / f"{usual.name}-{hashlib.sha256(os.fsencode(usual)).hexdigest()[:16]}"
+
+
+def prepare_directory(directory: Path) -> None:
+    """Close the directory to other accounts, and to git.
+
+    Raises:
         DataDirError: the directory cannot be used. It may hold data, so an empty cell must not take its place.
     """
-    try:
-        make_directory(directory, mode=0o700, parents=False)
-    except OSError as failure:
-        kind = NoPrivateDirectory if failure.errno in _CANNOT_CREATE and not directory.is_symlink() else DataDirError
-        raise kind(f"{directory} cannot be created: {failure.strerror}") from failure
     if platform.belongs_to_another_user(directory.stat()):
         raise DataDirError(
             f"{directory} belongs to another account, which could read the service's data. Nothing was started. Run "
@@ -108,6 +142,15 @@ class FileLock:
                     "stop that process."
                 )
             time.sleep(_POLL_S)
+
+    @property
+    def is_unlinked(self) -> bool:
+        """Whether the locked file has left its path, so that the lock excludes no new process."""
+        assert self._descriptor is not None
+        try:
+            return not os.path.samestat(os.fstat(self._descriptor), self._path.stat())
+        except OSError as failure:
+            return isinstance(failure, FileNotFoundError | NotADirectoryError)
 
     def release(self) -> None:
         """Release the lock, if it is held."""

@@ -49,6 +49,66 @@ async def visit():
     return {"value": counter.value, "pid": os.getpid()}
 """
 
+JOBS = """
+import contextlib, os, synod
+from fastapi import FastAPI
+from shop import Counter, api, app, counters
+
+@app.transaction
+async def add_bonus():
+    counter = await counters.get("visits") or await counters.add(Counter(name="visits"))
+    counter.value += 100
+
+@synod.once(revision="1")
+async def bonus():
+    await add_bonus()
+
+api.router.lifespan_context = synod.Jobs("shop", bonus, cell=os.environ.get("CELL")).lifespan
+outer = FastAPI(lifespan=api.router.lifespan_context)
+outer.mount("/", app)
+"""
+
+CLIENTS = """
+import httpx, pydantic, synod
+early = synod.connect("local")
+from shop import api, app
+
+class Limits(pydantic.BaseModel):
+    visits: int = 1
+
+limits = synod.Settings(Limits, "/settings/limits")
+api.router.lifespan_context = limits.lifespan
+
+@api.get("/clients")
+async def clients():
+    await limits.change({"visits": 5}, why="a test")
+    values = [await app.cell.exists("/settings/limits") is not None]
+    for client in (early, synod.connect("local"), synod.connect()):
+        async with client as cell, httpx.AsyncClient(transport=synod.Transport(cell)) as http:
+            values.append((await http.post("http://shop/visits")).json()["value"])
+    return values
+"""
+
+CHANGED = SHOP.replace("    value: int = 0", "    owner: str\n    value: int = 0")
+
+CONVERT = """
+import asyncio, synod
+from changed import api, app, counters
+
+async def convert():
+    async with app.connect():
+        await counters.migrate(lambda record: {**record, "owner": "ann"})
+
+@synod.once(revision="1")
+async def job():
+    await convert()
+
+if __name__ == "__main__":
+    asyncio.run(convert())
+else:
+    api.router.lifespan_context = synod.Jobs("shop", job).lifespan
+"""
+
 PROGRAMS = {
     "serve.py": "import asyncio, shop, sys, uvicorn\n"
     "asyncio.run(uvicorn.Server(uvicorn.Config(shop.app, port=int(sys.argv[1]), lifespan=sys.argv[2])).serve())",
@@ -62,10 +122,25 @@ PROGRAMS = {
     "async def main():\n    async with shop.app:\n"
     "        await uvicorn.Server(uvicorn.Config(shop.app, port=int(sys.argv[1]))).serve()\n"
     "asyncio.run(main())",
+    "mounted.py": "import asyncio, fastapi, shop, sys, uvicorn\n"
+    "outer = fastapi.FastAPI()\nouter.mount('/', shop.app)\n"
+    "async def main():\n    async with shop.app:\n"
+    "        await uvicorn.Server(uvicorn.Config(outer, port=int(sys.argv[1]), proxy_headers=False)).serve()\n"
+    "asyncio.run(main())",
+    "granian_reloading.py": "import granian, sys\nif __name__ == '__main__':\n"
+    "    granian.Granian('shop:app', interface='asgi', port=int(sys.argv[1]), reload=True,\n"
+    "                    reload_ignore_patterns=['.*log$']).serve()",
+    "watching.py": "import sys, watchfiles\n"
+    "watchfiles.run_process('sources', target=f'{sys.executable} -m uvicorn shop:app --port {sys.argv[1]}')",
+    "jobs.py": JOBS,
+    "clients.py": CLIENTS,
+    "changed.py": CHANGED,
+    "convert.py": CONVERT,
 }
 
 SYNOD_RUN = "synod run shop:app --port PORT --linger 0"
 UVICORN = "uvicorn shop:app --port PORT"
+GRANIAN = "granian --interface asgi --port PORT shop:app"
 GUNICORN = "gunicorn shop:app -k uvicorn_worker.UvicornWorker --bind 127.0.0.1:PORT"
 
 
@@ -73,7 +148,7 @@ class Server:
     """A command that serves the shop."""
 
     def __init__(self, process: subprocess.Popen[bytes], port: int, log: Path) -> None:
-        self.process, self._port, self._log = process, port, log
+        self.process, self.port, self._log = process, port, log
 
     @property
     def output(self) -> str:
@@ -86,7 +161,7 @@ class Server:
         def is_counted() -> bool:
             assert self.process.poll() is None, self.output
             with contextlib.suppress(httpx.TransportError):
-                response = httpx.post(f"http://127.0.0.1:{self._port}/visits", headers=headers, trust_env=False)
+                response = httpx.post(f"http://127.0.0.1:{self.port}/visits", headers=headers, trust_env=False)
                 if response.is_success:
                     found.update(response.json())
             return bool(found)
@@ -141,7 +216,7 @@ def test_records_survive_kills_and_a_change_of_server(tmp_path):
                 "in-code": "python serve.py PORT on",
                 "gunicorn": f"{GUNICORN} --preload",
                 "hypercorn": "hypercorn shop:app --bind 127.0.0.1:PORT",
-                "granian": "granian --interface asgi --port PORT shop:app",
+                "granian": GRANIAN,
                 "granian-without-lifespan": "granian --interface asginl --port PORT shop:app",
             }.items()
         ),
@@ -185,14 +260,69 @@ def test_two_services_of_one_directory_outlive_each_other(tmp_path):
                 assert shop.visit()["value"] == 2
 
 
-def test_the_data_stays_when_a_link_leads_to_a_new_release(tmp_path):
+@pytest.mark.parametrize("chdir", ["current", "current/backend"])
+def test_the_data_stays_when_a_link_leads_to_a_new_release(tmp_path, chdir):
     for expected in (1, 2):
         (release := tmp_path / f"release-{expected}").mkdir()
-        (release / "shop.py").write_text(SHOP)
         (tmp_path / "current").unlink(missing_ok=True)
         (tmp_path / "current").symlink_to(release)
-        with serving(f"{SYNOD_RUN} --chdir current", tmp_path) as server:
+        (tmp_path / chdir).mkdir(exist_ok=True)
+        (tmp_path / chdir / "shop.py").write_text(SHOP)
+        with serving(f"{SYNOD_RUN} --chdir {tmp_path / chdir}", release) as server:
             assert server.visit()["value"] == expected
+    assert (tmp_path / f"synod-local-{chdir.replace('/', '-')}").is_dir()
+
+
+@pytest.mark.parametrize(
+    ("command", "variables"),
+    [
+        pytest.param("uvicorn jobs:app --port PORT", {}, id="no-cell"),
+        pytest.param("uvicorn jobs:app --port PORT", {"CELL": "local"}, id="local"),
+        pytest.param("uvicorn jobs:outer --port PORT", {"CELL": "local"}, id="outer-lifespan"),
+        pytest.param("synod run jobs:app --port PORT --linger 0", {"CELL": "local"}, id="run"),
+    ],
+)
+def test_a_job_beside_the_service_runs_once_on_its_records(tmp_path, command, variables):
+    for expected in (101, 102):
+        with serving(command, tmp_path, **variables) as server:
+            assert server.visit()["value"] == expected
+
+
+def test_clients_and_settings_beside_the_service_use_its_cell(tmp_path):
+    with serving("uvicorn clients:app --port PORT", tmp_path) as server:
+        server.visit()
+        response = httpx.get(f"http://127.0.0.1:{server.port}/clients", trust_env=False, timeout=30)
+        assert response.json() == [True, 2, 3, 4], server.output
+
+
+def test_a_paused_server_is_named_as_the_cause_of_an_outage(tmp_path):
+    with serving(UVICORN, tmp_path) as first:
+        first.visit()
+        with serving(UVICORN, tmp_path, SERVICE="blog") as blog:
+            blog.visit()
+            first.process.send_signal(signal.SIGSTOP)
+            with serving(SYNOD_RUN, tmp_path, SERVICE="late") as late:
+                explanation = f"This is the private cell in {tmp_path / 'synod-local'}"
+                wait_for(lambda: explanation in late.output, "the explanation")
+
+
+@pytest.mark.parametrize("cure", ["script", "accept", "job"])
+def test_the_cures_for_a_refused_model_work(tmp_path, cure):
+    directory = tmp_path / "synod-local"
+    with serving(UVICORN, tmp_path) as previous:
+        previous.visit()
+        with serving("uvicorn changed:app --port PORT", tmp_path) as refused:
+            refused.process.wait(60)
+            assert f"{directory / 'address'}. To discard all records instead, delete {directory}." in refused.output
+        if cure != "job":
+            command = ["convert.py"] if cure == "script" else ["-m", "synod", "state", "shop", "--accept-release"]
+            environment = clean_environment(SYNOD_CELL=(directory / "address").read_text())
+            subprocess.run([sys.executable, *command], cwd=tmp_path, env=environment, check=True, timeout=60)
+    with serving(f"uvicorn {'convert' if cure == 'job' else 'changed'}:app --port PORT", tmp_path) as server:
+        wait_for(lambda: server.process.poll() is not None or "startup complete" in server.output, "the start")
+        assert "startup complete" in server.output
+        if cure != "accept":
+            assert server.visit()["value"] == 2
 
 
 @pytest.mark.parametrize(
@@ -203,21 +333,59 @@ def test_the_data_stays_when_a_link_leads_to_a_new_release(tmp_path):
         pytest.param(UVICORN, {"SYNOD_CELL": "local"}, id="uvicorn-local"),
         pytest.param(f"{GUNICORN} --reload", {}, id="gunicorn-reload"),
         pytest.param("python reloading.py PORT", {}, id="uvicorn-reload-in-code"),
+        pytest.param(GRANIAN, {"GRANIAN_RELOAD": "true", "GRANIAN_RELOAD_PATHS": "sources"}, id="granian-variable"),
+        pytest.param(
+            "python granian_reloading.py PORT",
+            {},
+            id="granian-reload-in-code",
+            marks=pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows the watches of a process"),
+        ),
+        pytest.param("python watching.py PORT", {}, id="watchfiles"),
         pytest.param("python -m unittest live_test", {}, id="server-in-a-test"),
     ],
 )
 def test_a_temporary_cell_leaves_no_directory(tmp_path, command, variables):
+    (tmp_path / "sources").mkdir()
     with serving(command, tmp_path, **variables) as server:
         server.visit()
     assert not (tmp_path / "synod-local").exists()
 
 
 @pytest.mark.parametrize("command", [SYNOD_RUN, UVICORN], ids=["run", "uvicorn"])
-def test_without_a_directory_the_cell_is_temporary_and_says_so(tmp_path, command):
+def test_a_read_only_directory_keeps_its_records_in_the_state_directory(tmp_path, command):
     (tmp_path / "synod-local").touch()  # this stops root too
-    with serving(command, tmp_path) as server:
+    for expected in (1, 2):
+        with serving(command, tmp_path, XDG_STATE_HOME=str(tmp_path / "state")) as server:
+            assert server.visit()["value"] == expected
+
+
+@pytest.mark.parametrize("command", [SYNOD_RUN, UVICORN], ids=["run", "uvicorn"])
+def test_without_any_directory_the_cell_is_temporary_and_says_so(tmp_path, command):
+    (tmp_path / "synod-local").touch()
+    with serving(command, tmp_path, XDG_STATE_HOME=str(tmp_path / "synod-local")) as server:
         server.visit()
         wait_for(lambda: "synod-local cannot be created" in server.output, "the reason")
+
+
+@pytest.mark.thorough
+def test_a_second_worker_without_any_directory_names_the_cures_that_keep_the_data(tmp_path):
+    (tmp_path / "synod-local").touch()
+    with serving(f"{GUNICORN} --workers 2", tmp_path, XDG_STATE_HOME=str(tmp_path / "synod-local")) as server:
+        server.process.wait(90)
+        refusal = next(line for line in server.output.splitlines() if "This worker was not started" in line)
+        assert f"To keep the data, create {tmp_path / 'synod-local'}" in refusal
+
+
+def test_a_mounted_service_that_has_started_in_memory_acknowledges_no_write(tmp_path):
+    def status() -> int | None:
+        with contextlib.suppress(httpx.TransportError):
+            return httpx.post(f"http://127.0.0.1:{server.port}/visits", trust_env=False).status_code
+        return None
+
+    with serving("python mounted.py PORT", tmp_path) as server:
+        wait_for(status, "a response")
+        assert status() == 503
+        assert "was started before its server" in server.output
 
 
 def test_a_server_refuses_an_instance_that_has_started_in_memory(tmp_path):

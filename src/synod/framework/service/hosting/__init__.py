@@ -11,8 +11,8 @@ from ._lifespan import Lifespan, StartupGate
 from ._middleware_deadline import DEADLINE_IN_SCOPE, MiddlewareDeadline
 from ._probe import probe, unreachable
 from ._request_watches import RequestWatches, release_with_request
-from ._server_cell import server_cell
-from ._servers import is_lasting_server, server_of_worker
+from ._server_cell import SUPERVISOR_CELL, server_cell
+from ._servers import server_of_worker
 from ._site_calls import RETRY_AFTER_S, SiteCalls
 from ._startup_code import has_lifespan
 from ._workers import become_only_worker
@@ -21,6 +21,7 @@ from ._wsgi import THREAD_WAIT_S, WsgiAdapter, as_asgi
 __all__ = [
     "DEADLINE_IN_SCOPE",
     "RETRY_AFTER_S",
+    "SUPERVISOR_CELL",
     "THREAD_WAIT_S",
     "FirstIterationHook",
     "Lifespan",
@@ -38,7 +39,6 @@ __all__ = [
     "has_lifespan",
     "install_generator_hook",
     "is_in_request",
-    "is_lasting_server",
     "on_loop",
     "probe",
     "release_with_request",

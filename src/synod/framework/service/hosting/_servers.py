@@ -7,15 +7,22 @@ variables and code. So this module looks at the call stacks, which are the same 
 from __future__ import annotations
 
 import multiprocessing
+import os
 import sys
 import traceback
 from collections.abc import Iterable
+from pathlib import Path
 from types import FrameType
 from typing import Final
+
+from synod.runtime.file_watches import is_watched_by
 
 _SERVERS: Final = frozenset({"daphne", "granian", "gunicorn", "hypercorn", "uvicorn"})
 
 _TEST_RUNNERS: Final = frozenset({"_pytest", "unittest"})
+
+_TRUE: Final = frozenset({"1", "on", "t", "true", "y", "yes"})
+"""The values that turn on a flag of Granian."""
 
 
 def server_of_worker() -> str | None:
@@ -29,14 +36,32 @@ def server_of_worker() -> str | None:
     return None if multiprocessing.parent_process() is None else min(packages & _SERVERS, default=None)
 
 
-def is_lasting_server() -> bool:
-    """Return whether a server runs in this process, other than inside a test or for development with a reloader."""
+def is_lasting_server(*, in_request: bool) -> bool:
+    """Return whether a server runs in this process, other than inside a test or for development with a reloader.
+
+    Args:
+        in_request: whether the caller serves an external request. Only then do uvicorn's protocols show a server, because
+            the internal port of every instance uses them too.
+    """
     stacks = sys._current_frames().values()  # noqa: SLF001 -- documented, despite its name
     frames = [frame for top in stacks for frame, _ in traceback.walk_stack(top)]
     packages = _packages_of(frames)
+    if in_request:
+        packages.update(_module_of(frame).partition(".")[0] for frame, _ in traceback.walk_stack(None))
     if packages.isdisjoint(_SERVERS) or not packages.isdisjoint(_TEST_RUNNERS):
         return False
-    return "--reload" not in sys.argv and not any(map(_has_reloading_config, frames))
+    return not _has_reloader(frames, packages)
+
+
+def _has_reloader(frames: Iterable[FrameType], packages: set[str]) -> bool:
+    """Return whether changed files restart this server. Some reloaders would also react to each write of a cell."""
+    if "--reload" in sys.argv or "WATCHFILES_CHANGES" in os.environ:  # the command `watchfiles` sets that variable
+        return True
+    if "granian" in packages:  # it tells its workers nothing about a reloader
+        parent = multiprocessing.parent_process()
+        is_watched = parent is not None and parent.pid is not None and is_watched_by(Path.cwd(), parent.pid)
+        return is_watched or os.environ.get("GRANIAN_RELOAD", "").strip().lower() in _TRUE
+    return any(map(_has_reloading_config, frames))
 
 
 def _has_reloading_config(frame: FrameType) -> bool:
@@ -49,8 +74,9 @@ def _packages_of(frames: Iterable[FrameType]) -> set[str]:
 
 
 def _package_of(frame: FrameType) -> str:
-    module = str(frame.f_globals.get("__name__", ""))
-    is_internal_port = module.startswith(
-        "uvicorn.protocols."
-    )  # every instance uses that part, with or without a server
-    return "" if is_internal_port else module.partition(".")[0]
+    module = _module_of(frame)
+    return "" if module.startswith("uvicorn.protocols.") else module.partition(".")[0]
+
+
+def _module_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__", ""))

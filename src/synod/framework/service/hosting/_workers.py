@@ -21,6 +21,7 @@ from synod.base import UserError
 from synod.runtime.forks import after_fork_in_child, notice_fork
 from synod.runtime.platform import claim_name
 
+from ._server_cell import server_cell
 from ._servers import server_of_worker
 
 WAIT_S: Final = 20.0
@@ -56,10 +57,12 @@ async def become_only_worker(service: str) -> None:
         elif time.monotonic() < deadline_s:
             await asyncio.sleep(_POLL_S)
         else:
+            cure = "Use one worker, or `synod run --instances N`, or run `synod up` and set SYNOD_CELL to its address."
+            if server_cell.failure:
+                cure = f"The workers cannot share a private cell, because {server_cell.failure}"
             raise UserError(
                 f"{service} runs in several workers of {server}, and each worker would have a separate temporary cell "
-                "with its own records and keys. This worker was not started. Use one worker, or `synod run "
-                "--instances N`, or run `synod up` and set SYNOD_CELL to its address."
+                f"with its own records and keys. This worker was not started. {cure}"
             )
 
 

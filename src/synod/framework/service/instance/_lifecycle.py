@@ -37,11 +37,10 @@ class InstanceLifecycle:
     Args:
         service: the name of the service.
         make: creates a new instance; it may raise `UserError`.
-        hosts: the service's argument `cell`.
         drain_s: maximum seconds that shutdown waits for the runs in flight.
     """
 
-    def __init__(self, service: str, make: Callable[[], LocalInstance], *, hosts: str | None, drain_s: float) -> None:
+    def __init__(self, service: str, make: Callable[[], LocalInstance], *, drain_s: float) -> None:
         self.instance: LocalInstance | None = None
         """This instance, from the end of its start until it has left."""
         self.is_leaving = False
@@ -52,7 +51,6 @@ class InstanceLifecycle:
         """Whether a request has started this instance, so that no lifespan ends it."""
         self._service = service
         self._make = make
-        self._hosts = hosts
         self._starting: asyncio.Task[LocalInstance] | None = None
         self._beginning: asyncio.Task[None] | None = None
         self._closed_on: asyncio.AbstractEventLoop | None = None
@@ -61,7 +59,25 @@ class InstanceLifecycle:
     def notice_server(self) -> None:
         """Look for a server among the callers. A task that they start later may not show it on its stack."""
         if self.instance is None:
-            server_cell.notice_server(self._hosts)
+            server_cell.notice_server()
+
+    def refuse_temporary_data(self, *, in_request: bool) -> None:
+        """Keep a server from serving an instance that had chosen the in-process cell before the server existed.
+
+        Args:
+            in_request: whether the caller serves an external request, and not the lifespan.
+
+        Raises:
+            UserError: the server would acknowledge writes that are lost at its exit.
+        """
+        if self.instance is None:
+            server_cell.notice_server(in_request=in_request)
+        elif self.instance.loses_data_by_default and server_cell.notice_server(in_request=in_request):
+            raise UserError(
+                f"{self._service} was started before its server and without a cell, so its data is in memory and would "
+                "be lost. No request was served. Remove `async with` or `start()` around the server, which starts the "
+                "service itself. Or set SYNOD_CELL to the addresses of a cell, or to `local` for a temporary cell."
+            )
 
     async def start(self, state: dict[str, Any] | None = None) -> LocalInstance:
         """Join the other instances, unless that is done. Replace an instance that an earlier event loop has left behind.
