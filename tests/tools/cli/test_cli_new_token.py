@@ -205,6 +205,7 @@ def test_a_system_and_its_workers_recover(user: User) -> None:
         user.revoke()
         wait_for(lambda: system.cell.cell.refusal)
         assert not lock.is_valid
+        system.release_lock(lock)  # until then, the lost lock refuses each write first
         for call in (
             lambda: system.process_request(request),
             lambda: system.read("visits"),
