@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import threading
 
 import pytest
 
@@ -13,6 +14,7 @@ from framework.http.transport.http_world import answer_of, instance_of
 from synod import AsyncDistributedSystem, DistributedSystem, LockNotAcquired, Request
 from synod.framework.distributed_system import _sender
 from synod.framework.distributed_system.backends import _options
+from synod.framework.http.transport import _pools
 from synod.service import NodeLost
 
 PATIENCE_S = 30.0
@@ -191,3 +193,49 @@ async def test_closing_frees_the_key_on_the_programs_own_client(server, cell, un
         await write
     async with AsyncDistributedSystem(server.urls, cell) as system:
         assert await is_free(system, unique, wait_s=PATIENCE_S)
+
+
+@pytest.mark.parametrize("is_caller_waiting", [False, True])
+async def test_a_write_keeps_its_key_when_its_event_loop_ends(server, other, local_hosts, unique, is_caller_waiting):
+    is_at_server = threading.Event()
+    if is_caller_waiting:
+        server.on_arrival = is_at_server.set
+
+    async def write_in_background():
+        async with AsyncDistributedSystem(server.urls, local_hosts, session_timeout_ms=4_000) as system:
+            with contextlib.suppress(NodeLost):
+                await system.write(unique, 1)
+            is_at_server.set()
+            await asyncio.Event().wait()
+
+    async def main():
+        task = asyncio.create_task(write_in_background())
+        assert await asyncio.to_thread(is_at_server.wait, PATIENCE_S)
+        assert not task.done()
+
+    await asyncio.to_thread(asyncio.run, main())
+    assert not await is_free(other, unique)
+    assert await is_free(other, unique, wait_s=PATIENCE_S)
+
+
+@pytest.mark.parametrize("policy", [{}, {"policy": "rendezvous"}], ids=str)
+async def test_hung_writes_leave_their_connection_slots_to_other_requests(local_hosts, unique, monkeypatch, policy):
+    monkeypatch.setattr(_pools, "CONNECTIONS_MAX", 2)
+    finish = asyncio.Event()
+
+    async def respond(asked):
+        if asked.body == b"1":
+            await finish.wait()
+        return answer_of(200)
+
+    async with (
+        instance_of(respond) as instance,
+        AsyncDistributedSystem([instance.url], local_hosts, namespace=unique, **policy) as system,
+    ):
+        for count in range(1, 6):
+            write = asyncio.create_task(system.write(count, 1))
+            await wait_until(lambda count=count: len(instance.seen) == count, "the write")
+            write.cancel()
+        assert await system.process_request(Request("read", "other"))
+        assert await system.process_request(Request("write", "other", 2))
+        finish.set()

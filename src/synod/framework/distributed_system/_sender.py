@@ -9,8 +9,7 @@ instance:
     301 to a POST    may have been applied too, as may a 301 back to a location that already received the write
     303              a write was applied, and its result is read from the new location
 
-A server usually continues a write whose caller has timed out or was canceled. Under a lock, such a write stays connected in
-a task of its own, and its key stays locked until that task ends.
+A write under a lock outlasts a caller that stops waiting: see `LockedWrite`.
 
 Start with `HttpSender.send`, then `_HttpCall.follow`.
 """
@@ -19,9 +18,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 import re
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from functools import partial
 from types import ModuleType
 from typing import Any, Final
@@ -32,6 +30,7 @@ from synod.framework._limits import ATTEMPTS_MAX
 from synod.framework.balance import LoadReport, Outcome
 from synod.framework.http.asgi import APPLIED_HEADER, LOAD_HEADER, TOKEN_HEADER
 from synod.framework.http.transport import (
+    ABANDONED,
     LOCATION,
     RequestProgress,
     classify_failure,
@@ -42,9 +41,8 @@ from synod.framework.http.transport import (
 from synod.framework.key_locks import key_bytes
 from synod.framework.picking import CONNECT_S
 
+from ._locked_write import LockedWrite
 from .nodes import NodeFailed, NodeLost, NodeRefused, NodeUnreachable
-
-_log = logging.getLogger("synod.service._system")
 
 LOCATION_SHOWN: Final = 200  # characters of a redirect's location in an error message
 
@@ -76,7 +74,7 @@ class HttpSender:
         self, http: ModuleType | None, timeout: float | None, transport: object = None, *, write_s_max: float = 0.0
     ) -> None:
         self._write_s_max = write_s_max
-        self._writes: set[asyncio.Task[Any]] = set()
+        self._writes: dict[asyncio.Future[None], LockedWrite] = {}  # by `ended`
         self._transport = transport
         self._module = http
         self._timeout = timeout
@@ -92,7 +90,7 @@ class HttpSender:
         token: int | None,
         connect: float = CONNECT_S,
         longest: float | None = None,
-        keep_lock: Callable[[asyncio.Task[Any]], None] | None = None,
+        keep_lock: Callable[[asyncio.Future[None]], None] | None = None,
     ) -> tuple[Any, LoadReport | None]:
         """Send a request; return the decoded response and the load report that came with it.
 
@@ -103,7 +101,7 @@ class HttpSender:
             token: the fencing token of the lock that the request runs under.
             connect: timeout for opening a connection, in seconds.
             longest: timeout for the whole call, in seconds; None leaves only the sender's own timeout.
-            keep_lock: delays the release of the request's lock until a task has ended.
+            keep_lock: delays the release of the request's lock until a future is done.
 
         Raises:
             BadArguments: the request cannot be encoded; nothing was sent.
@@ -114,7 +112,7 @@ class HttpSender:
         http: Any = self._module or http_module()
         loop = asyncio.get_running_loop()
         if self._client is None or (self._loop is not None and self._loop.is_closed()):
-            self._client, self._loop = make_client(http, self._transport), loop
+            self._client, self._loop, self._writes = make_client(http, self._transport), loop, {}
         if self._loop not in (None, loop):
             raise UserError("this system belongs to another event loop. Create a separate system for each loop.")
         headers = http.Headers(getattr(request, "headers", None) or {})
@@ -133,7 +131,13 @@ class HttpSender:
         try:
             async with call.limit:
                 if keep_lock is not None:
-                    response = await self._follow_in_task(address, call, follow, keep_lock)
+                    call.allow_abandoning()
+                    write = LockedWrite(follow(), partial(call.abandon, self._write_s_max), address, self._write_s_max)
+                    self._writes[write.ended] = write
+                    write.ended.add_done_callback(self._writes.pop)
+                    # Now, because an interrupted thread releases its lock without waiting for this coroutine.
+                    keep_lock(write.ended)
+                    response = await write.response()
                 else:
                     response = await follow()
         except Exception as failure:
@@ -145,63 +149,22 @@ class HttpSender:
                 raise call.error_for(failure, is_locked=token is not None) from failure
         return _value_of(response), parse_report(response.headers.get(LOAD_HEADER))
 
-    async def _follow_in_task(
-        self,
-        address: str,
-        call: _HttpCall,
-        follow: Callable[[], Coroutine[Any, Any, Any]],
-        keep_lock: Callable[[asyncio.Task[Any]], None],
-    ) -> Any:  # noqa: ANN401 - of either library
-        """Return the response to a write. If the caller stops waiting while a server has the write, the task continues."""
-        write = asyncio.create_task(follow())
-        self._writes.add(write)
-        write.add_done_callback(self._forget)
-        keep_lock(write)  # now, because an interrupted thread releases its lock without waiting for this coroutine
-        try:
-            await asyncio.wait([write])
-        except asyncio.CancelledError:
-            if (end := call.abandon(self._write_s_max)) is not None:
-                timer = asyncio.get_running_loop().call_at(end, self._give_up, write, address)
-                write.add_done_callback(lambda _: timer.cancel())
-            else:
-                write.cancel()
-                if call.is_sent:  # so that the key is free when the call ends
-                    await asyncio.wait([write], timeout=CONNECT_S)
-            raise
-        if write.cancelled():
-            raise ConnectionAbortedError("this system was closed")
-        return write.result()
-
-    def _give_up(self, write: asyncio.Task[Any], address: str) -> None:
-        write.cancel()
-        _log.warning(
-            "%s has not responded to a write within %g s, so the key is unlocked, and its next write may overlap. "
-            "If writes take that long, set request_timeout above the longest one.",
-            address,
-            self._write_s_max,
-        )
-
-    def _forget(self, write: asyncio.Task[Any]) -> None:
-        self._writes.discard(write)
-        if not write.cancelled():
-            write.exception()  # a caller that has stopped waiting already knows that the outcome is unknown
-
     async def wait_for_writes(self, seconds: float) -> bool:
         """Wait for the writes that keep a lock, and return whether all have ended."""
         if self._writes:
             await asyncio.wait(self._writes, timeout=seconds)
-        return all(write.done() for write in self._writes)
+        return all(ended.done() for ended in self._writes)
 
     async def close(self) -> None:
         """Close every connection, without waiting for any server; the next request opens new ones."""
         client, self._client = self._client, None
-        writes = [*self._writes]
+        writes = [*self._writes.values()]
         for write in writes:
-            write.cancel()
+            write.end()
         if client is not None:
             await client.aclose()
         if writes:
-            await asyncio.wait(writes, timeout=CONNECT_S)
+            await asyncio.wait([write.task for write in writes], timeout=CONNECT_S)
 
 
 class _HttpCall:
@@ -232,6 +195,7 @@ class _HttpCall:
         self._began: float | None = None  # when the request got its first connection
         self._is_abandoned = False
         self._lock_s: float | None = None  # how long it keeps its lock, if that outlasts the caller
+        self._left_to_server: asyncio.Future[None] | None = None
         self._extensions: dict[str, object] = {}
         self.quoted_key = ""
         """The key, if it is the path of the request and has characters that are quoted there."""
@@ -246,21 +210,22 @@ class _HttpCall:
             end = asyncio.get_running_loop().time() + self._seconds * ATTEMPTS_MAX
             self.limit = asyncio.timeout_at(end if self._end is None else min(end, self._end))
 
-    @property
-    def is_sent(self) -> bool:
-        """Whether a server may have received the latest request."""
-        return self._progress.is_sent
+    def allow_abandoning(self) -> None:
+        """Let the connection pool learn of a later `abandon`."""
+        self._extensions[ABANDONED] = self._left_to_server = asyncio.get_running_loop().create_future()
 
     def abandon(self, write_s_max: float) -> float | None:
         """Send nothing more, because the caller has stopped waiting. Return until when a server may run the write, if at all."""
         self._is_abandoned = True
-        if self._began is None or not self.is_sent or self.applied is not None:
+        if self._began is None or not self._progress.is_sent or self.applied is not None:
             return None
         end = self._began + write_s_max
         stopped = self.limit.when() if self.limit.expired() else asyncio.get_running_loop().time()
         if stopped is not None and stopped >= end:
             return None
         self._lock_s = write_s_max
+        assert self._left_to_server is not None
+        self._left_to_server.set_result(None)
         return end
 
     async def _begun(self, event: str, _info: dict[str, Any]) -> None:

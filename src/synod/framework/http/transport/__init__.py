@@ -19,7 +19,7 @@ from ._balancers import key_bytes
 from ._discovery import Discovery
 from ._load import LoadMeter, LoadReports, format_report, parse_report
 from ._outcomes import RequestProgress, classify_failure, http_module
-from ._pools import LOCATION, make_client
+from ._pools import ABANDONED, LOCATION, make_client
 from ._registry import (
     decode_entry,
     encode_entry,
@@ -29,6 +29,7 @@ from ._registry import (
 from ._transport import Transport
 
 __all__ = [
+    "ABANDONED",
     "LOCATION",
     "Discovery",
     "LoadMeter",

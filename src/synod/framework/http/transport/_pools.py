@@ -35,8 +35,14 @@ that change for 5 to 60 s [CoreDNS answers with 5 to 30 s]."""
 LOCATION: Final = "synod_location"
 """The extension of a response that has the location of its redirect."""
 
+ABANDONED: Final = "synod_abandoned"
+"""The extension of a request that stays connected after its caller has stopped waiting: a future that is done from then on."""
+
+ABANDONED_MAX: Final = 400
+"""Number of such requests that leave their slots to other requests. More could use up the process's file descriptors."""
+
 GIVEN_UP_MAX: Final = 1_000
-"""Number of abandoned requests after which a pool is replaced, because their entries slow it down."""
+"""Number of canceled requests after which a pool is replaced, because their entries slow it down."""
 
 _Origin = tuple[str, str, int | None]
 
@@ -54,6 +60,7 @@ class ConnectionPools:
         self._pools: dict[_Origin, _Pool] = {}
         self._replaced: set[_Pool] = set()  # closed after their last request
         self._look_at = 0.0
+        self._without_slot: set[asyncio.Future[None]] = set()  # abandoned requests that are still connected
 
     async def __aenter__(self) -> Self:
         return self
@@ -101,10 +108,22 @@ class ConnectionPools:
             pool = self._pools[origin] = _Pool(self._make(origin[0]), is_named=not is_ip_address(origin[1]))
         pool.in_flight += 1
         has_slot = False
+        abandoned = request.extensions.get(ABANDONED)
+
+        def free_slot(abandoned: asyncio.Future[None]) -> None:
+            nonlocal has_slot
+            if has_slot and len(self._without_slot) < ABANDONED_MAX:
+                has_slot = False
+                pool.slots.release()
+                self._without_slot.add(abandoned)
 
         async def ended() -> None:
+            nonlocal has_slot
             if has_slot:
+                has_slot = False
                 pool.slots.release()
+            elif abandoned in self._without_slot:
+                self._without_slot.remove(abandoned)
             pool.in_flight -= 1
             pool.used_at = time.monotonic()
             if pool in self._replaced:
@@ -113,10 +132,12 @@ class ConnectionPools:
         try:
             await self._wait_for_slot(pool, request)
             has_slot = True
+            if abandoned is not None:
+                abandoned.add_done_callback(free_slot)
             sending = pool.transport.handle_async_request(request)
             response = await (_cancelled_once(sending) if self._http.__name__ == "httpx" else sending)
         except BaseException as failure:
-            pool.given_up += has_slot and isinstance(failure, asyncio.CancelledError)
+            pool.given_up += (has_slot or abandoned in self._without_slot) and isinstance(failure, asyncio.CancelledError)
             await ended()
             raise
         response.stream = _stream_class(self._http)(response.stream, ended, response.extensions.get("network_stream"))
