@@ -119,6 +119,26 @@ def slip_in_handler(value, other):
         return withdraw(value, 10), other
 
 
+def slip_in_handler_variable(value, other):
+    result = None
+    try:
+        other = value["missing"]
+    except KeyError:
+        result = withdraw(value, 10)
+    if other is None:
+        other = 0
+    return result, other
+
+
+def slip_in_later_round(value, other):
+    result = None
+    for is_last in (False, True):
+        if is_last:
+            return result, other
+        result = withdraw(value, 10)
+    return value, other
+
+
 def through_helper(helper):
     return lambda value, other: helper(value, other)
 
@@ -132,6 +152,11 @@ ACCIDENTS = {
     "None in a variable": ({"balance": 100}, slip_in_variable),
     "None in a list": ({"balance": 100}, slip_in_list),
     "None before an exception": ({"balance": 100}, slip_in_handler),
+    "a variable of a handler": ({"balance": 100}, slip_in_handler_variable),
+    "a variable of a loop": ({"balance": 100}, slip_in_later_round),
+    "a helper changes nothing": ({"balance": 100}, lambda value, other: (withdraw(value, 0), other)),
+    "a helper beside a log": ({"balance": 100}, lambda value, other: (withdraw(value, 10), [value])),
+    "shuffle of one": ([1], lambda value, other: (random.shuffle(value), other + 1)),
     "a helper slips": ({"balance": 100}, through_helper(delete_or_slip)),
     "an equal value": ([1, 2], lambda value, other: (add_without_return(value), [1, 2, 3])),
     "append": ([1, 2], lambda value, other: (value.append(3), other + 1)),
@@ -226,6 +251,17 @@ class Shop:
         return checkout(cart, order, fee=5)
 
 
+class Cart:
+    @staticmethod
+    def remove(items, item):
+        return [each for each in items if each != item] or None
+
+    @staticmethod
+    def update(items):
+        items.append(3)
+        return None if len(items) == 3 else items
+
+
 SHOP = Shop()
 
 INTENTIONS = {
@@ -238,7 +274,8 @@ INTENTIONS = {
     "loop": ([1, 2], take_first_match),
     "constants": ([1, 2], lambda value, other: value.append(3) or (None, 1)),
     "unchanged": ({"step": 1}, lambda value, other: (value.get("next"), 1)),
-    "moved": ([1, 2], lambda value, other: (add_without_return(value), {"archived": value})),
+    "moved": ([1, 2], lambda value, other: (Cart.update(value), {"archived": value})),
+    "a pure helper named remove": ([1], lambda value, other: (Cart.remove(value, 1), 1)),
     "flush": ([1, 2], flush),
     "counter": ({"count": 2}, count_attempt),
     "sort": ([2, 1], rank),
@@ -272,15 +309,15 @@ async def test_an_async_function_may_delete_through_a_helper(local_hosts, unique
         assert await system.update(["cart", "order"], change) == [None, {"total": 6}]
 
 
-async def test_the_advised_clear_deletes_where_the_intent_is_unclear(twin, local_hosts, unique):
-    def spend(value, other, *, clears):
+async def test_the_advised_copy_deletes_where_the_intent_is_unclear(twin, local_hosts, unique):
+    def spend(value, other, *, copies):
+        if copies:
+            value = copy.deepcopy(value)
         code = value.pop("code")
-        if clears:
-            value.clear()
         return value.get("rest"), code
 
     async with opened(twin, local_hosts, namespace=unique) as system:
         await system.write("value", {"code": 7, "owner": "ann"})
-        with pytest.raises(UserError, match=r"call clear\(\)"):
-            await system.update(["value", "other"], partial(spend, clears=False))
-        assert await system.update(["value", "other"], partial(spend, clears=True)) == [None, 7]
+        with pytest.raises(UserError, match=r"copy\.deepcopy"):
+            await system.update(["value", "other"], partial(spend, copies=False))
+        assert await system.update(["value", "other"], partial(spend, copies=True)) == [None, 7]

@@ -32,56 +32,79 @@ _NEVER_NONE: Final = frozenset({"copy", "deepcopy", "dict", "list", "sorted", "<
 
 
 class NoneOrigin(Enum):
-    """Where a `None` comes from."""
+    """Where a `None` comes from. `append` is a call without a result, and so is a function without `return`."""
 
     LITERAL = auto()
-    IN_PLACE_METHOD = auto()
+    CALL_WITHOUT_RESULT = auto()
     UNKNOWN = auto()
 
 
 def origin_of_none(function: Callable[..., Any], position: int) -> NoneOrigin:
     """Return the origin of a `None` in a function's result. It is `LITERAL` only if no call can have produced it."""
-    origins = set()
-    for expression in _returned_at(function, position, callers=()):
-        match expression:
-            case Plain.NONE:
-                origins.add(NoneOrigin.LITERAL)
-            case Call((_, *_, method)) if method in _IN_PLACE_METHODS:
-                return NoneOrigin.IN_PLACE_METHOD
-            case Call((*_, name)) if name in _NEVER_NONE:
-                pass
-            case Call() | Plain.UNKNOWN:
-                origins.add(NoneOrigin.UNKNOWN)
+    origins = set(_origins_at(function, position, callers=()))
+    if NoneOrigin.CALL_WITHOUT_RESULT in origins:
+        return NoneOrigin.CALL_WITHOUT_RESULT
     return NoneOrigin.LITERAL if origins == {NoneOrigin.LITERAL} else NoneOrigin.UNKNOWN
 
 
-def _returned_at(function: object, position: int, callers: tuple[FunctionType, ...]) -> Iterator[Expression]:
-    """Yield each expression that a function may return at a position of its tuple."""
-    while isinstance(function, partial):
-        function = function.func
-    if not isinstance(function, FunctionType | MethodType):
-        function = _attribute(function, "__call__")
-    instance = None
-    if isinstance(function, MethodType):
-        instance, function = function.__self__, function.__func__
-    if not isinstance(function, FunctionType) or function in callers:
-        yield Plain.UNKNOWN
+def _origins_at(callee: object, position: int, callers: tuple[FunctionType, ...]) -> Iterator[NoneOrigin]:
+    """Yield the origin of each `None` that a function may return at a position of its tuple."""
+    function, instance = _python_function(callee)
+    if function is None or function in callers:
+        yield NoneOrigin.UNKNOWN
         return
     for result in returned_by(function.__code__):
         match result:
             case Items(items) if position < len(items):
-                yield from items[position]
-            case Call((variable, *attributes)):
-                callee = _variable(function, instance, variable)
-                for name in attributes:
-                    callee = _attribute(callee, name)
-                yield from _returned_at(callee, position, (*callers, function))
-            case (
-                Plain.NONE | Plain.NOT_NONE | Name()
-            ):  # no tuple, or a variable, whose assigned values are among the other results
-                pass
+                for item in items[position]:
+                    yield from _origins_of_item(item, function, instance)
+            case Call(path):
+                yield from _origins_at(_resolved(path, function, instance), position, (*callers, function))
+            case Plain.NONE | Plain.NOT_NONE | Name():
+                pass  # no tuple, or a variable, whose assigned values are among the other results
             case _:
-                yield Plain.UNKNOWN
+                yield NoneOrigin.UNKNOWN
+
+
+def _origins_of_item(item: Expression, function: FunctionType, instance: object) -> Iterator[NoneOrigin]:
+    """Yield the origin of a `None` that an expression in a function may have as its value."""
+    match item:
+        case Plain.NONE:
+            yield NoneOrigin.LITERAL
+        case Call(path) if _has_no_result(path, function, instance):
+            yield NoneOrigin.CALL_WITHOUT_RESULT
+        case Call((*_, name)) if name in _NEVER_NONE:
+            pass
+        case Call() | Plain.UNKNOWN:
+            yield NoneOrigin.UNKNOWN
+
+
+def _has_no_result(path: tuple[str, ...], function: FunctionType, instance: object) -> bool:
+    """Return whether a call always returns `None`. Its name decides only if it is no known Python function."""
+    callee, _ = _python_function(_resolved(path, function, instance))
+    if callee is None:
+        return len(path) > 1 and path[-1] in _IN_PLACE_METHODS
+    return not inspect.isgeneratorfunction(callee) and returned_by(callee.__code__) == {Plain.NONE}
+
+
+def _python_function(callee: object) -> tuple[FunctionType | None, object]:
+    """Return the Python function that a call runs, if any, and the instance that it is bound to."""
+    while isinstance(callee, partial):
+        callee = callee.func
+    if not isinstance(callee, FunctionType | MethodType):
+        callee = _attribute(callee, "__call__")
+    instance = None
+    if isinstance(callee, MethodType):
+        instance, callee = callee.__self__, callee.__func__
+    return callee if isinstance(callee, FunctionType) else None, instance
+
+
+def _resolved(path: tuple[str, ...], function: FunctionType, instance: object) -> object:
+    """Return what a dotted name in a function refers to, or None."""
+    found = _variable(function, instance, path[0])
+    for name in path[1:]:
+        found = _attribute(found, name)
+    return found
 
 
 def _variable(function: FunctionType, instance: object, name: str) -> object:

@@ -1,6 +1,6 @@
 """Reads from a function's bytecode which expressions it returns. Unlike the source, the bytecode is always available.
 
-One pass follows the interpreter's stack, with a set of possible expressions in place of each value. Most instructions need no rule
+A pass follows the interpreter's stack, with a set of possible expressions in place of each value. Most instructions need no rule
 of their own: they change the stack's height as `dis.stack_effect` says, so a result counts as its first operand. What an unfamiliar
 instruction adds is `UNKNOWN`.
 """
@@ -57,8 +57,14 @@ _ENDS_OF_A_BRANCH: Final = re.compile(r"RETURN_(VALUE|CONST)|RAISE_VARARGS|RERAI
 @lru_cache(1024)
 def returned_by(code: CodeType) -> Choices:
     """Return the expressions of all `return` statements."""
-    returned: set[Expression] = set()
     variables: dict[str, Choices] = {}
+    _follow(code, variables)  # a loop or an exception handler may assign a variable below the `return` that reads it
+    return _follow(code, variables)
+
+
+def _follow(code: CodeType, variables: dict[str, Choices]) -> Choices:
+    """Make one pass, which adds to `variables`, and return the expressions that it has seen returned."""
+    returned: set[Expression] = set()
     after_jumps: dict[int, _Stack] = {}
     stack: _Stack | None = None  # None where the previous instruction does not lead
     for instruction in dis.get_instructions(code):
@@ -93,10 +99,10 @@ class _Stack:
         """Remove the top slots, and return them with the lowest first."""
         return [self.pop() for _ in range(count)][::-1]
 
-    def resize(self, effect: int, added: Expression = Plain.UNKNOWN) -> None:
+    def resize(self, effect: int) -> None:
         self.take(-effect)
         for _ in range(effect):
-            self.push(added)
+            self.push(Plain.UNKNOWN)
 
     def after_jump(self, jump: dis.Instruction) -> _Stack:
         """Return the stack at the target of a jump."""
@@ -121,7 +127,9 @@ class _Stack:
         elif name in ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT"):
             self.push(Plain.NONE if instruction.argrepr == "None" else _constant(argument))
         elif name == "LOAD_GLOBAL":
-            self.resize(effect, Name((argument,)))
+            if effect == 2:  # it includes a PUSH_NULL
+                self.push()
+            self.push(Name((argument,)))
         elif name in ("LOAD_ATTR", "LOAD_METHOD"):
             self.push(Name((*_path_of(self.pop()), argument)))
             self.resize(effect)

@@ -137,7 +137,9 @@ class ConnectionPools:
             sending = pool.transport.handle_async_request(request)
             response = await (_cancelled_once(sending) if self._http.__name__ == "httpx" else sending)
         except BaseException as failure:
-            pool.given_up += (has_slot or abandoned in self._without_slot) and isinstance(failure, asyncio.CancelledError)
+            pool.given_up += (has_slot or abandoned in self._without_slot) and isinstance(
+                failure, asyncio.CancelledError
+            )
             await ended()
             raise
         response.stream = _stream_class(self._http)(response.stream, ended, response.extensions.get("network_stream"))
