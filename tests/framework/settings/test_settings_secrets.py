@@ -12,6 +12,7 @@ import pytest
 from pydantic import BaseModel, Field, SecretStr
 
 from _waiting import wait_until
+from synod import UserError
 from synod.client import ACL, PERM_ALL, PERM_READ
 from synod.core.replica import digest_identity
 from synod.framework.settings import _disk_cache
@@ -211,6 +212,28 @@ async def test_a_reset_erases_a_secret_only_in_its_environment(cell):
         await shop.editor.change({}, reset=("token",), environment="staging")
     assert await stored_in(cell) == []
     assert (await start(EarlierShop, cell)).token == "in use"
+
+
+async def test_a_reset_says_that_the_history_keeps_what_a_running_release_reads(cell, caplog):
+    async with Settings(EarlierShop, PATH, cell=cell) as old, Settings(Shop, PATH, cell=cell) as new:
+        await old.editor.change({"token": SECRET})
+        await new.editor.change({}, reset=("token",))
+        assert "repeat this reset" in caplog.text
+        assert await stored_in(cell) != []
+    async with Settings(Shop, PATH, cell=cell) as new:
+        await new.editor.change({}, reset=("token",))
+    assert await stored_in(cell) == []
+
+
+async def test_a_version_with_a_secret_can_be_restored_after_the_advised_reset(cell, caplog):
+    async with Settings(EarlierShop, PATH, cell=cell) as old:
+        first = await old.editor.change({"token": SECRET, "discount": 5})
+        await old.editor.change({"discount": 0}, reset=("token",))
+    async with Settings(Shop, PATH, cell=cell) as shop:
+        with pytest.raises(UserError, match=f"`synod settings set {PATH} --reset token`"):
+            await shop.editor.back_to(first.version)
+        await shop.editor.change({}, reset=("token",))
+        assert (await shop.editor.back_to(first.version)).values == {"discount": 5}
 
 
 async def test_a_secret_stays_if_an_earlier_synod_has_stored_the_fields(cell):

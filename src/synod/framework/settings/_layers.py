@@ -138,7 +138,8 @@ def try_everywhere(
         if parts[0] in model.secret:
             raise Invalid(
                 f"{parts[0]} is a secret, which the cell does not store. Set it in an environment variable of each "
-                "process"
+                "process. To return to a version that contains it, first erase it from the history with "
+                f"`synod settings set {path} --reset {parts[0]}`"
             )
     merged = merge(model, path, version, environment, environ)
     own, _ = _layered(model, path, version, environment, environ)

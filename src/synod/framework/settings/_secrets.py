@@ -136,8 +136,17 @@ async def erase_reset(cell: Cell, path: str, shape: Shape, *, names: Iterable[st
     def was_reset(secret: StoredSecret) -> bool:
         return secret.environment == environment and any(paths.is_within(resolved(secret.name), name) for name in outer)
 
-    if any(kinds(child(shape, paths.field_of(name))[1]) == {"secret"} for name in outer):
+    kinds_by_field = {field: kinds(child(shape, field)[1]) for field in map(paths.field_of, outer)}
+    if {"secret"} in kinds_by_field.values():
         await _erase(cell, path, shape, was_reset)
+    for field, found in kinds_by_field.items():
+        if found > {"secret"}:
+            _log.warning(
+                "settings: %s: the history keeps the old values of %s, because a running release does not treat that "
+                "field as a secret. To erase them, repeat this reset after that release has stopped",
+                path,
+                field,
+            )
 
 
 class SecretEraser:
