@@ -12,7 +12,7 @@ keeps the cell running until `stop_when_unused` or the end of the process. If on
 `DistributedSystem` use the cell, its data is discarded when the last of them stops.
 
 If a service of this process keeps its records in a private cell on disk, that cell takes the place of the in-process cell, and
-clients without an address use it too. Otherwise a job would forget that it has changed those records. See `Replacement`.
+clients without an address use it too. Otherwise a job would forget that it has changed those records. See `Choice`.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Final, Protocol
 
 from synod.base import UserError
@@ -53,8 +54,25 @@ class Replacement(Protocol):
     def is_needed(self) -> bool:
         """Return whether it does so now. This may look at the caller's stack."""
 
+    @property
+    def hosts(self) -> str | None:
+        """The cell's address, if this process has joined it."""
+
     def open(self) -> str | None:
         """Join the cell, which blocks, and return its address; None if no such cell can exist here."""
+
+
+class Choice(Enum):
+    """Which cell a client of `local` uses while a `Replacement` is needed."""
+
+    REPLACEMENT = auto()
+    """For a service and for jobs, whose records must last."""
+
+    RUNNING_CELL = auto()
+    """The in-process cell if it already runs, because its clients and this one may lock the same key. Else the replacement."""
+
+    IN_PROCESS_CELL = auto()
+    """For a further client of something that has started in the in-process cell."""
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -137,15 +155,17 @@ def is_replaced() -> bool:
     return _replacement is not None and _replacement.is_needed()
 
 
-async def replacing_hosts() -> str | None:
-    """Return the address of the cell that takes the place of the in-process cell, or None.
+async def replacing_hosts(choice: Choice) -> str | None:
+    """Return the address of the cell that takes the place of the in-process cell for a client, or None.
 
     Raises:
         SynodError: that cell cannot be used.
     """
+    if choice is Choice.IN_PROCESS_CELL or (choice is Choice.RUNNING_CELL and is_running()):
+        return None
     if _replacement is None or not _replacement.is_needed():
         return None
-    return await asyncio.to_thread(_replacement.open)
+    return _replacement.hosts or await asyncio.to_thread(_replacement.open)  # an exit handler can start no thread pool
 
 
 def join(user: User, *, keep: bool) -> str:

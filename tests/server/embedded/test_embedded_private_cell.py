@@ -23,10 +23,13 @@ from synod.server.embedded import NoPrivateDirectory, PrivateCell, find_director
 
 HOLDER = """
 import os, pathlib, sys, time, synod
+from synod.client._internal import allow_pauses
 from synod.server.embedded import PrivateCell
 
-cell = PrivateCell(pathlib.Path(sys.argv[1]), may_pause=True)
-client = synod.BlockingCell(cell.hosts)
+cell = PrivateCell(pathlib.Path(sys.argv[1]))
+if sys.argv[2] == "server":
+    allow_pauses(cell.hosts)
+client = synod.BlockingCell(cell.hosts, session_timeout_ms=300_000)
 client.create("/held", ephemeral=True)
 client.create("/kept", b"1")
 print(flush=True)
@@ -44,14 +47,14 @@ def directory(tmp_path):
 
 @contextlib.contextmanager
 def joined(directory: Path) -> Iterator[synod.BlockingCell]:
-    with contextlib.closing(PrivateCell(directory, may_pause=True)) as cell, synod.BlockingCell(cell.hosts) as client:
+    with contextlib.closing(PrivateCell(directory)) as cell, synod.BlockingCell(cell.hosts) as client:
         yield client
 
 
 @contextlib.contextmanager
-def holder(directory: Path) -> Iterator[subprocess.Popen[bytes]]:
+def holder(directory: Path, role: str = "server") -> Iterator[subprocess.Popen[bytes]]:
     """Another process that uses the cell, and holds an ephemeral znode. After a line of input, it forks."""
-    command = [sys.executable, "-c", HOLDER, str(directory)]
+    command = [sys.executable, "-c", HOLDER, str(directory), role]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True) as process:
         try:
             assert process.stdout.readline()
@@ -64,7 +67,7 @@ def holder(directory: Path) -> Iterator[subprocess.Popen[bytes]]:
 @contextlib.contextmanager
 def system_in(directory: Path) -> Iterator[synod.DistributedSystem]:
     with (
-        contextlib.closing(PrivateCell(directory, may_pause=True)) as cell,
+        contextlib.closing(PrivateCell(directory)) as cell,
         synod.DistributedSystem(["a"], cell=cell.hosts) as system,
     ):
         yield system
@@ -93,6 +96,15 @@ def test_a_start_after_a_kill_has_the_data_and_none_of_the_locks(directory):
         assert client.exists("/held") is None
 
 
+def test_a_script_keeps_its_locks_for_as_long_as_it_trusts_its_lease(directory):
+    """It may still run, and cannot find the port of the next run."""
+    with holder(directory, "script"):
+        pass
+    with contextlib.closing(PrivateCell(directory)) as cell, synod.BlockingCell(cell.hosts) as client:
+        cell.expire_disconnected()
+        assert client.exists("/held") is not None
+
+
 def test_lifetimes_pass_between_runs(directory, monkeypatch):
     with system_in(directory) as system:
         system.write("offer", 1, ttl_s=3_600)
@@ -103,7 +115,7 @@ def test_lifetimes_pass_between_runs(directory, monkeypatch):
 
 
 def test_another_user_takes_over_and_sessions_continue(directory):
-    first = PrivateCell(directory, may_pause=True)
+    first = PrivateCell(directory)
     with contextlib.closing(first), joined(directory) as client:
         client.create("/mine", ephemeral=True)
         first.close()
@@ -133,7 +145,7 @@ def test_a_killed_process_loses_its_locks_and_the_replica_although_its_forked_ch
 @pytest.mark.parametrize("loss", ["all", "data", "replaced"])
 def test_the_replica_stops_when_its_directory_is_deleted(directory, caplog, loss):
     """Otherwise it would acknowledge writes that reach no file, beside the new cell of the next process."""
-    with contextlib.closing(PrivateCell(directory, may_pause=True)) as cell:
+    with contextlib.closing(PrivateCell(directory)) as cell:
         if loss == "replaced":
             (directory / "copy").touch()
             (directory / "copy").replace(directory / "users.lock")
@@ -171,7 +183,7 @@ def test_only_the_owner_can_read_the_directory_even_after_a_copy(directory):
 def test_the_directory_of_another_account_is_refused_and_not_replaced_by_memory(directory):
     os.chown(directory, 65534, -1)
     with pytest.raises(DataDirError, match="belongs to another account") as refusal:
-        PrivateCell(directory, may_pause=True).close()
+        PrivateCell(directory).close()
     assert not isinstance(refusal.value, NoPrivateDirectory)
     assert not list(directory.iterdir())
 

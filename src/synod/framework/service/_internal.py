@@ -19,6 +19,7 @@ from ._service import (
 )
 from ._state_reads import SLASH_HINT, StateReads
 from .admission import ThreadPools
+from .hosting import SUPERVISOR_CELL
 from .instance import CHANGE_ADVICE, RENAME_ADVICE, Model, recorded_spellings
 
 __all__ = [
@@ -28,6 +29,7 @@ __all__ = [
     "READY_PATH",
     "RENAME_ADVICE",
     "SLASH_HINT",
+    "SUPERVISOR_CELL",
     "DjangoSession",
     "Model",
     "SessionTable",

@@ -5,7 +5,7 @@ One of them runs the replica. The others are its clients, and wait to take over:
 
     a process joins, and            it
     ------------------------------  ---------------------------------------------------------------------------------
-    no other process uses the cell  starts the replica on a new port, and expires the sessions of the earlier run
+    no other process uses the cell  starts the replica on a new port, and ends the earlier run's pausable sessions
     others use the cell             connects to their address
     the replica's process ends      starts the replica at the same address, where the clients resume their sessions
     the directory is deleted        stops the replica for good, because its writes would reach no file
@@ -36,11 +36,9 @@ from ._private_replica import PrivateReplica
 
 _log = logging.getLogger("synod.server")
 
-PAUSABLE_SESSION_MS: Final = 86_400_000
-"""Outlasts any pause in a debugger. Such a session ends when its client has no connection for `_RECONNECT_S`."""
-
 _RECONNECT_S: Final = 4.0
-"""The default session timeout of an instance, so the keys of a killed process move as soon as in any other cell."""
+"""How long a pausable session lasts without a connection. It is the default session timeout of an instance, so the keys of
+a killed process move as soon as in any other cell. Other sessions last for their timeout, on which their clients' leases rely."""
 
 _POLL_S: Final = 0.1
 
@@ -56,7 +54,6 @@ class PrivateCell:
 
     Args:
         directory: holds the data; see `find_directory`.
-        may_pause: whether sessions outlast a breakpoint, while this process runs the replica.
         edit: that of `Server`. With it, the replica of this process has a dashboard.
 
     Attributes:
@@ -66,9 +63,8 @@ class PrivateCell:
         SynodError: the directory cannot be used, or its data is damaged.
     """
 
-    def __init__(self, directory: Path, *, may_pause: bool, edit: Callable[..., Any] | None = None) -> None:
+    def __init__(self, directory: Path, *, edit: Callable[..., Any] | None = None) -> None:
         self._directory = directory
-        self._session_timeout_ms_min = PAUSABLE_SESSION_MS if may_pause else 1_000
         self._edit = edit
         self._pid = os.getpid()
         self._users_lock = FileLock(directory / "users.lock")
@@ -100,7 +96,7 @@ class PrivateCell:
         self._replica_lock.acquire()
         replica = self._start_replica(port=None)
         with replica.connect_blocking():  # a new session shows that the log is replayed
-            replica.expire()
+            self.expire_disconnected()
         edit_file(address_file, replica.hosts)
         return replica.hosts
 
@@ -108,7 +104,7 @@ class PrivateCell:
         data = self._directory / "data"
         # Our own lock keeps other replicas out. The storage's lock may have stayed with a forked child of a killed process.
         (data / LOCK).unlink(missing_ok=True)
-        self._replica = PrivateReplica(str(data), self._session_timeout_ms_min, self._edit, port=port)
+        self._replica = PrivateReplica(str(data), self._edit, port=port)
         notice_fork()
         _replicas.add(self._replica)
         return self._replica
@@ -156,16 +152,17 @@ class PrivateCell:
 
     def _expire_dead_sessions(self, replica: PrivateReplica) -> None:
         now_s = time.monotonic()
-        sessions = replica.disconnected_sessions(timeout_ms_min=PAUSABLE_SESSION_MS)
+        sessions = replica.disconnected_pausable_sessions()
         self._disconnected_at_s = {session: self._disconnected_at_s.get(session, now_s) for session in sessions}
         for session, since_s in self._disconnected_at_s.items():
             if now_s - since_s >= _RECONNECT_S:
                 replica.expire(session)
 
     def expire_disconnected(self) -> None:
-        """Expire the sessions of dead processes now, if this process runs the replica."""
+        """Expire the pausable sessions of dead processes now, if this process runs the replica."""
         if (replica := self._replica) is not None:
-            replica.expire()
+            for session in replica.disconnected_pausable_sessions():
+                replica.expire(session)
 
     def close(self) -> None:
         """Stop using the cell. Another process takes the replica over. In a forked child, this does nothing."""

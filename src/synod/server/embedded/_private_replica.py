@@ -6,8 +6,9 @@ from collections.abc import Callable
 from typing import Any
 
 from synod.base._internal import BY_CLOCK_AT_EACH_START
+from synod.client._internal import PAUSABLE_SESSION_MS
 
-from ._local_cell import LocalCell
+from ._local_cell import SESSION_TIMEOUT_MS_MIN, LocalCell, settle_connections
 
 
 class PrivateReplica(LocalCell):
@@ -15,32 +16,38 @@ class PrivateReplica(LocalCell):
 
     Args:
         directory: its data directory.
-        session_timeout_ms_min: the shortest session timeout that it grants.
-        edit: that of `Server`; None opens no dashboard.
+        edit: that of `Server`; None serves no dashboard. The HTTP port is always open, because an export takes its
+            snapshot there.
         port: the port of the replica that this one continues. With None, this is a new run on a free port, and the time
             since the previous run counts toward TTLs.
     """
 
-    def __init__(
-        self, directory: str, session_timeout_ms_min: int, edit: Callable[..., Any] | None, *, port: int | None
-    ) -> None:
-        origin = BY_CLOCK_AT_EACH_START
-        self._start(directory, session_timeout_ms_min, edit, origin=origin, client_port=port or 0, resumes=port is None)
+    def __init__(self, directory: str, edit: Callable[..., Any] | None, *, port: int | None) -> None:
+        self._start(
+            directory,
+            SESSION_TIMEOUT_MS_MIN,
+            edit,
+            has_http=True,
+            origin=BY_CLOCK_AT_EACH_START,
+            client_port=port or 0,
+            resumes=port is None,
+        )
 
     @property
-    def dashboard(self) -> str | None:
-        """The dashboard's URL, if there is one."""
-        return None if self._config.http is None else f"http://{self._config.http}"
+    def dashboard(self) -> str:
+        """The URL of the HTTP port."""
+        return f"http://{self._config.http}"
 
-    def disconnected_sessions(self, *, timeout_ms_min: int) -> set[int]:
-        """Return the sessions with at least this timeout whose clients have no connection."""
+    def disconnected_pausable_sessions(self) -> set[int]:
+        """Return the sessions of `PAUSABLE_SESSION_MS` whose clients have no connection."""
         found: set[int] = set()
 
         async def find() -> None:
+            await settle_connections()
             replica = self._server.host.replica
             if replica.frontend.leadership is not None:  # before that, no client can resume its session
                 found.update(
-                    id_ for id_, session in replica.tree.sessions.items() if session.timeout_ms >= timeout_ms_min
+                    id_ for id_, session in replica.tree.sessions.items() if session.timeout_ms >= PAUSABLE_SESSION_MS
                 )
                 found.difference_update(connection.session for connection in replica.frontend.connections.values())
 

@@ -22,6 +22,7 @@ import contextlib
 import gc
 import logging
 import math
+import os
 import signal
 import socket
 from collections.abc import Callable, Iterable, Iterator
@@ -31,8 +32,10 @@ from typing import Any, Final
 
 import uvicorn
 
+from synod.client._internal import allow_pauses
 from synod.framework.service import Service, supervisor, with_true_end
 from synod.framework.service._internal import (
+    SUPERVISOR_CELL,
     ThreadPools,
     follow_drain,
     http_entry,
@@ -47,7 +50,7 @@ from synod.runtime.platform import SIGHUP, raise_open_files_limit, server_loop, 
 
 from ._application import load, other_services
 from ._handover import handover_pipe, receive_connections
-from ._heartbeat import HeartbeatSender
+from ._heartbeat import DEVELOPMENT, HeartbeatSender
 from ._http_protocol import PublicProtocol
 from ._logging import configure_instance, enable_loggers_again
 from ._options import InstanceOptions
@@ -355,6 +358,8 @@ def run_instance(options: InstanceOptions, *, socket_fd: int) -> int:
     signal.signal(SIGHUP, signal.SIG_IGN)  # it is meant for the supervisor
     if supervisor.is_there and (signal_supervisor := parent_signaler()) is not None:
         supervisor.restart_instances = partial(_ask_for_restart, signal_supervisor)
+    if os.environ.get(DEVELOPMENT):
+        allow_pauses(os.environ[SUPERVISOR_CELL])
     heartbeat = HeartbeatSender()
     heartbeat.start()
     handover = handover_pipe()

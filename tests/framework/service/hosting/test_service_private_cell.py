@@ -15,6 +15,7 @@ import httpx
 import psutil
 import pytest
 
+import synod
 from _cells import clean_environment, free_ports, wait_for
 
 pytestmark = pytest.mark.slow
@@ -89,6 +90,32 @@ async def clients():
     return values
 """
 
+EARLY_LOCK = """
+import synod
+early = synod.BlockingCell("local")
+early.create("/held", ephemeral=True)
+from jobs import api, app
+
+@api.get("/held")
+async def held():
+    async with synod.connect("local") as cell:
+        return await cell.exists("/held") is not None
+"""
+
+AT_EXIT = """
+import atexit, synod
+from shop import api, app
+
+@atexit.register
+def last_words():
+    with synod.BlockingCell(timeout=5) as cell:
+        print("created", cell.create("/last", sequential=True), flush=True)
+
+@api.get("/session")
+async def session():
+    return app.cell.session_timeout_ms
+"""
+
 CHANGED = SHOP.replace("    value: int = 0", "    owner: str\n    value: int = 0")
 
 CONVERT = """
@@ -127,6 +154,10 @@ PROGRAMS = {
     "async def main():\n    async with shop.app:\n"
     "        await uvicorn.Server(uvicorn.Config(outer, port=int(sys.argv[1]), proxy_headers=False)).serve()\n"
     "asyncio.run(main())",
+    "behind_middleware.py": "import asyncio, fastapi, shop, sys, uvicorn\n"
+    "outer = fastapi.FastAPI()\nouter.mount('/', shop.app)\n"
+    "outer.middleware('http')(lambda request, call_next: call_next(request))\n"
+    "asyncio.run(uvicorn.Server(uvicorn.Config(outer, port=int(sys.argv[1]))).serve())",
     "granian_reloading.py": "import granian, sys\nif __name__ == '__main__':\n"
     "    granian.Granian('shop:app', interface='asgi', port=int(sys.argv[1]), reload=True,\n"
     "                    reload_ignore_patterns=['.*log$']).serve()",
@@ -134,6 +165,8 @@ PROGRAMS = {
     "watchfiles.run_process('sources', target=f'{sys.executable} -m uvicorn shop:app --port {sys.argv[1]}')",
     "jobs.py": JOBS,
     "clients.py": CLIENTS,
+    "early_lock.py": EARLY_LOCK,
+    "at_exit.py": AT_EXIT,
     "changed.py": CHANGED,
     "convert.py": CONVERT,
 }
@@ -210,6 +243,7 @@ def test_records_survive_kills_and_a_change_of_server(tmp_path):
     "command",
     [
         pytest.param("python serve.py PORT off", id="in-code-without-lifespan"),
+        pytest.param("python behind_middleware.py PORT", id="mounted-behind-middleware"),
         *(
             pytest.param(command, id=name, marks=pytest.mark.thorough)
             for name, command in {
@@ -293,6 +327,48 @@ def test_clients_and_settings_beside_the_service_use_its_cell(tmp_path):
         server.visit()
         response = httpx.get(f"http://127.0.0.1:{server.port}/clients", trust_env=False, timeout=30)
         assert response.json() == [True, 2, 3, 4], server.output
+
+
+def test_local_clients_stay_together_while_the_records_and_jobs_last(tmp_path):
+    for expected in (101, 102):
+        with serving("uvicorn early_lock:app --port PORT", tmp_path, CELL="local") as server:
+            assert server.visit()["value"] == expected
+            assert httpx.get(f"http://127.0.0.1:{server.port}/held", trust_env=False).json() is True
+
+
+def test_only_the_server_has_a_session_that_outlasts_a_breakpoint(tmp_path):
+    with serving("uvicorn at_exit:app --port PORT", tmp_path) as server:
+        server.visit()
+        assert httpx.get(f"http://127.0.0.1:{server.port}/session", trust_env=False).json() == 86_400_000
+        with synod.BlockingCell((tmp_path / "synod-local/address").read_text(), session_timeout_ms=5_000) as script:
+            assert script.cell.session_timeout_ms == 5_000
+
+
+def test_an_exit_handler_of_the_application_still_has_the_cell(tmp_path):
+    with serving("uvicorn at_exit:app --port PORT", tmp_path) as server:
+        server.visit()
+        server.process.send_signal(signal.SIGINT)
+        server.process.wait(60)
+        assert "created /last" in server.output
+
+
+def test_an_export_from_a_server_has_a_snapshot(tmp_path):
+    with serving(UVICORN, tmp_path) as server:
+        server.visit()
+        command = [sys.executable, "-m", "synod", "state", "shop", "--export", "--snapshot"]
+        environment = clean_environment(SYNOD_CELL=(tmp_path / "synod-local/address").read_text())
+        assert b'"value":1' in subprocess.check_output(command, env=environment, timeout=60)
+        assert "POST /visits" in server.output  # the cell's own HTTP server has left uvicorn's logging alone
+
+
+def test_another_environment_is_told_how_to_use_the_records(tmp_path):
+    with serving(UVICORN, tmp_path, SYNOD_ENV="development") as server:
+        server.visit()
+    with serving(UVICORN, tmp_path, SYNOD_ENV="staging") as refused:
+        refused.process.wait(60)
+        assert f"SYNOD_ENV_GROUP='development'. The records are in the private cell in {tmp_path}" in refused.output
+    with serving(UVICORN, tmp_path, SYNOD_ENV="staging", SYNOD_ENV_GROUP="development") as server:
+        assert server.visit()["value"] == 2
 
 
 def test_a_paused_server_is_named_as_the_cause_of_an_outage(tmp_path):

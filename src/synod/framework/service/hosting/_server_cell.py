@@ -14,6 +14,7 @@ with the cell until it ends, because the lifespan can use tables after the insta
 from __future__ import annotations
 
 import atexit
+import contextlib
 import logging
 import os
 import threading
@@ -21,7 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from synod.client import Cell, is_simulated
-from synod.client._internal import is_cell_named, offer_replacement
+from synod.client._internal import allow_pauses, is_cell_named, offer_replacement
 from synod.runtime.forks import after_fork_in_child, notice_fork
 
 from ._servers import is_lasting_server
@@ -44,6 +45,8 @@ class ServerCell:
 
     def __init__(self) -> None:
         self._is_expected = False
+        self._joined = contextlib.ExitStack()
+        atexit.register(self._joined.close)  # early, so that the exit handlers of the application still have the cell
         self._reset()
         after_fork_in_child(self._reset)
 
@@ -77,18 +80,21 @@ class ServerCell:
         """Return whether the clients that start now belong in the private cell."""
         return _supervisors_cell() is not None or self.notice_server()
 
+    @property
+    def hosts(self) -> str | None:
+        """The address of the private cell, if this process has joined it."""
+        return _supervisors_cell() or self._hosts
+
     def open(self) -> str | None:
         """Join the private cell, and return its address; None if no directory can be created.
 
         Raises:
             SynodError: the cell's directory exists, but cannot be used.
         """
-        if (hosts := _supervisors_cell()) is not None:
-            return hosts
         with self._mutex:
-            if self._hosts is None and not self.failure:
+            if self.hosts is None and not self.failure:
                 self._join()
-            return self._hosts
+            return self.hosts
 
     def _join(self) -> None:
         from synod.server.embedded import NoPrivateDirectory, PrivateCell, find_directory
@@ -99,8 +105,9 @@ class ServerCell:
             self.failure = str(failure)
             _log.warning("the private cell is temporary, because %s", failure)
             return
-        cell = PrivateCell(directory, may_pause=True)
-        atexit.register(cell.close)
+        cell = PrivateCell(directory)
+        self._joined.callback(cell.close)
+        allow_pauses(cell.hosts)
         self._hosts, self._directory = cell.hosts, str(directory)
         _log.warning(
             "no cell is configured, so this server uses the private cell at %s, which other machines cannot "

@@ -6,13 +6,14 @@ variables and code. So this module looks at the call stacks, which are the same 
 
 from __future__ import annotations
 
+import asyncio
 import multiprocessing
 import os
 import sys
 import traceback
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from types import FrameType
+from types import CoroutineType, FrameType
 from typing import Final
 
 from synod.runtime.file_watches import is_watched_by
@@ -45,12 +46,21 @@ def is_lasting_server(*, in_request: bool) -> bool:
     """
     stacks = sys._current_frames().values()  # noqa: SLF001 -- documented, despite its name
     frames = [frame for top in stacks for frame, _ in traceback.walk_stack(top)]
+    if in_request:  # middleware may have moved the request to a task of its own
+        frames += [frame for task in asyncio.all_tasks() for frame in _awaiting_frames(task.get_coro())]
     packages = _packages_of(frames)
     if in_request:
         packages.update(_module_of(frame).partition(".")[0] for frame, _ in traceback.walk_stack(None))
     if packages.isdisjoint(_SERVERS) or not packages.isdisjoint(_TEST_RUNNERS):
         return False
     return not _has_reloader(frames, packages)
+
+
+def _awaiting_frames(coroutine: object) -> Iterator[FrameType]:
+    """Yield the frames of a suspended coroutine, and of those that it awaits."""
+    while isinstance(coroutine, CoroutineType) and coroutine.cr_frame is not None:
+        yield coroutine.cr_frame
+        coroutine = coroutine.cr_await
 
 
 def _has_reloader(frames: Iterable[FrameType], packages: set[str]) -> bool:
