@@ -139,6 +139,10 @@ def slip_in_later_round(value, other):
     return value, other
 
 
+def debit(balance, amount):
+    balance -= amount
+
+
 def through_helper(helper):
     return lambda value, other: helper(value, other)
 
@@ -156,6 +160,8 @@ ACCIDENTS = {
     "a variable of a loop": ({"balance": 100}, slip_in_later_round),
     "a helper changes nothing": ({"balance": 100}, lambda value, other: (withdraw(value, 0), other)),
     "a helper beside a log": ({"balance": 100}, lambda value, other: (withdraw(value, 10), [value])),
+    "a helper for a number": (100, lambda value, other: (debit(value, 10), other + 10)),
+    "append to a copy": ([1], lambda value, other: (list(value).append(2), other)),
     "shuffle of one": ([1], lambda value, other: (random.shuffle(value), other + 1)),
     "a helper slips": ({"balance": 100}, through_helper(delete_or_slip)),
     "an equal value": ([1, 2], lambda value, other: (add_without_return(value), [1, 2, 3])),
@@ -276,6 +282,8 @@ INTENTIONS = {
     "unchanged": ({"step": 1}, lambda value, other: (value.get("next"), 1)),
     "moved": ([1, 2], lambda value, other: (Cart.update(value), {"archived": value})),
     "a pure helper named remove": ([1], lambda value, other: (Cart.remove(value, 1), 1)),
+    "beside a method named remove": ([1], lambda value, n: (None, 1) if value == [1] else (Cart().remove(value, 1), n)),
+    "a number": (5, lambda value, other: ({}.get(value), 1)),
     "flush": ([1, 2], flush),
     "counter": ({"count": 2}, count_attempt),
     "sort": ([2, 1], rank),

@@ -32,17 +32,21 @@ _NEVER_NONE: Final = frozenset({"copy", "deepcopy", "dict", "list", "sorted", "<
 
 
 class NoneOrigin(Enum):
-    """Where a `None` comes from. `append` is a call without a result, and so is a function without `return`."""
+    """Where a `None` comes from. `append` is a call without a result, and so is a function without `return`.
+
+    `METHOD_NAME` is a method such as `remove` of an unknown object, whose class may be the user's own.
+    """
 
     LITERAL = auto()
     CALL_WITHOUT_RESULT = auto()
+    METHOD_NAME = auto()
     UNKNOWN = auto()
 
 
 def origin_of_none(function: Callable[..., Any], position: int) -> NoneOrigin:
     """Return the origin of a `None` in a function's result. It is `LITERAL` only if no call can have produced it."""
     origins = set(_origins_at(function, position, callers=()))
-    if NoneOrigin.CALL_WITHOUT_RESULT in origins:
+    if NoneOrigin.CALL_WITHOUT_RESULT in origins or origins == {NoneOrigin.METHOD_NAME}:
         return NoneOrigin.CALL_WITHOUT_RESULT
     return NoneOrigin.LITERAL if origins == {NoneOrigin.LITERAL} else NoneOrigin.UNKNOWN
 
@@ -71,6 +75,8 @@ def _origins_of_item(item: Expression, function: FunctionType, instance: object)
     match item:
         case Plain.NONE:
             yield NoneOrigin.LITERAL
+        case Call(("", *_, method)) if method in _IN_PLACE_METHODS:
+            yield NoneOrigin.METHOD_NAME
         case Call(path) if _has_no_result(path, function, instance):
             yield NoneOrigin.CALL_WITHOUT_RESULT
         case Call((*_, name)) if name in _NEVER_NONE:

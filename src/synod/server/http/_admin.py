@@ -243,8 +243,6 @@ def admin_server(
     ends: contextlib.ExitStack,
     edit: Edit | None,
     gate: Callable[[Callable[[], Any]], Any],
-    *,
-    shares_uvicorn: bool,
 ) -> tuple[Server, list[socket.socket]]:
     """Make the HTTP server. Returns it and its sockets; run `server.serve(sockets)` as a task.
 
@@ -254,7 +252,6 @@ def admin_server(
         ends: closed when the replica has stopped.
         edit: see `PageActions`.
         gate: see `synod.server.Server`.
-        shares_uvicorn: likewise.
     """
     process = ProcessCollector(registry=None)
     reservation = StopReservation(host)
@@ -314,16 +311,13 @@ def admin_server(
     )
     https = Https(host)
     protocol: Any = lambda **given: gate(functools.partial(https, **given))  # noqa: E731 -- uvicorn expects a class
-    # Any client could fill the log. These options configure the loggers of all uvicorn servers in the process.
-    log_options: dict[str, Any] = (
-        {"log_config": None} if shares_uvicorn else {"log_level": "error", "access_log": False}
-    )
     config = UvicornConfig(
         AuthMiddleware(host, app),
         http=protocol,
         ws="none",
+        log_level="error",  # any client could fill the log
         lifespan="off",
+        access_log=False,
         timeout_graceful_shutdown=1,
-        **log_options,
     )
     return _QuietServer(config), [listening]
