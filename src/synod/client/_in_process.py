@@ -12,7 +12,8 @@ keeps the cell running until `stop_when_unused` or the end of the process. If on
 `DistributedSystem` use the cell, its data is discarded when the last of them stops.
 
 If a service of this process keeps its records in a private cell on disk, that cell takes the place of the in-process cell, and
-clients without an address use it too. Otherwise a job would forget that it has changed those records. See `Choice`.
+clients without an address use it too. Otherwise a job would forget that it has changed those records. An in-process cell
+that already runs is never replaced, because its clients and later ones may lock the same key. See `Replacement`.
 """
 
 from __future__ import annotations
@@ -25,7 +26,6 @@ import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from enum import Enum, auto
 from typing import Final, Protocol
 
 from synod.base import UserError
@@ -60,19 +60,6 @@ class Replacement(Protocol):
 
     def open(self) -> str | None:
         """Join the cell, which blocks, and return its address; None if no such cell can exist here."""
-
-
-class Choice(Enum):
-    """Which cell a client of `local` uses while a `Replacement` is needed."""
-
-    REPLACEMENT = auto()
-    """For a service and for jobs, whose records must last."""
-
-    RUNNING_CELL = auto()
-    """The in-process cell if it already runs, because its clients and this one may lock the same key. Else the replacement."""
-
-    IN_PROCESS_CELL = auto()
-    """For a further client of something that has started in the in-process cell."""
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -155,15 +142,13 @@ def is_replaced() -> bool:
     return _replacement is not None and _replacement.is_needed()
 
 
-async def replacing_hosts(choice: Choice) -> str | None:
-    """Return the address of the cell that takes the place of the in-process cell for a client, or None.
+async def replacing_hosts() -> str | None:
+    """Return the address of the cell that takes the place of the in-process cell, or None.
 
     Raises:
         SynodError: that cell cannot be used.
     """
-    if choice is Choice.IN_PROCESS_CELL or (choice is Choice.RUNNING_CELL and is_running()):
-        return None
-    if _replacement is None or not _replacement.is_needed():
+    if _replacement is None or not _replacement.is_needed() or is_running():
         return None
     return _replacement.hosts or await asyncio.to_thread(_replacement.open)  # an exit handler can start no thread pool
 

@@ -1,8 +1,8 @@
 """Lets the sessions of a process in development outlast a breakpoint.
 
-A private cell ends such a session early if its client has no connection, because that shows that the process has died. Any
-other client would still trust its lease, beside the next holder of its lock. So only the processes that run the cell, and an
-instance that dies with its `synod run`, ask for these sessions. A script that connects from outside gets the timeout it asks for.
+A private cell ends such a session early if its client has no connection, because that shows that the process has died. A
+client that has only missed a takeover would still trust its lease, beside the next holder of its lock. So these sessions are
+only for the process that has started the replica, and for the instance that dies with such a `synod run`.
 """
 
 from __future__ import annotations

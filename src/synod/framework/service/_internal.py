@@ -19,7 +19,7 @@ from ._service import (
 )
 from ._state_reads import SLASH_HINT, StateReads
 from .admission import ThreadPools
-from .hosting import SUPERVISOR_CELL
+from .hosting import SUPERVISOR_CELL, server_cell
 from .instance import CHANGE_ADVICE, RENAME_ADVICE, Model, recorded_spellings
 
 __all__ = [
@@ -41,6 +41,7 @@ __all__ = [
     "models_of",
     "recorded_spellings",
     "served_directly",
+    "server_cell",
     "session_table",
     "spellings_of",
     "stop_jobs",

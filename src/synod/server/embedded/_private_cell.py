@@ -110,8 +110,13 @@ class PrivateCell:
         return self._replica
 
     @property
+    def runs_replica(self) -> bool:
+        """Whether this process runs the replica."""
+        return self._replica is not None
+
+    @property
     def dashboard(self) -> str | None:
-        """The dashboard's URL, if this process runs the replica and has `edit`."""
+        """The dashboard's URL, if this process runs the replica. It needs `edit`."""
         return None if self._replica is None else self._replica.dashboard
 
     def _watch(self) -> None:

@@ -7,6 +7,7 @@ import functools
 import logging
 import math
 import socket
+import threading
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
@@ -237,6 +238,21 @@ class _QuietServer(Server):
                 listening.close()
 
 
+@contextlib.contextmanager
+def _only_errors_of_this_thread() -> Iterator[None]:
+    """Keep clients from filling the log. uvicorn's own options would also silence a user's server in this process."""
+    thread = threading.get_ident()
+
+    def is_shown(record: logging.LogRecord) -> bool:
+        return record.levelno >= logging.ERROR or threading.get_ident() != thread
+
+    with contextlib.ExitStack() as filters:
+        for logger in map(logging.getLogger, ("uvicorn.error", "uvicorn.access")):
+            logger.addFilter(is_shown)
+            filters.callback(logger.removeFilter, is_shown)
+        yield
+
+
 def admin_server(
     host: Host,
     listening: socket.socket,
@@ -309,15 +325,15 @@ def admin_server(
             *operator_routes(host, edit, shared),
         ]
     )
+    ends.enter_context(_only_errors_of_this_thread())
     https = Https(host)
     protocol: Any = lambda **given: gate(functools.partial(https, **given))  # noqa: E731 -- uvicorn expects a class
     config = UvicornConfig(
         AuthMiddleware(host, app),
         http=protocol,
         ws="none",
-        log_level="error",  # any client could fill the log
+        log_config=None,
         lifespan="off",
-        access_log=False,
         timeout_graceful_shutdown=1,
     )
     return _QuietServer(config), [listening]

@@ -98,8 +98,23 @@ from jobs import api, app
 
 @api.get("/held")
 async def held():
-    async with synod.connect("local") as cell:
-        return await cell.exists("/held") is not None
+    return await app.cell.exists("/held") is not None
+"""
+
+BESIDE_MOCK = """
+import asyncio, fastapi, httpx, shop, sys, uvicorn
+from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
+
+async def main():
+    mock = uvicorn.Server(uvicorn.Config(fastapi.FastAPI(), port=int(sys.argv[1])))
+    serving = asyncio.create_task(mock.serve())
+    transport = httpx.ASGITransport(ProxyHeadersMiddleware(shop.app))
+    async with shop.app, httpx.AsyncClient(transport=transport) as http:
+        (await http.post("http://shop/visits")).raise_for_status()
+    mock.should_exit = True
+    await serving
+
+asyncio.run(main())
 """
 
 AT_EXIT = """
@@ -166,6 +181,7 @@ PROGRAMS = {
     "jobs.py": JOBS,
     "clients.py": CLIENTS,
     "early_lock.py": EARLY_LOCK,
+    "beside_mock.py": BESIDE_MOCK,
     "at_exit.py": AT_EXIT,
     "changed.py": CHANGED,
     "convert.py": CONVERT,
@@ -186,6 +202,9 @@ class Server:
     @property
     def output(self) -> str:
         return self._log.read_text()
+
+    def get(self, path: str) -> object:
+        return httpx.get(f"http://127.0.0.1:{self.port}{path}", trust_env=False, timeout=30).json()
 
     def visit(self) -> dict[str, int]:
         """Count one visit, with the retries of a careful client."""
@@ -329,19 +348,34 @@ def test_clients_and_settings_beside_the_service_use_its_cell(tmp_path):
         assert response.json() == [True, 2, 3, 4], server.output
 
 
-def test_local_clients_stay_together_while_the_records_and_jobs_last(tmp_path):
-    for expected in (101, 102):
-        with serving("uvicorn early_lock:app --port PORT", tmp_path, CELL="local") as server:
-            assert server.visit()["value"] == expected
-            assert httpx.get(f"http://127.0.0.1:{server.port}/held", trust_env=False).json() is True
+def test_a_client_that_has_started_in_memory_is_never_split_from_the_service(tmp_path):
+    with serving("uvicorn early_lock:app --port PORT", tmp_path, CELL="local") as refused:
+        wait_for(lambda: refused.process.poll() is not None or "startup complete" in refused.output, "the start")
+        assert "Connect that client in the lifespan" in refused.output
+    with serving("uvicorn early_lock:app --port PORT", tmp_path, SYNOD_CELL="local") as server:
+        assert server.visit()["value"] == 101
+        assert server.get("/held") is True
+    with serving("synod run early_lock:app --port PORT --linger 0", tmp_path, CELL="local") as server:
+        assert server.visit()["value"] == 101
+        assert server.get("/held") is True
 
 
-def test_only_the_server_has_a_session_that_outlasts_a_breakpoint(tmp_path):
-    with serving("uvicorn at_exit:app --port PORT", tmp_path) as server:
-        server.visit()
-        assert httpx.get(f"http://127.0.0.1:{server.port}/session", trust_env=False).json() == 86_400_000
+def test_only_the_process_of_the_replica_has_a_session_that_outlasts_a_breakpoint(tmp_path):
+    """Any other client could miss a takeover, and trust its lease for a day."""
+    with serving("uvicorn at_exit:app --port PORT", tmp_path) as first:
+        first.visit()
+        assert first.get("/session") == 86_400_000
         with synod.BlockingCell((tmp_path / "synod-local/address").read_text(), session_timeout_ms=5_000) as script:
             assert script.cell.session_timeout_ms == 5_000
+        with serving("uvicorn at_exit:app --port PORT", tmp_path, SERVICE="blog") as second:
+            second.visit()
+            assert second.get("/session") == 4_000
+
+
+def test_a_script_beside_a_mock_server_stays_in_memory(tmp_path):
+    with serving("python beside_mock.py PORT", tmp_path) as script:
+        assert script.process.wait(60) == 0, script.output
+    assert not (tmp_path / "synod-local").exists()
 
 
 def test_an_exit_handler_of_the_application_still_has_the_cell(tmp_path):
@@ -359,6 +393,7 @@ def test_an_export_from_a_server_has_a_snapshot(tmp_path):
         environment = clean_environment(SYNOD_CELL=(tmp_path / "synod-local/address").read_text())
         assert b'"value":1' in subprocess.check_output(command, env=environment, timeout=60)
         assert "POST /visits" in server.output  # the cell's own HTTP server has left uvicorn's logging alone
+        assert server.output.count("Started server process") == 1
 
 
 def test_another_environment_is_told_how_to_use_the_records(tmp_path):

@@ -107,7 +107,8 @@ class ServerCell:
             return
         cell = PrivateCell(directory)
         self._joined.callback(cell.close)
-        allow_pauses(cell.hosts)
+        if cell.runs_replica:
+            allow_pauses(cell.hosts)
         self._hosts, self._directory = cell.hosts, str(directory)
         _log.warning(
             "no cell is configured, so this server uses the private cell at %s, which other machines cannot "

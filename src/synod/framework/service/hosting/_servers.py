@@ -22,6 +22,8 @@ _SERVERS: Final = frozenset({"daphne", "granian", "gunicorn", "hypercorn", "uvic
 
 _TEST_RUNNERS: Final = frozenset({"_pytest", "unittest"})
 
+_UVICORN_PROTOCOLS: Final = "uvicorn.protocols."
+
 _TRUE: Final = frozenset({"1", "on", "t", "true", "y", "yes"})
 """The values that turn on a flag of Granian."""
 
@@ -46,11 +48,11 @@ def is_lasting_server(*, in_request: bool) -> bool:
     """
     stacks = sys._current_frames().values()  # noqa: SLF001 -- documented, despite its name
     frames = [frame for top in stacks for frame, _ in traceback.walk_stack(top)]
-    if in_request:  # middleware may have moved the request to a task of its own
-        frames += [frame for task in asyncio.all_tasks() for frame in _awaiting_frames(task.get_coro())]
     packages = _packages_of(frames)
-    if in_request:
-        packages.update(_module_of(frame).partition(".")[0] for frame, _ in traceback.walk_stack(None))
+    if in_request:  # middleware may have moved the request from the server's task to one of its own
+        awaiting = [frame for task in asyncio.all_tasks() for frame in _awaiting_frames(task.get_coro())]
+        own = [frame for frame, _ in traceback.walk_stack(None)]
+        packages.update(map(_serving_package_of, awaiting + own))
     if packages.isdisjoint(_SERVERS) or not packages.isdisjoint(_TEST_RUNNERS):
         return False
     return not _has_reloader(frames, packages)
@@ -85,7 +87,14 @@ def _packages_of(frames: Iterable[FrameType]) -> set[str]:
 
 def _package_of(frame: FrameType) -> str:
     module = _module_of(frame)
-    return "" if module.startswith("uvicorn.protocols.") else module.partition(".")[0]
+    return "" if module.startswith((_UVICORN_PROTOCOLS, "uvicorn.middleware.")) else module.partition(".")[0]
+
+
+def _serving_package_of(frame: FrameType) -> str:
+    """Return a frame's package. uvicorn counts only while it serves a request, because a script may run it as a mock."""
+    module = _module_of(frame)
+    package = module.partition(".")[0]
+    return "" if package == "uvicorn" and not module.startswith(_UVICORN_PROTOCOLS) else package
 
 
 def _module_of(frame: FrameType) -> str:
