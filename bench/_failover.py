@@ -85,7 +85,7 @@ async def _load(write: Write, rate: float, acknowledged: list[float]) -> None:
         while True:
             try:
                 await write()
-            except (SynodError, OSError, RuntimeError):
+            except SynodError, OSError, RuntimeError:
                 await asyncio.sleep(RETRY_S)
             else:
                 acknowledged.append(time.monotonic())

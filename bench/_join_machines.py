@@ -150,7 +150,7 @@ def _has_ended(pid: int) -> bool:
     """A zombie keeps its files and ports until its other threads have ended too."""
     try:
         status = Path(f"/proc/{pid}/status").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True
     return "State:\tZ" in status and "Threads:\t1\n" in status
 

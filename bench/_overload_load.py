@@ -35,7 +35,7 @@ class Client:
                 return False
             await reader.readexactly(int(head.partition(b"content-length:")[2].split()[0]))
             is_reusable = b"connection: close" not in head
-        except (ConnectionError, EOFError):
+        except ConnectionError, EOFError:
             return False
         finally:
             if is_reusable:

@@ -64,7 +64,7 @@ def sessions_allowed(wanted: int) -> int:
     else:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (needed, needed))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             soft = hard
         else:
             return wanted

@@ -431,7 +431,7 @@ class Etcd(Peer):
                 for number, process in enumerate(self.processes.running)
                 if process is not None
             )
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
 
     def leader(self) -> int | None:

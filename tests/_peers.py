@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import sys
 from pathlib import Path
 
@@ -43,8 +42,6 @@ __all__ = [
 
 
 def uwsgi_command() -> list[str] | None:
-    """Return the command of Debian's uWSGI, if its plugin has the version of this Python, whose packages it will load."""
-    plugin = f"python{sys.version_info.major}{sys.version_info.minor}"
-    if shutil.which("uwsgi") is None or not Path(f"/usr/lib/uwsgi/plugins/{plugin}_plugin.so").exists():
-        return None
-    return ["uwsgi", "--plugin", plugin]
+    """Return the command of the uWSGI that `make .venv/.uwsgi` has built for this Python."""
+    program = Path(sys.executable).with_name("uwsgi")
+    return [str(program)] if program.exists() else None

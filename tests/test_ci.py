@@ -40,9 +40,9 @@ class Clone:
         path.write_text(text)
         return path
 
-    def run(self, *options: str, failing: str = "") -> subprocess.CompletedProcess[str]:
+    def run(self, *options: str, failing: str = "", python: str = sys.executable) -> subprocess.CompletedProcess[str]:
         calls = self.write("calls", "")
-        environment = {"PATH": f"{self.root / 'bin'}:{os.environ['PATH']}", "PYTHON": sys.executable}
+        environment = {"PATH": f"{self.root / 'bin'}:{os.environ['PATH']}", "PYTHON": python}
         environment |= {"CALLS": str(calls), "FAILING": failing, "TMPDIR": str(self.root)}
         command = ["bash", self.root / ".ci" / "run", *options]
         done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
@@ -108,6 +108,13 @@ def test_each_night_runs_the_whole_gate_on_the_newest_python(clone):
     assert targets == clone.targets() | {"test-latest"}
     jobs = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())["jobs"]
     assert {"run": "bash .ci/run --newest"} in jobs["newest"]["steps"]
+
+
+def test_the_gate_runs_on_the_version_that_the_project_names(clone):
+    clone.write(".python-version", "3.99\n")
+    clone.write(".ci/python", "#!/bin/sh\necho /python/$1").chmod(0o755)
+    assert clone.run(python="").returncode == 0
+    assert set((clone.root / "calls.python").read_text().split()) == {"/python/3.99"}
 
 
 def test_an_unknown_option_runs_nothing(clone):

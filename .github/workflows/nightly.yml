@@ -27,7 +27,7 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
-      - uses: mamba-org/setup-micromamba@v2 # for `make windows`
+      - uses: mamba-org/setup-micromamba@v2 # installs each Python
       # A container sees only the loop devices that existed at its start, and `make power-cuts` needs more.
       - run: for n in $(seq 0 31); do test -e "/dev/loop$n" || mknod "/dev/loop$n" b 7 "$n"; done
       - run: bash .ci/run --${{ matrix.run }}
@@ -56,10 +56,12 @@ jobs:
       image: debian:bookworm
       options: --init
     steps:
-      - run: apt-get update && apt-get install --yes ca-certificates git haproxy make python3 python3-venv
+      - run: apt-get update && apt-get install --yes ca-certificates git haproxy make
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2 # installs Python
+      - run: echo "PYTHON=$(.ci/python "$(cat .python-version)")" >>"$GITHUB_ENV"
       - run: make soak MINUTES=60
 
   power-cuts:
@@ -67,8 +69,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
-      - run: sudo apt-get update && sudo apt-get install --yes btrfs-progs python3-venv xfsprogs
+      - run: sudo apt-get update && sudo apt-get install --yes btrfs-progs xfsprogs
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6 # the version in .python-version
+      - run: make .venv/.tests
       - run: sudo make power-cuts CUTS=20

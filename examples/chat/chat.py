@@ -54,7 +54,7 @@ class MessageOut(BaseModel, from_attributes=True):
     is_complete: bool
 
 
-async def generate(question: str) -> AsyncGenerator[str, None]:
+async def generate(question: str) -> AsyncGenerator[str]:
     """Stand in for a language model: repeat the question, ten words a second."""
     for word in f"You said: {question}".split():
         await asyncio.sleep(0.1)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import sys
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 
 import pytest
@@ -12,13 +11,11 @@ import synod
 from synod.base import RemoteProtocolError
 from synod.client._replies import ReplyBuffer
 
-HAS_OWN_HINT = sys.version_info >= (3, 14)
-
 
 async def test_with_on_an_asyncio_object_names_async_with(local_hosts):
     async with synod.connect(local_hosts) as cell:
         for one in (synod.connect(local_hosts), cell.lock("/wrong"), synod.Semaphore(cell, "/wrong", 2)):
-            with pytest.raises(TypeError, match="async with" if HAS_OWN_HINT else "Use `async with.*BlockingCell"), one:
+            with pytest.raises(TypeError, match="async with"), one:
                 pytest.fail("the block ran")
             assert not hasattr(one, "__enter__")
             assert not isinstance(one, AbstractContextManager)
@@ -32,7 +29,7 @@ def test_async_with_on_a_blocking_object_names_with(local_hosts):
 
     with synod.BlockingCell(local_hosts) as cell:
         for one in (cell, cell.lock("/wrong")):
-            with pytest.raises(TypeError, match="'with'" if HAS_OWN_HINT else r"Use `with`.*synod\.connect"):
+            with pytest.raises(TypeError, match="'with'"):
                 enter(one).send(None)
             assert not hasattr(one, "__aenter__")
             assert not isinstance(one, AbstractAsyncContextManager)

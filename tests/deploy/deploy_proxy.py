@@ -94,7 +94,7 @@ class Writes:
                 status, body = await exchange(
                     self._address, "POST", f"/notes?write={key}", f"Idempotency-Key: {key}", limit_s=PATIENCE_S
                 )
-            except (ConnectionError, EOFError):
+            except ConnectionError, EOFError:
                 self.failures[key] = "broken"
             else:
                 if status == 200:

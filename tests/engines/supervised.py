@@ -101,7 +101,7 @@ def document(url: str) -> Any:
     try:
         with urllib.request.urlopen(url, timeout=5) as answer:
             return json.load(answer)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

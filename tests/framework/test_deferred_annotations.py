@@ -1,16 +1,10 @@
-"""An annotation may name a class that is defined further down, or only for type checkers.
-
-Python 3.14 allows that in any module. Earlier versions run the same program with `from __future__ import annotations`.
-"""
+"""An annotation may name a class that is defined further down, or only for type checkers."""
 
 import sys
 from types import ModuleType
 
 import pytest
 from fastapi.testclient import TestClient
-
-HEADER = "" if sys.version_info >= (3, 14) else "from __future__ import annotations\n"
-ALIAS = "type Prices = Sequence[int]\n" if sys.version_info >= (3, 12) else "Prices = 'Sequence[int]'\n"
 
 PROGRAM = """
 import threading
@@ -19,6 +13,8 @@ from typing import TYPE_CHECKING, TypedDict
 
 import synod
 from fastapi import FastAPI
+
+type Prices = Sequence[int]
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -83,7 +79,7 @@ async def count():
 def shop(monkeypatch):
     module = ModuleType("deferred_shop")
     monkeypatch.setitem(sys.modules, module.__name__, module)
-    exec(HEADER + ALIAS + PROGRAM, vars(module))
+    exec(PROGRAM, vars(module))
     return module
 
 

@@ -218,7 +218,7 @@ def test_a_session_has_one_connection(wire: Wires, root: str, elsewhere: int) ->
     try:
         assert older.ask(SET, set_data(root, b"old")).err == SESSION_MOVED
         older.wait_closed()
-    except (Closed, ConnectionError):
+    except Closed, ConnectionError:
         pass
     assert Reader(newer.ask(GET, read(root)).body).text() == b"new"
 
@@ -383,7 +383,7 @@ def test_a_session_outlives_its_server(killing: Peer, wire: Wires, root: str, wh
     def resume() -> bool:
         try:
             resumed.append(wire(other, session=owner.session, password=owner.password, seen=made.zxid))
-        except (Closed, OSError):
+        except Closed, OSError:
             return False
         return True
 
@@ -412,7 +412,7 @@ def test_a_client_moves_by_itself(killing: Peer, connect: Connect) -> None:
     def written() -> bool:
         try:
             client.set("/mine", b"y")
-        except (ConnectionLoss, SessionExpiredError):
+        except ConnectionLoss, SessionExpiredError:
             return False
         return True
 
@@ -447,7 +447,7 @@ def test_a_cell_without_a_majority_says_so_and_comes_back(killing: Peer, wire: W
     def resume() -> bool:
         try:
             resumed.append(wire(leader, session=owner.session, password=owner.password))
-        except (Closed, OSError):
+        except Closed, OSError:
             return False
         return resumed[-1].session == owner.session
 

@@ -56,7 +56,7 @@ OPTIONS = ReplicaOptions(
 )
 """Few heartbeats, which would take most of the CPU time."""
 
-Pauses = Generator[int, None, None]
+Pauses = Generator[int]
 
 
 def listing(names: str) -> tuple[Entry, ...]:
@@ -381,7 +381,7 @@ class Node:
                 after = before.added(step.id, address) if step.action == "add" else before.replaced(step.id, address)
             change = Change(after, before.digest(), world.rng.randbytes(16))
             replica.change_members(change, world.now)
-        except (ConfigError, Refused):
+        except ConfigError, Refused:
             world.counts["refused"] += 1
             return
         leader.drain()

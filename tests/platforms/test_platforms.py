@@ -82,9 +82,8 @@ def test_a_cell_a_lock_and_a_service_run_on_macos(tmp_path):
     wait_for(lambda: not is_listening(client_port), "the end of the replica")
 
 
-def test_a_stopped_child_is_noticed_without_waitid(monkeypatch):
-    """`synod lock` lends the terminal to a command that was stopped for reading it. Python 3.12 on macOS lacks `os.waitid`."""
-    monkeypatch.delattr(os, "waitid")
+def test_a_stopped_child_is_noticed():
+    """`synod lock` lends the terminal to a command that was stopped for reading it."""
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
         try:
             assert platform.stop_signal(child.pid) is None

@@ -107,7 +107,7 @@ def fill(cell: RealCell) -> range:
             try:
                 client.set("/ballast", bytes([done % 256]) * 500_000)
                 done += 1
-            except (OutcomeUnknown, NotApplied):
+            except OutcomeUnknown, NotApplied:
                 failed += 1
                 with contextlib.suppress(AssertionError):
                     wait_for(lambda: all(cell.status(n)["read_only"] for n in range(3)), "full disks", 5.0)

@@ -32,7 +32,7 @@ class Order(Base):
     status: Mapped[str] = mapped_column(default="open")
     total: Mapped[Decimal] = mapped_column(Numeric(12, 2), default=Decimal("0.00"))
     created_at: Mapped[datetime] = mapped_column(DateTime(timezone=True), default=lambda: datetime.now(UTC))
-    items: Mapped[list["Item"]] = relationship(lazy="selectin", order_by="Item.id")
+    items: Mapped[list[Item]] = relationship(lazy="selectin", order_by="Item.id")
 
 
 class Item(Base):

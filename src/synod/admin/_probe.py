@@ -140,7 +140,7 @@ def read_response(address: Address, response: str) -> Probe:
     """Parse the response to `synd`."""
     try:
         status = json.loads(response)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         status = None
     if isinstance(status, dict) and "role" in status:
         try:

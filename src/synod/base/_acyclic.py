@@ -16,8 +16,7 @@ _untrack: Callable[[object], None] | None = None
 def mark_acyclic(data: object) -> None:
     """Declare that this object will not be part of a cycle when it becomes garbage, so that reference counting frees it.
 
-    The mark does not cover the objects that it refers to. Up to Python 3.13, a dict loses its mark when it gets a value that is an
-    instance or a container.
+    The mark does not cover the objects that it refers to.
     """
     if _untrack is not None and is_tracked(data):
         _untrack(data)

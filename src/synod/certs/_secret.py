@@ -188,7 +188,7 @@ def parse_secrets(text: str, source: str = SECRET) -> tuple[Secret, ...]:
     if not words:
         raise ConfigError(f"{source} is empty. If a template or a secret store should have filled it, check that.")
     names = [source, *(f"entry {number} of {source}" for number in range(2, len(words) + 1))]
-    return tuple(dict.fromkeys(map(Secret.parse, words, names)))
+    return tuple(dict.fromkeys(map(Secret.parse, words, names, strict=False)))
 
 
 def secrets_in(variables: Mapping[str, str] = os.environ) -> tuple[Secret, ...]:

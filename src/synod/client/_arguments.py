@@ -44,7 +44,7 @@ def milliseconds(value: object, what: str) -> int:
     """
     try:
         return int(value)  # type: ignore[call-overload, no-any-return]  # the mistake that this is for
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         raise BadArguments(f"{what} must be an integer number of milliseconds, got {value!r}") from None
 
 
@@ -61,7 +61,7 @@ def seconds(value: object, what: str = "timeout") -> float:
     else:
         try:
             number = float(value)  # type: ignore[arg-type]  # the mistake that this is for
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             number = math.nan
     if number != number:  # only NaN differs from itself, and an int may be too large for `isnan`
         raise BadArguments(f"{what} must be a number of seconds, got {value!r}")
@@ -94,7 +94,7 @@ def credential_pairs(auth: Iterable[tuple[str, str | bytes]]) -> list[tuple[str,
         return [
             (text(scheme, "the authentication scheme"), credentials_bytes(credentials)) for scheme, credentials in auth
         ]
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise BadArguments(
             "auth must be a list of (scheme, credentials) pairs, as in auth=[('digest', 'user:password')]"
         ) from None

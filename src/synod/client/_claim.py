@@ -266,7 +266,7 @@ class _Attempt:
                     return self._claimed(Known(new, stat.version), stat.mzxid, session_id)
             except NodeExists:
                 return None  # the job runs elsewhere
-            except (BadVersion, NoNode):
+            except BadVersion, NoNode:
                 pass  # another client has written or deleted the record
             except SessionExpired:
                 await self._cell.wait_connected()
@@ -328,7 +328,7 @@ class _Attempt:
                     return
                 changes = [Delete(self._run)] if await self._own_run() is not None else []
                 await self._write(record.withdraw(), version, *changes)
-            except (BadVersion, NoNode):
+            except BadVersion, NoNode:
                 continue
             except SynodError as error:
                 try:

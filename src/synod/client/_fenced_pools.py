@@ -54,7 +54,7 @@ def _passing_on(submit: Callable[..., Any], variable: ContextVar[T], of_caller: 
 def _runs_jobs_here(pool: object) -> bool:
     """Whether its jobs run in this interpreter. Other jobs share no client with the caller, and must be picklable."""
     if isinstance(pool, ThreadPoolExecutor):
-        module = sys.modules.get("concurrent.futures.interpreter")  # since Python 3.14
+        module = sys.modules.get("concurrent.futures.interpreter")
         return not isinstance(pool, getattr(module, "InterpreterPoolExecutor", ()))
     return isinstance(pool, (Future, getattr(sys.modules.get("multiprocessing.pool"), "ThreadPool", Future)))
 

@@ -82,7 +82,7 @@ def parse_one_host(text: str, source: str) -> Address:
     """
     try:
         [address] = parse_hosts(text)
-    except (ConfigError, ValueError):
+    except ConfigError, ValueError:
         raise ConfigError(f"{source} must be the address of one replica, got {text!r}") from None
     return address
 

@@ -143,7 +143,7 @@ class Expiry:
                     if stat.children_count and path.count("/") < depth:
                         await self._sweep_below(cell, path, depth, clocks)
                     await self._delete_if_expired(cell, path, Ledger.decode(data), stat, clocks())
-        except (NoNode, NoAuth):
+        except NoNode, NoAuth:
             pass
         except SynodError:
             self._has_work = not cell.is_closed  # the next sweep tries again

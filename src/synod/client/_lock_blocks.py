@@ -103,7 +103,7 @@ class _Block:
     def is_cancelled_only_by_loss(self, error: BaseException | None) -> bool:
         """Whether the lock's cancellation was the only one that the block received.
 
-        The task's count of cancellation requests is unreliable: before Python 3.13, a failed TaskGroup may leave it one
+        The task's count of cancellation requests is unreliable: a library that cancels the task may leave it one
         too high. But a block that was canceled earlier is still handling that `CancelledError` when the lock's own is
         raised, so the earlier one appears in the exception chain.
         """

@@ -84,7 +84,7 @@ async def delete_created(cell: Cell, paths: Sequence[str], zxid: int) -> None:
                     break
                 # No await since the session was compared: the delete runs in that session or is refused.
                 await cell.delete(path)
-            except (NoNode, NoAuth, SessionExpired, UserError):
+            except NoNode, NoAuth, SessionExpired, UserError:
                 break
             except SynodError:
                 await asyncio.sleep(_RETRY_S)
@@ -256,7 +256,7 @@ class UnconfirmedCreate:
                 for prefix in dict.fromkeys(lost.path for lost in self._lost):
                     for path in await cell.submit(GetEphemerals(prefix), prefix, take_children, repeatable=True):
                         await self._delete(cell, prefix, path)
-            except (NoNode, NoAuth, SessionExpired, Unimplemented, UserError):
+            except NoNode, NoAuth, SessionExpired, Unimplemented, UserError:
                 return
             except SynodError:
                 await asyncio.sleep(_RETRY_S)
@@ -269,7 +269,7 @@ class UnconfirmedCreate:
             return
         try:
             data, stat = await cell.get(path)
-        except (NoNode, NoAuth):  # it was another caller's, or cannot be compared
+        except NoNode, NoAuth:  # it was another caller's, or cannot be compared
             return
         if data in self._requested_data(prefix, path) and stat.czxid > self._after and stat.czxid not in self._known:
             await delete_created(cell, [path], stat.czxid)

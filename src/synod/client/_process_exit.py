@@ -29,8 +29,8 @@ _to_close: Final[weakref.WeakKeyDictionary[object, Callable[[], object]]] = weak
 def close_at_end(owner: object, close: Callable[[], object]) -> None:
     """Call `close` at the end of a process that `multiprocessing` has forked, if `owner` still exists.
 
-    In other processes `atexit` and `weakref.finalize` do it. A forked one runs no inherited `atexit` handlers, and up
-    to Python 3.12 none at all. It runs the finalizers of `multiprocessing`, but before it waits for its threads, which
+    In other processes `atexit` and `weakref.finalize` do it. A forked one runs no inherited `atexit` handlers.
+    It runs the finalizers of `multiprocessing`, but before it waits for its threads, which
     may still work under a lock: so `close` waits for them.
     """
     processes = sys.modules.get("multiprocessing.process")

@@ -226,7 +226,7 @@ async def _was_recreated(cell: Cell, last: Change, present: Change, zxid: int | 
     parent = present.path.rpartition("/")[0] or "/"  # a deleted znode leaves a trace only there
     try:
         stat = await cell.submit(Exists(parent, watch=False), parent, take_stat, forever=True, repeatable=True)
-    except (NoNode, NoAuth):
+    except NoNode, NoAuth:
         return True
     return stat.pzxid > zxid
 

@@ -72,7 +72,7 @@ def parse_time(text: str, *, now: datetime | None = None) -> datetime:
         moment.astimezone(UTC)  # overflows near the years 1 and 9999
     except UnclearTime:
         raise
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise UnclearTime("The calendar has no such time.") from None
     if now is not None and parts["date"] is None and moment > now:
         raise UnclearTime("That time of today is still to come. Add the date, or `yesterday`.")
@@ -144,7 +144,7 @@ def _zone(name: str) -> tzinfo:
         raise UnclearTime(f"The sign in {name} means east to some programs, and west to others. Write it as in +02:00.")
     try:
         return ZoneInfo(_WINTER_ZONES.get(name, name))
-    except (ValueError, OSError, LookupError):
+    except ValueError, OSError, LookupError:
         raise UnclearTime(
             f"{name:.60} is not a time zone. Use the 24-hour clock, and a zone such as Europe/Berlin."
         ) from None

@@ -35,5 +35,5 @@ def set_module(definition: Callable[..., object], module: str) -> None:
     """Change the `__module__` of a class or function, and let `inspect.getsource` still find its source."""
     first_line = vars(definition).get("__firstlineno__")
     definition.__module__ = module
-    if first_line is not None:  # since Python 3.13, a class has this attribute, and loses it when its module changes
+    if first_line is not None:  # a class has this attribute, and loses it when its module changes
         definition.__firstlineno__ = first_line  # type: ignore[attr-defined]  # only classes have it

@@ -1,7 +1,6 @@
 """Runs coroutines together for a caller that retries after their errors.
 
-`asyncio.TaskGroup` does not suit such a caller. Before Python 3.13, it drops a cancellation that arrives while one of its
-tasks fails. The caller would then retry forever, and whoever has canceled it would wait forever.
+`asyncio.TaskGroup` does not suit such a caller, because it wraps an error in an `ExceptionGroup`.
 """
 
 from __future__ import annotations

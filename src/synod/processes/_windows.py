@@ -233,7 +233,7 @@ def _decode_sockets(line: bytes) -> dict[int, socket.socket]:
 
 
 def open_channel() -> tuple[int, int]:
-    """Before Python 3.12, a pipe cannot be non-blocking."""
+    """Return a pair of sockets, which can be non-blocking."""
     reading, writing = socket.socketpair()
     return reading.detach(), writing.detach()
 

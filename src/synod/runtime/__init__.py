@@ -9,7 +9,7 @@
 - `journal` gives log lines their priority in systemd's journal, and `log_writer` writes them without blocking.
 - `resolver` looks up host names, and remembers their addresses.
 - `libraries` and `uvicorn_internals` check the undocumented parts of other libraries that synod uses.
-- `annotations` reads signatures and annotations, which Python 3.14 evaluates late.
+- `annotations` reads signatures and annotations, which Python evaluates late.
 - `background` logs the failures of tasks that nobody awaits.
 - `must_await` refuses the truth test of a coroutine that was not awaited.
 - `listeners` lets a port close without losing a connection that it has just accepted.

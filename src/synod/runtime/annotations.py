@@ -1,33 +1,25 @@
-"""Reads the annotations of users' functions and classes in the same way on every version of Python.
+"""Reads the annotations of users' functions and classes, also if they name something that is not defined yet.
 
-Since Python 3.14, an annotation is evaluated when it is first read. So it may name a class that is defined further down, or
+An annotation is evaluated when it is first read. So it may name a class that is defined further down, or
 imported only under `TYPE_CHECKING`, and `inspect.signature` then raises NameError.
 """
 
 from __future__ import annotations
 
 import inspect
-import sys
+from annotationlib import Format, get_annotations
 from collections.abc import Callable
 from typing import Any
 
 
 def signature_of(function: Callable[..., object], *, follow_wrapped: bool = True) -> inspect.Signature:
     """Return a function's signature, in which each name that is not defined yet is a `typing.ForwardRef`."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function, follow_wrapped=follow_wrapped)
+    return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
 
 
 def annotated_names(kind: type) -> list[str]:
     """Return the names that a class annotates, in their order."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format, get_annotations
-
-        return list(get_annotations(kind, format=Format.FORWARDREF))
-    return list(kind.__annotations__)
+    return list(get_annotations(kind, format=Format.FORWARDREF))
 
 
 def aliased_types(kind: object) -> tuple[Any, ...]:

@@ -31,7 +31,7 @@ def is_journal(stream: TextIO) -> bool:
         return False
     try:
         status = os.fstat(stream.fileno())
-    except (AttributeError, OSError, ValueError):  # the stream is closed, or not a file
+    except AttributeError, OSError, ValueError:  # the stream is closed, or not a file
         return False
     return named == f"{status.st_dev}:{status.st_ino}"
 

@@ -39,7 +39,7 @@ def must_await(
 def returns_coroutine(function: Callable[P, Coroutine[Any, Any, R]]) -> Callable[P, Coroutine[Any, Any, R]]:
     """Apply `must_await` to a plain function that returns a coroutine, and let `inspect` take it for an `async def`.
 
-    Otherwise a framework would call it in a thread, and drop the coroutine. Python 3.11 lacks `markcoroutinefunction`.
+    Otherwise a framework would call it in a thread, and drop the coroutine.
     """
     proxy, code = CoroutineFunction(function, None), function.__code__
     vars(proxy)["__code__"] = code.replace(co_flags=code.co_flags | inspect.CO_COROUTINE)  # only inspected, never run
@@ -115,7 +115,7 @@ class UnawaitedCall:
 
     def __bool__(self) -> bool:
         if not self._is_refused and self._is_awaited():
-            return True  # since Python 3.12, the `repr` of a task tests its coroutine
+            return True  # the `repr` of a task tests its coroutine
         self._is_refused = True
         self._coroutine.close()  # which prevents Python's warning about the same mistake
         raise UserError(f"{self._name}() was tested for truth without being awaited, and did not run. {_ADVICE}")

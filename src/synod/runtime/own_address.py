@@ -51,7 +51,7 @@ def addresses_of(host: str) -> list[str]:
     """Return the IP addresses of a host, best first; none if it does not resolve."""
     try:
         return [str(found[4][0]) for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []
 
 

@@ -1,6 +1,6 @@
 """Tells a file that is missing from one that cannot be reached.
 
-Since Python 3.14, `Path.exists`, `is_dir` and `is_file` return False after any error. A data directory of another user, or on a
+`Path.exists`, `is_dir` and `is_file` return False after any error. A data directory of another user, or on a
 failing disk, would then look empty, and synod would advise formatting it. These functions raise `OSError` instead.
 """
 

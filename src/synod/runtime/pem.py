@@ -134,6 +134,6 @@ def _is_intermediate(lines: list[bytes]) -> bool:
         return False
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=b"\n".join(lines).decode("ascii"))
-    except (ValueError, ssl.SSLError):
+    except ValueError, ssl.SSLError:
         return False
     return True

@@ -116,7 +116,7 @@ def open_direct(fd: int) -> int:
     """Open a file again for writes that bypass the page cache; return -1 if that is not possible."""
     try:
         return os.open(f"/proc/self/fd/{fd}", os.O_WRONLY | _os.O_DIRECT)  # by descriptor: it may have been renamed
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         return -1
 
 
@@ -134,7 +134,7 @@ def is_only_descriptor(fd: int) -> bool:
         _fcntl.fcntl(fd, _fcntl.F_SETSIG, signal.Signals["SIGURG"])
         _fcntl.fcntl(fd, _fcntl.F_SETLEASE, _fcntl.F_WRLCK)
         _fcntl.fcntl(fd, _fcntl.F_SETLEASE, _fcntl.F_UNLCK)
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         return False
     return True
 
@@ -359,7 +359,7 @@ def unacknowledged_bytes(fd: int) -> int:
     """Return how many bytes in a socket's send buffer the peer has not acknowledged, or 0 if the system cannot tell."""
     try:
         return int.from_bytes(_fcntl.ioctl(fd, _module("termios").TIOCOUTQ, bytes(4)), sys.byteorder)
-    except (OSError, ValueError, AttributeError):
+    except OSError, ValueError, AttributeError:
         return 0
 
 
@@ -382,7 +382,7 @@ def write_without_blocking(descriptor: int, data: bytes) -> int | None:
         return int(_os.pwritev(descriptor, [data], -1, _os.RWF_NOWAIT))
     except BlockingIOError:
         return 0
-    except (OSError, NotImplementedError):
+    except OSError, NotImplementedError:
         return None
 
 
@@ -401,8 +401,6 @@ signal_main_thread: Final = _native.signal_main_thread
 waking_up: Final = _native.waking_up
 
 _PR_SET_PDEATHSIG: Final = 1
-_SI_STATUS: Final = 5 if sys.platform == "darwin" else 6
-"""The index of `si_status` in a `siginfo_t` that is read as integers; 64-bit Linux has padding before it."""
 
 
 def signals(*names: str) -> list[signal.Signals]:
@@ -480,7 +478,7 @@ def claim_name(name: str) -> Callable[[], None] | None:
     fd = os.open(Path(tempfile.gettempdir(), f"{name}.lock"), os.O_CREAT | os.O_RDWR, 0o600)
     try:
         lock_file(fd, shared=False)
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         os.close(fd)
         return None
     return lambda: os.close(fd)
@@ -554,11 +552,5 @@ def stop_signal(pid: int, *, consume: bool = True) -> int | None:
         ChildProcessError: the child has ended (not on every system).
     """
     options = _os.WSTOPPED | _os.WNOHANG | (0 if consume else _os.WNOWAIT)
-    if hasattr(_os, "waitid"):
-        result = _os.waitid(_os.P_PID, pid, options)
-        return None if result is None else int(result.si_status)
-    waitid = _from_libc("waitid")  # macOS has the call, but Python exposes it only from 3.13 on
-    if waitid is None:
-        return None
-    info = (_module("ctypes").c_int * 32)()
-    return int(info[_SI_STATUS]) if waitid(_os.P_PID, pid, info, options) == 0 and info[0] else None
+    result = _os.waitid(_os.P_PID, pid, options)
+    return None if result is None else int(result.si_status)

@@ -113,7 +113,7 @@ def unmapped_uid() -> int | None:
     try:
         ranges = Path("/proc/self/uid_map").read_text().splitlines()
         overflow_uid = int(Path("/proc/sys/kernel/overflowuid").read_text())
-    except (OSError, ValueError):  # a kernel without user namespaces, or a sandbox that lacks or empties these files
+    except OSError, ValueError:  # a kernel without user namespaces, or a sandbox that lacks or empties these files
         return None
     mapped = sum(int(line.split()[2]) for line in ranges)
     return overflow_uid if mapped < _UIDS else None

@@ -165,7 +165,7 @@ class ClientConnection:
             return
         try:
             self.transport.write_eof()
-        except (RuntimeError, OSError):  # it is closing already
+        except RuntimeError, OSError:  # it is closing already
             self._leave()
             return
         self._leaving = asyncio.get_running_loop().call_later(LEAVE_S, self._leave)

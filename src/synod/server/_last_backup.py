@@ -30,7 +30,7 @@ def last_backup(replica: Replica) -> int | None:
     try:
         record = json.loads(node.data or b"")
         return int(record["taken_ms"]) // 1000 if record["cell_id"] == replica.first.cell_id else None
-    except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
+    except ValueError, KeyError, TypeError, OverflowError, RecursionError:
         return None  # an operator has overwritten the znode; the next backup repairs it
 
 

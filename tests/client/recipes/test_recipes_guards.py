@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sqlite3
-import sys
 import threading
 
 import pytest
@@ -12,8 +11,7 @@ from synod.base import BadArguments, LocalProtocolError
 from synod.recipes import SqliteGuard, StaleToken, TokenGuard
 
 MODES = [{}, {"isolation_level": None}, {"isolation_level": "IMMEDIATE"}]
-if sys.version_info >= (3, 12):
-    MODES += [{"autocommit": False}, {"autocommit": True}]
+MODES += [{"autocommit": False}, {"autocommit": True}]
 
 
 @pytest.fixture
@@ -53,7 +51,6 @@ def test_a_transaction_checks_the_token_first_and_is_atomic(store, mode):
     assert stock_of(reader) == 1
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="sqlite3 has no `autocommit`")
 def test_a_stale_token_says_that_earlier_writes_are_rolled_back(store):
     """With `autocommit=False` they are in the same transaction, and the program may go on after the error."""
     connection = store(autocommit=False)

@@ -179,9 +179,9 @@ class History:
         called = self._clock()
         try:
             yield
-        except (synod.NotApplied, synod.LockLost):
+        except synod.NotApplied, synod.LockLost:
             raise
-        except (synod.OutcomeUnknown, asyncio.CancelledError):
+        except synod.OutcomeUnknown, asyncio.CancelledError:
             self._steps[key].extend([Step(called, math.inf, old, value) for old in seen])
             raise
         [old] = seen

@@ -140,7 +140,7 @@ async def test_each_watch_gets_the_keys_of_its_prefix(system):
         for value in "present", "changed":
             await system.write_many(dict.fromkeys(keys, value))
             wanted = [{key: value for key in keys if key.startswith(prefix)} for prefix in prefixes]
-            assert await asyncio.gather(*map(take, watches, map(len, wanted))) == wanted
+            assert await asyncio.gather(*map(take, watches, map(len, wanted), strict=False)) == wanted
 
 
 async def test_paused_and_closed_watches_leave_the_others_alone(system, clients):

@@ -294,7 +294,7 @@ class Shop:
                     body = await response.read()
         except NotSent:
             return "not applied"
-        except (Broken, TimeoutError):
+        except Broken, TimeoutError:
             return "unknown"
         if response.status == 500 or (response.status == 200 and not body.endswith(b"done")):
             self.world.violated(f"{request} got {response.status} {body!r}")

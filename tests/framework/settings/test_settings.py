@@ -8,11 +8,10 @@ import logging
 from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import Enum
-from typing import Annotated, Literal, NewType
+from typing import Annotated, Literal, NewType, TypeAliasType
 
 import pytest
 from pydantic import AliasChoices, AliasPath, BaseModel, ConfigDict, Field, Secret, SecretStr
-from typing_extensions import TypeAliasType
 
 import synod
 from _cells import synod as synod_command

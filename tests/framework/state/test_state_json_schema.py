@@ -68,7 +68,7 @@ class Order(BaseModel):
     exact: StrictInt = 0
     either: int | Line = 0
     token: SecretStr = SecretStr("t")
-    parent: "Order | None" = None
+    parent: Order | None = None
 
 
 @dataclasses.dataclass

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
-import sys
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from typing import Any
@@ -119,14 +118,11 @@ SQLITE = [
     Kind("pysqlite-session"),
     Kind("async-aiosqlite-connection"),
     Kind("async-aiosqlite-session"),
+    Kind("sqlite3", {"autocommit": False}),
+    Kind("sqlite3", {"autocommit": True}),
+    Kind("aiosqlite", {"autocommit": False}),
+    Kind("pysqlite-session", {"connect_args": {"autocommit": False}}),
 ]
-if sys.version_info >= (3, 12):
-    SQLITE += [
-        Kind("sqlite3", {"autocommit": False}),
-        Kind("sqlite3", {"autocommit": True}),
-        Kind("aiosqlite", {"autocommit": False}),
-        Kind("pysqlite-session", {"connect_args": {"autocommit": False}}),
-    ]
 
 POSTGRES = [
     Kind("psycopg"),

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import sqlite3
-import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -499,7 +498,6 @@ def test_sqlite_guard_and_fenced_know_each_others_tokens(connection: sqlite3.Con
         pytest.fail("the body ran")
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="sqlite3 has this mode since Python 3.12")
 @pytest.mark.parametrize("is_first", [True, False])
 def test_an_old_read_is_no_base_for_a_write(sqlite: str, is_first: bool) -> None:
     """With autocommit=False a transaction is always open, and may have read what is out of date."""
@@ -519,7 +517,6 @@ def test_an_old_read_is_no_base_for_a_write(sqlite: str, is_first: bool) -> None
     other.close()
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="sqlite3 has this mode since Python 3.12")
 def test_earlier_writes_of_an_open_transaction_share_its_fate(sqlite: str) -> None:
     """With autocommit=False they cannot be seen, so they are committed with the block, also with that of a repeat."""
     connection = sqlite3.connect(sqlite, autocommit=False)

@@ -3,11 +3,10 @@
 # ruff: noqa: F401, F811 -- pytest collects the imported fixtures
 
 import dataclasses
-from typing import Annotated
+from typing import Annotated, TypeAliasType
 
 import pydantic
 import pytest
-from typing_extensions import TypeAliasType
 
 import synod
 from framework.state.state_databases import server, url

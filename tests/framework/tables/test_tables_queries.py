@@ -102,7 +102,7 @@ async def test_a_unique_value_is_taken_once(library, rival):
     def adding(instance, name):
         return instance.apart(lambda: instance.members.add(Member(name=name, email="same")))
 
-    outcomes = await asyncio.gather(*map(adding, (library, rival) * 3, "abcdef"), return_exceptions=True)
+    outcomes = await asyncio.gather(*map(adding, (library, rival) * 3, "abcdef", strict=False), return_exceptions=True)
     assert [outcome.fields for outcome in outcomes if isinstance(outcome, synod.Taken)] == [("email",)] * 5
     assert len(await library.credits()) == 1
 

@@ -118,7 +118,7 @@ def has_ended(pid: int) -> bool:
     """Whether a process is gone, or a zombie that its parent has not collected yet."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] == "Z"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True
 
 

@@ -58,7 +58,7 @@ def shown(port: int) -> bytes:
 def test_which_dates_get_a_warning(chain, expected, caplog):
     ExpiryWatch(b"".join(certificate(*days) for days in chain), Path("site.pem")).check(NOW)
     assert len(caplog.messages) == len(expected)
-    assert all(map(str.startswith, caplog.messages, expected))
+    assert all(map(str.startswith, caplog.messages, expected, strict=False))
 
 
 def test_a_warning_is_repeated_hourly_and_the_expiry_is_announced_at_once(caplog):

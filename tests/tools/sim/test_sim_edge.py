@@ -79,7 +79,7 @@ async def read(hosts: str, ledger: Ledger) -> None:
                 ledger.refused += 1
                 if refusal.age is not None and refusal.age < 3:
                     world.report(f"a state of {refusal.age} s is refused")
-            except (synod.NoNode, synod.Unavailable):
+            except synod.NoNode, synod.Unavailable:
                 continue
 
 

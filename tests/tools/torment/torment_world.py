@@ -13,7 +13,7 @@ from collections.abc import Generator
 from typing import Any
 
 Record = dict[str, Any]
-Steps = Generator[int, None, None]
+Steps = Generator[int]
 """A client: it yields the microseconds until its next step."""
 
 REGISTERS = ("register-0", "register-1")

@@ -519,7 +519,7 @@ def test_any_bytes_with_correct_checksums_are_refused_or_give_a_valid_state(exam
                 log.write_bytes(log.read_bytes()[:16] + b"".join(map(record, found)))
             try:
                 files.imported("--ignore-digest")
-            except (Damaged, UserError):
+            except Damaged, UserError:
                 assert list(files.backup.parent.iterdir()) == []
 
     check()

@@ -281,7 +281,7 @@ class DoubleBarrier:
                     received = await events.wait()
                 except SessionExpired:
                     raise self._gone() from None
-                except (NoNode, NodeExists, BadVersion):
+                except NoNode, NodeExists, BadVersion:
                     continue  # another member was faster: read again
                 except waiting.TRANSIENT_ERRORS as error:
                     await waiting.backoff(self._cell, error)
@@ -379,7 +379,7 @@ class DoubleBarrier:
                             return False
                         await self._cell.set(me.path, _GIVEN_UP)
                         break
-                    except (NoNode, SessionExpired):
+                    except NoNode, SessionExpired:
                         raise self._gone() from None
                     except SynodError as error:
                         await waiting.backoff(self._cell, error)
@@ -477,7 +477,7 @@ class DoubleBarrier:
                 written, stat = await self._cell.get(ready)
                 if (not written and not name) or name in _names(written):
                     await self._cell.delete(ready, version=stat.version)
-            except (NoNode, BadVersion):
+            except NoNode, BadVersion:
                 return
             except SessionExpired:
                 await self._cell.wait_connected()

@@ -80,7 +80,7 @@ class Counter:
                     await self._cell.create(self.path, data, makepath=True)
                 else:
                     await self._cell.set(self.path, data, version=stat.version)
-            except (BadVersion, NodeExists, NoNode):
+            except BadVersion, NodeExists, NoNode:
                 continue  # another client was faster
             except LockLost:  # this change was refused
                 raise
@@ -114,7 +114,7 @@ class Counter:
                 await self._cell.wait_connected()
                 await self._cell.sync(self.path)
                 now = await self._cell.exists(self.path)
-        except (TimeoutError, SynodError):
+        except TimeoutError, SynodError:
             return True
         if now is None or before is None:
             return now is not before

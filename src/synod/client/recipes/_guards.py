@@ -144,7 +144,7 @@ class SqliteGuard:
 
         The transaction commits when the block ends, and rolls back if the block raises. Other writers wait until then.
 
-        A connection with `autocommit=False` (Python 3.12) always has an open transaction, and the block uses it.
+        A connection with `autocommit=False` always has an open transaction, and the block uses it.
         Earlier uncommitted writes are then committed or rolled back with the block, even after `StaleToken`, so commit
         them first.
 
@@ -262,8 +262,8 @@ class SqliteGuard:
 
 
 def _autocommit(connection: sqlite3.Connection) -> object:
-    """Return the connection's `autocommit`: True, False, or another value for the behaviour before Python 3.12.
+    """Return the connection's `autocommit`: True, False, or another value for the legacy behavior.
 
     There the first write begins a transaction, unless `isolation_level` is None.
     """
-    return getattr(connection, "autocommit", None)
+    return connection.autocommit

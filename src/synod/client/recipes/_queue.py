@@ -480,7 +480,7 @@ async def _delete_claim(cell: Cell, claim: _Claim) -> None:
             # No await since the session was compared: the delete runs in that session or is refused. In a later session
             # it could delete the claim of the item's next consumer.
             await cell.delete(claim.path)
-        except (NoNode, SessionExpired):
+        except NoNode, SessionExpired:
             return
         except SynodError as error:
             await waiting.backoff(cell, error)

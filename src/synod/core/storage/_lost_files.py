@@ -84,7 +84,7 @@ class WatchedFileSystem(RealFileSystem):
                 and (self._directory / segments[-1]).stat().st_ino != self._inodes[segments[-1]]
             ):
                 return segments[-1]
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             missing = set(names)
         except OSError:  # such as too many open files, which says nothing about the directory
             return None

@@ -110,7 +110,7 @@ class Ring:
             return None
         try:
             ring = cls()
-        except (ImportError, OSError, ValueError, AttributeError):
+        except ImportError, OSError, ValueError, AttributeError:
             return None
         try:
             file = RealFile(os.open(directory, vars(os)["O_TMPFILE"] | os.O_RDWR | os.O_CLOEXEC, 0o600), directory)
@@ -120,7 +120,7 @@ class Ring:
                 works = ring.wait(PROBE_S) == ALIGNMENT
             finally:
                 file.close()
-        except (OSError, StorageError):
+        except OSError, StorageError:
             works = False
         if not works:
             ring.close()

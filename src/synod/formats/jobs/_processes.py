@@ -61,6 +61,6 @@ def processes_of(members: Iterable[bytes]) -> Processes:
             member = read_json(data)
             jobs = frozenset(member["jobs"]) if "jobs" in member else None
             current.append((str(member["by"])[:NAME_CHARS_MAX], jobs))
-        except (ValueError, TypeError, KeyError):
+        except ValueError, TypeError, KeyError:
             old.append(data.decode(errors="replace")[:NAME_CHARS_MAX])
     return Processes(tuple(current), tuple(sorted(old)))

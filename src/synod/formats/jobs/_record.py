@@ -143,7 +143,7 @@ class JobRecord:
                 and record.forget_after >= 0
             ):
                 return record
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             pass
         raise UserError(
             f"The znode {path} does not hold the record of a job. Nothing was claimed. Use another path, or delete "

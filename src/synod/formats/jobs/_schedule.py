@@ -190,7 +190,7 @@ def cron_of(expression: str, tz: str = "UTC") -> Cron:
     try:
         schedule = Cron(text, tz)
         schedule.tz  # noqa: B018 -- look it up
-    except (KeyError, ValueError, OSError):  # `ZoneInfoNotFoundError` is a `KeyError`
+    except KeyError, ValueError, OSError:  # `ZoneInfoNotFoundError` is a `KeyError`
         raise BadArguments(
             f"tz={tz!r} is not a time zone that this machine knows. Use a name such as 'Europe/Berlin'. If the "
             "system has no time zone database, install the tzdata package."

@@ -218,7 +218,7 @@ def _record_of(data: bytes) -> JobRecord | None:
         numbers += [number for run in record.history for number in (run.due, run.began, run.took)]
         numbers += [request.at for request in (record.paused, record.requested) if request is not None]
         is_sound = all(type(text) is str for text in texts) and all(abs(number) < _TIME_MAX for number in numbers)
-    except (SynodError, TypeError, OverflowError, RecursionError):
+    except SynodError, TypeError, OverflowError, RecursionError:
         return None
     return record if is_sound and record.due < _TIME_MAX else None
 
@@ -234,5 +234,5 @@ def _tick_after(text: str, name: str, moment: float) -> float | None:
 def _schedule_of(text: str, name: str) -> Schedule | None:
     try:
         return parse_schedule(text, name)
-    except (SynodError, ValueError):  # of another scheduler, or of another release
+    except SynodError, ValueError:  # of another scheduler, or of another release
         return None

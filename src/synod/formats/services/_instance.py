@@ -168,7 +168,7 @@ class Instance(NamedTuple):
                 text_of(entry, "bypass"),
                 entry.get("is_low_on_memory") is True,
             )
-        except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
+        except ValueError, KeyError, TypeError, OverflowError, RecursionError:
             return None
 
 

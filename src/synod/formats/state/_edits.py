@@ -23,7 +23,7 @@ def digest_of(state: bytes) -> str:
     """Return a digest that depends on a state's content, and not on its spelling. An absent key has the state `{}`."""
     try:
         state = json.dumps(json.loads(state), sort_keys=True).encode()
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         state = b"damaged " + state
     return hashlib.blake2b(state, digest_size=16).hexdigest()
 

@@ -125,7 +125,7 @@ class StoredCall(NamedTuple):
         try:
             members = _DECODER.decode(self.value.decode())
             found = members["to"], members["arguments"], members.get("failures", 0), members.get("error", "")
-        except (ValueError, TypeError, KeyError, RecursionError):
+        except ValueError, TypeError, KeyError, RecursionError:
             return None
         is_valid = [type(part) for part in found] == [str, dict, int, str] and found[2] >= 0
         return CallFields(*found) if is_valid else None

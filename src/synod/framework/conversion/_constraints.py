@@ -27,7 +27,7 @@ class Constraint:
                 import pydantic
 
                 self._adapter = pydantic.TypeAdapter(annotation)
-        except (ImportError, NameError, TypeError, RuntimeError):
+        except ImportError, NameError, TypeError, RuntimeError:
             self._warn("has an annotation whose constraints cannot be checked. Use a pydantic model")
 
     def check(self, value: object) -> None:

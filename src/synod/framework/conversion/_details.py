@@ -173,7 +173,7 @@ def _visit(value: Any, path: str, default: Any, change: Callable[[Any, str, Any]
         if not are_plain(value):
             before = sorted(value, key=_text) if isinstance(value, set | frozenset) else value
             items = [_visit(item, f"{path}/*", None, change) for item in before]
-            if any(map(operator.is_not, items, before)):
+            if any(map(operator.is_not, items, before, strict=False)):
                 value = deque(items, value.maxlen) if isinstance(value, deque) else getattr(kind, "_make", kind)(items)
         if kind is not deque:
             return value
@@ -188,7 +188,7 @@ def _visit_entries(value: dict[Any, Any], path: str, factory: Any, change: Calla
         _visit(item, f"{path}/{_text(key)}", factory() if factory and isinstance(item, dict | deque) else None, change)
         for key, item in value.items()
     ]
-    if any(map(operator.is_not, (*keys, *items), (*value, *value.values()))):
+    if any(map(operator.is_not, (*keys, *items), (*value, *value.values()), strict=False)):
         value = copy.copy(value)
         value.clear()
         value.update(dict(zip(keys, items, strict=True)))

@@ -89,7 +89,7 @@ def check_annotations(kind: type) -> None:
 def _hints(kind: type) -> dict[str, Any]:
     try:
         return typing.get_type_hints(kind)
-    except (NameError, TypeError):  # an annotation refers to a class that is local to a function
+    except NameError, TypeError:  # an annotation refers to a class that is local to a function
         return {}
 
 

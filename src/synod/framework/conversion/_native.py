@@ -67,7 +67,7 @@ class NativeCodec:
         try:
             utc_times = self._check([value])
             text: bytes = self._model.__pydantic_serializer__.to_json(value, by_alias=True, round_trip=True)
-        except (_Unsupported, AttributeError, ValueError):
+        except _Unsupported, AttributeError, ValueError:
             return None
         if not utc_times:
             return text
@@ -87,7 +87,7 @@ def native_codec(model: type) -> NativeCodec | None:
         if hasattr(model, "model_rebuild"):
             model.model_rebuild(raise_errors=False)  # resolves forward references
         return NativeCodec(model)
-    except (_Unsupported, AttributeError, KeyError, TypeError, RuntimeError):
+    except _Unsupported, AttributeError, KeyError, TypeError, RuntimeError:
         return None
 
 

@@ -27,8 +27,8 @@ from ._returned_values import Call, Expression, Items, Name, Plain, returned_by
 _IN_PLACE_METHODS: Final = frozenset({"append", "extend", "insert", "remove", "reverse", "sort", "update"})
 """Of lists and dicts. Each returns `None`. So does `clear`, but that leaves nothing to lose."""
 
-_NEVER_NONE: Final = frozenset({"copy", "deepcopy", "dict", "list", "sorted", "<dictcomp>", "<listcomp>"})
-"""The usual calls that make a new value. In Python 3.11, a comprehension is a call too."""
+_NEVER_NONE: Final = frozenset({"copy", "deepcopy", "dict", "list", "sorted"})
+"""The usual calls that make a new value."""
 
 
 class NoneOrigin(Enum):

@@ -147,7 +147,7 @@ async def save_keys(
     outer = write_options.fences.locks()
     try:
         await _commit(system.store(), states, write_options, released)
-    except (OutcomeUnknown, asyncio.CancelledError):
+    except OutcomeUnknown, asyncio.CancelledError:
         for key in states:
             key.lock.note_abandoned_write()
         raise

@@ -51,7 +51,7 @@ Expression = Plain | Name | Call | Items
 Choices = frozenset[Expression]
 
 _JUMPS: Final = frozenset({*dis.hasjrel, *dis.hasjabs})
-_ENDS_OF_A_BRANCH: Final = re.compile(r"RETURN_(VALUE|CONST)|RAISE_VARARGS|RERAISE|JUMP_(FORWARD|BACKWARD).*")
+_ENDS_OF_A_BRANCH: Final = re.compile(r"RETURN_VALUE|RAISE_VARARGS|RERAISE|JUMP_(FORWARD|BACKWARD).*")
 
 
 @lru_cache(1024)
@@ -74,8 +74,6 @@ def _follow(code: CodeType, variables: dict[str, Choices]) -> Choices:
             after_jumps[target] = _merged(stack.after_jump(instruction), after_jumps.get(target))
         if instruction.opname == "RETURN_VALUE":
             returned |= stack.pop()
-        elif instruction.opname == "RETURN_CONST":
-            returned.add(_constant(instruction.argval))
         else:
             stack.run(instruction, variables)
         if _ENDS_OF_A_BRANCH.fullmatch(instruction.opname):
@@ -130,10 +128,10 @@ class _Stack:
             if effect == 2:  # it includes a PUSH_NULL
                 self.push()
             self.push(Name((argument,)))
-        elif name in ("LOAD_ATTR", "LOAD_METHOD"):
+        elif name == "LOAD_ATTR":
             self.push(Name((*_path_of(self.pop()), argument)))
             self.resize(effect)
-        elif name == "PUSH_NULL":  # before or after a callee, depending on the version
+        elif name == "PUSH_NULL":
             self.push()
         elif name in ("CALL", "CALL_KW", "CALL_FUNCTION_EX"):
             first, second, *_ = self.take(1 - effect)

@@ -314,7 +314,7 @@ class _HttpCall:
         try:
             target = asked.join(response.extensions[LOCATION])
             is_here = (target.scheme, target.host, target.port) == (asked.scheme, asked.host, asked.port)
-        except (self._http.InvalidURL, ValueError):  # the second one for a host name that cannot be decoded
+        except self._http.InvalidURL, ValueError:  # the second one for a host name that cannot be decoded
             return None
         return target if is_here else None
 
@@ -422,5 +422,5 @@ def _value_of(response: Any) -> Any:  # noqa: ANN401 - of either library; what J
         return None
     try:
         return json.loads(content)
-    except (ValueError, RecursionError):  # the response is valid even if its body is not
+    except ValueError, RecursionError:  # the response is valid even if its body is not
         return content

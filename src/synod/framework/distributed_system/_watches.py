@@ -125,7 +125,7 @@ class BlockingWatch(Iterator[T]):
     def __next__(self) -> T:
         try:
             self._seen = self._opened.loop.run(self._source.after(self._seen))
-        except (NotApplied, OutcomeUnknown):
+        except NotApplied, OutcomeUnknown:
             if self._opened.close.alive:
                 raise
             self._seen = None

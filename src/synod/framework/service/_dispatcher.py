@@ -274,7 +274,7 @@ class Dispatcher:
         write.key, write.keyed, write.app, write.max_body_bytes = key, mark, self._app, self._max_body_bytes
         if not is_published:
             keys.adapt_unpublished(write, path, instance)
-        app = scope[APP_IN_SCOPE] if APP_IN_SCOPE in scope else self._app  # noqa: SIM401 -- it saves a call
+        app = scope[APP_IN_SCOPE] if APP_IN_SCOPE in scope else self._app
         # A large body has a length of 7 digits or more, or an unknown one. A helper would cost each request a call.
         for name, value in scope["headers"]:
             if ((name == b"content-length" and value[6:]) or name == b"transfer-encoding") and self._checks_disk:

@@ -33,7 +33,7 @@ class DiskCache:
         try:
             data = b"" if self._file is None else read_file(self._file, _BYTES_MAX)
             return Version.decode(data) if data else None
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     async def save(self, version: Version) -> None:

@@ -47,7 +47,7 @@ async def entries(cell: Cell, path: str) -> dict[str, SettingsEntry]:
             return SettingsEntry.decode((await cell.get(f"{path}/instances/{name}"))[0])
         except NoNode:
             return None
-        except (NoAuth, ValueError):
+        except NoAuth, ValueError:
             return SettingsEntry()
 
     try:
@@ -66,7 +66,7 @@ async def known_fields(cell: Cell, path: str) -> KnownFields:
         if not running:
             stored = decode(StoredFields.decode((await cell.get(f"{path}/fields"))[0]).shape)
             return KnownFields(stored or ANY, f"the application that last used {path}")
-    except (NoNode, NoAuth):
+    except NoNode, NoAuth:
         return KnownFields(ANY, "")
     if SettingsEntry() in running:
         return KnownFields(ANY, "")
@@ -95,7 +95,7 @@ async def plain_fields(cell: Cell, path: str) -> frozenset[str] | None:
         if any(entry.perms & PERM_READ and not entry.perms & PERM_CREATE for entry in acl):
             return None  # such a reader cannot create the record
         return (await _stored_fields(cell, path))[0].plain
-    except (NoNode, NoAuth):
+    except NoNode, NoAuth:
         return None
 
 
@@ -117,7 +117,7 @@ async def store_fields(cell: Cell, path: str, shape: Shape, description: object)
     while True:
         try:
             await _store_fields(cell, path, shape, description)
-        except (BadVersion, NodeExists):
+        except BadVersion, NodeExists:
             continue  # another instance came first
         except SynodError as error:
             if isinstance(error, waiting.TRANSIENT_ERRORS) and not isinstance(error, QuotaExceeded):

@@ -212,7 +212,7 @@ def _jsonable(value: object, *, by_alias: bool = True) -> object:
 def _is_json(value: object) -> bool:
     try:
         json.dumps(value)
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         return False
     return True
 

@@ -107,7 +107,7 @@ class Editor:
         for name in sorted(names, reverse=True):
             try:
                 found.append(Version.decode((await self._cell.get(f"{self._path}/history/{name}"))[0]))
-            except (NoNode, NoAuth, ValueError):
+            except NoNode, NoAuth, ValueError:
                 continue  # deleted since, for others, or not of ours
         return found
 

@@ -100,13 +100,13 @@ async def _erase(
             try:
                 data, stat = await cell.get(znode)
                 version = Version.decode(data)
-            except (NoNode, NoAuth, ValueError):
+            except NoNode, NoAuth, ValueError:
                 return  # deleted since, for others, or not a version
             found = secrets_in(version, shape)
             if erasable := set(filter(may_erase, found)):
                 try:
                     await cell.set(znode, _without(version, erasable).encode(), version=stat.version)
-                except (BadVersion, NoNode):
+                except BadVersion, NoNode:
                     continue
                 except NoAuth:
                     erasable = set()

@@ -174,6 +174,6 @@ def decode(table: Any) -> Shape:  # noqa: ANN401 -- JSON from the cell
             node.fields = {key: tuple(nodes[one] for one in inner) for key, inner in row.get("fields", {}).items()}
             node.aliases = {alias: str(key) for alias, key in row.get("aliases", {}).items()}
             node.rest = tuple(nodes[one] for one in row.get("rest", ()))
-    except (LookupError, TypeError, AttributeError):
+    except LookupError, TypeError, AttributeError:
         return ()
     return tuple(nodes[:1])

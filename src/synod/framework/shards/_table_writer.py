@@ -51,7 +51,7 @@ async def plan_for_ever(
         try:
             async with Election(cell, f"{path}/planner"):
                 await _plan(cell, path, settings, members, watching, gather_s)
-        except (BadVersion, NodeExists, NoNode, LockLost):
+        except BadVersion, NodeExists, NoNode, LockLost:
             continue  # another planner has written
         except SynodError as error:
             try:

@@ -50,7 +50,7 @@ class _Sqlite(Driver):
         return Found.FOREIGN if self.connection.in_transaction and not self.is_always_open else Found.NONE
 
     async def _autocommit(self) -> object:
-        """Return the attribute, which only Python 3.12 and newer have."""
+        """Return the connection's attribute of that name."""
         if not self.is_async:
             return getattr(self.connection, "autocommit", None)
         # aiosqlite does not show it, and sqlite3 does so only in the thread of the connection.

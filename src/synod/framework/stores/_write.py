@@ -8,7 +8,7 @@ from ._block import Block
 from ._log import warn_of_discarded_writes
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeVar
+    from typing import TypeVar
 
     Answer = TypeVar("Answer", default=Any)
 else:

@@ -69,7 +69,7 @@ class IdField:
         try:
             text = text_of(self._parse(given if type(given) is str else text_of(given)))
             text.encode()
-        except (ValueError, KeyError, ArithmeticError):
+        except ValueError, KeyError, ArithmeticError:
             return None
         return text or None
 

@@ -203,5 +203,5 @@ class Claims:
 def _differs(one: object, other: object) -> bool:
     try:
         return one != other
-    except (ValueError, TypeError, ArithmeticError):  # as for an array of NumPy
+    except ValueError, TypeError, ArithmeticError:  # as for an array of NumPy
         return True

@@ -78,7 +78,7 @@ def _stored_cells(state: str) -> dict[str, Cell]:
             value, end = _DECODER.raw_decode(state, name.end())
             written = state[name.end() : end]
             cells[_DECODER.raw_decode(name[1])[0]] = (value, "text") if written[0] == '"' else (written, "json")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         pass
     return cells
 

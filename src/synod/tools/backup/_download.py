@@ -35,7 +35,7 @@ Connect = Callable[[str, float, ssl.SSLContext | None], AdminClient]
 
 def download(
     replica: ReplicaEndpoint, *, connect: Connect, token: str, timeout: float, progress: Report
-) -> Generator[bytes, None, None]:
+) -> Generator[bytes]:
     """Request a backup, and yield each part as it arrives.
 
     Raises:
@@ -110,5 +110,5 @@ def _login(token: str, replica: ReplicaEndpoint) -> dict[str, str]:
 def _error_in(status: int, body: bytes) -> str:
     try:
         return str(json.loads(body)["error"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return body.decode(errors="replace").strip() or f"HTTP status {status}"

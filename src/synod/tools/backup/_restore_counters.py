@@ -132,7 +132,7 @@ class SequenceCounters:
                 raise _unfinished(self._behind(min(gaps), present))
             try:
                 await self._raise(gaps)
-            except (NoNode, OutcomeUnknown):
+            except NoNode, OutcomeUnknown:
                 continue
             except NotApplied as refused:
                 raise _unfinished(str(refused).rstrip(".")) from refused

@@ -65,7 +65,7 @@ def restore_machines(
     new_hosts = _new_hosts(hosts, (*machines, *later))
     machines = _one_a_machine(_chosen(machines, hosts, later), bundle, are_named=bool(hosts))
     free_ids = (id_ for id_ in itertools.count(1) if all(id_ != machine.id for machine in machines))
-    machines = sorted((*machines, *map(Machine, free_ids, new_hosts)), key=lambda machine: machine.id)
+    machines = sorted((*machines, *map(Machine, free_ids, new_hosts, strict=False)), key=lambda machine: machine.id)
     if len(machines) > VOTERS_MAX:
         raise UserError(f"a cell has at most {VOTERS_MAX} voters. Nothing was changed. Name fewer machines.")
     check()

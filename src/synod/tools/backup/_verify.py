@@ -109,6 +109,6 @@ def _seat_damage(root: Path) -> list[str]:
     if is_directory(seat.parent) and path_exists(root / "lock"):
         try:
             read_json(read_file(seat))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return [f"{seat} is missing or corrupted"]
     return []

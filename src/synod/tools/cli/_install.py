@@ -499,12 +499,11 @@ def _check_readable() -> None:
         for place in (path, path.resolve()):
             if any(place.is_relative_to(hidden) for hidden in HIDDEN):
                 is_elsewhere = not any(Path(sys.prefix).is_relative_to(hidden) for hidden in HIDDEN)
-                how = (
-                    "/usr/bin/python3 -m venv --clear" if is_elsewhere else "python3 -m venv"
-                )  # not that of pyenv or uv
+                how = "python3 -m venv --clear" if is_elsewhere else "python3 -m venv"
                 raise UserError(
                     f"{place} is in a home directory, which the service cannot read. Nothing was changed. Install "
-                    f"synod elsewhere, for example with `sudo {how} /opt/synod`."
+                    f"synod elsewhere, for example with `sudo {how} /opt/synod`. That Python must be outside home "
+                    "directories too, unlike those of pyenv and uv."
                 )
             closed = _closed(place)
             if closed is not None:

@@ -76,7 +76,7 @@ def add_site(hosts: str, name: str, timeout: float, *, renews: bool) -> tuple[in
         raise OutcomeUnknown(f"{str(unknown).rstrip('.')}. No file was written. {cure}") from unknown
     except OSError as failure:
         raise OutcomeUnknown(f"cannot write {path}: {failure.strerror}. {cure}") from failure
-    except (KeyboardInterrupt, SystemExit):
+    except KeyboardInterrupt, SystemExit:
         print_error(f"interrupted. {cure}")
         raise
     return id_, path

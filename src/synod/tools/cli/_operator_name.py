@@ -10,5 +10,5 @@ def operator_name() -> str:
     """Return the user and the host."""
     try:
         return f"{getpass.getuser()}@{socket.gethostname()}"
-    except (KeyError, OSError):  # a container may run as a user without a name
+    except KeyError, OSError:  # a container may run as a user without a name
         return socket.gethostname()

@@ -110,6 +110,6 @@ def _is_output_public() -> bool:
     """Whether stdout is redirected to a file that every user can read."""
     try:
         status = os.fstat(sys.stdout.fileno())
-    except (OSError, ValueError):  # it has no descriptor
+    except OSError, ValueError:  # it has no descriptor
         return False
     return stat.S_ISREG(status.st_mode) and is_world_readable(status)

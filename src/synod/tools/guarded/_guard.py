@@ -63,7 +63,7 @@ class ProcessTree:
             if group != self.group and is_running:
                 try:
                     os.kill(pid, number)
-                except (ProcessLookupError, PermissionError):
+                except ProcessLookupError, PermissionError:
                     continue
 
     def are_running(self) -> bool:

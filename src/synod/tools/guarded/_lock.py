@@ -85,7 +85,7 @@ async def run_locked(
             try:
                 async with asyncio.timeout(wait_s):
                     await lock.release()
-            except (OutcomeUnknown, TimeoutError):
+            except OutcomeUnknown, TimeoutError:
                 if not ended.is_lost:
                     warn(
                         f"the cell did not confirm the release of {path}. The lock will be released when the "

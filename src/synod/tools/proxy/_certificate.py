@@ -124,5 +124,5 @@ def _is_other_key(*, chain: Chain, key: bytes) -> bool:
         # Only the public half is used. Validating a long RSA key can take minutes.
         public_key = load_pem_private_key(key, None, unsafe_skip_rsa_key_validation=True).public_key()
         return x509.load_pem_x509_certificate(first[0]).public_key() != public_key
-    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
+    except ValueError, UnsupportedAlgorithm, x509.InvalidVersion:
         return False  # OpenSSL reads some files that this library refuses

@@ -75,7 +75,7 @@ def _validities(chain: bytes) -> list[_Validity]:
             with warnings.catch_warnings(action="ignore"):  # about the oddities of old root certificates
                 certificate = x509.load_pem_x509_certificate(block[0])
             found.append(_Validity(position, certificate.not_valid_before_utc, certificate.not_valid_after_utc))
-        except (ValueError, x509.InvalidVersion):
+        except ValueError, x509.InvalidVersion:
             continue  # OpenSSL reads some certificates that this library refuses
     return found
 

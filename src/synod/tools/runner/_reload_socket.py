@@ -66,7 +66,7 @@ def request_reload(
                 warn(text)
         except TimeoutError:
             raise
-        except (OSError, ValueError):
+        except OSError, ValueError:
             failure = "`synod run` has stopped, or belongs to another user"
     return failure
 

@@ -20,7 +20,7 @@ from ._machine import Machine
 if TYPE_CHECKING:
     from ._world import World
 
-Steps = Generator[Micros, None, None]
+Steps = Generator[Micros]
 """A scenario: it yields the virtual time to wait before its next step."""
 
 STEP: Final[Micros] = 3 * MILLISECOND

@@ -148,7 +148,7 @@ def _record(path: Path, number: int, line: bytes) -> Record:
     try:
         record: Record = json.loads(line)
         sound = isinstance(record, dict) and isinstance(record["at"], int) and ("event" in record or "id" in record)
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         sound = False
     if not sound:
         raise UserError(f"{path}: line {number} is not a valid history record. Nothing was checked.")

@@ -10,7 +10,6 @@ The namespaces are anonymous, so they disappear with their processes. Start with
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import functools
 import os
 import re
@@ -24,7 +23,6 @@ from typing import Final
 from ._network import CLIENTS, Addresses, Link
 from ._replicas import NotStarted
 
-CLONE_NEWNET: Final = 0x40000000
 OWN: Final = "/proc/thread-self/ns/net"
 
 NETWORK: Final = "127.77.0"
@@ -63,7 +61,8 @@ class NetworkNamespaces:
         """
         self._before = os.open(OWN, os.O_RDONLY | os.O_CLOEXEC)
         for i in (*ids, CLIENTS):
-            _call("unshare", CLONE_NEWNET)
+            with _refusal_as_not_started():
+                os.unshare(os.CLONE_NEWNET)
             self._namespaces[i] = os.open(OWN, os.O_RDONLY | os.O_CLOEXEC)
         _ip("link set lo up", "link add br0 type bridge", "link set br0 up")
         _route_loopback("br0")
@@ -216,10 +215,13 @@ def _run(*command: str, told: str = "") -> str:
 
 
 def _enter(space: int) -> None:
-    _call("setns", space, CLONE_NEWNET)
+    with _refusal_as_not_started():
+        os.setns(space, os.CLONE_NEWNET)
 
 
-def _call(name: str, *arguments: int) -> None:
-    """Call a function of the C library that Python 3.11 does not provide."""
-    if getattr(ctypes.CDLL(None, use_errno=True), name)(*arguments):
-        raise NotStarted(f"cannot set up network namespaces: {name}: {os.strerror(ctypes.get_errno())}")
+@contextlib.contextmanager
+def _refusal_as_not_started() -> Iterator[None]:
+    try:
+        yield
+    except OSError as refusal:
+        raise NotStarted(f"cannot set up network namespaces: {refusal.strerror}") from refusal

@@ -105,7 +105,7 @@ def command(options: Options) -> int:
         kept = not verdict.holds
         told = str(path) if kept or options.history is not None else None
         report(recorded, verdict, as_json=options.json, path=told)
-    except (KeyboardInterrupt, UserError):
+    except KeyboardInterrupt, UserError:
         raise
     except BaseException as failure:
         # If a user's own cell is unreachable, the history contains nothing of interest.
@@ -342,7 +342,7 @@ class Run:
                 try:
                     async with connect(hosts, timeout=START_S) as cell:
                         await cell.delete(path, recursive=path == root)
-                except (OutcomeUnknown, Unavailable):
+                except OutcomeUnknown, Unavailable:
                     continue
                 except SynodError:  # deleted by an earlier attempt, or in use by another run
                     pass

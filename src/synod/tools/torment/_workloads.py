@@ -315,7 +315,7 @@ class Watches(Worker):
                 if fired.is_set():
                     self.successes += 1
                     return
-        except (OutcomeUnknown, NotApplied):
+        except OutcomeUnknown, NotApplied:
             return
         finally:
             if armed and not fired.is_set():

@@ -132,7 +132,7 @@ class Shop:
                 ) as response,
             ):
                 return response.status, await response.read()
-        except (Broken, TimeoutError):  # that instance has crashed too
+        except Broken, TimeoutError:  # that instance has crashed too
             return 502, b"0"
 
 

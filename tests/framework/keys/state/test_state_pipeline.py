@@ -69,7 +69,7 @@ async def test_duplicates_are_replayed(options, monkeypatch, order):
 async def test_each_member_of_a_failed_group_is_told_the_truth(world, monkeypatch, error, first, later, stock):
     monkeypatch.setattr(_pipeline, "UNSAVED_MAX", 5)
     async with world.running():
-        await world.hold(*map(world.post, ["", "", "?count=-9", "", ""], range(5)))
+        await world.hold(*map(world.post, ["", "", "?count=-9", "", ""], range(5), strict=False))
         world.start(world.post())  # five writes are uncommitted, so its handler does not start
         assert (await world.stock(), await world.stock(), world.added) == (0, 0, 5)
         world.tasks.pop().cancel()

@@ -110,7 +110,7 @@ def is_wsgi(app: Any) -> bool:  # noqa: ANN401 -- whatever the caller has passed
     def accepts(count: int, *, follow_wrapped: bool = True) -> bool:
         try:
             signature_of(app, follow_wrapped=follow_wrapped).bind(*range(count))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return False
         return True
 

@@ -104,7 +104,7 @@ class Problem(Exception):
         try:
             members = json.loads(b"".join(part.get("body", b"") for part in parts))
             detail, more = str(members["detail"]), {"applied": members["applied"]}
-        except (ValueError, LookupError, TypeError):
+        except ValueError, LookupError, TypeError:
             detail, more = f"status {start['status']}", {}
         return cls(start["status"], detail, applied=UNAPPLIED not in start["headers"], more=more)
 

@@ -155,7 +155,7 @@ def encode_request(scope: Scope, body: bytes, more_headers: Headers) -> bytes | 
         if body or length is not None:
             fields += (b"content-length", b"%d" % len(body))
         head = b"\n".join(fields)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     is_unambiguous = head.count(b"\n") == len(fields) - 1 and texts.count("\0") == _TEXTS - 1
     return head if is_unambiguous and len(head) <= HEAD_BYTES_MAX else None

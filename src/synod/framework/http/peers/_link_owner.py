@@ -308,7 +308,7 @@ class _Request:
             while self.rest:
                 async with asyncio.timeout(UNUSED_S):
                     await self._changed()
-        except (TimeoutError, asyncio.CancelledError):
+        except TimeoutError, asyncio.CancelledError:
             self.fail()
 
     async def _changed(self) -> None:

@@ -175,7 +175,7 @@ class Discovery:
         if self._on_view is not None:
             try:
                 self._cell.finish(self._on_view(self.view), f"on_view of {self._path}")
-            except (Exception, asyncio.CancelledError):  # noqa: BLE001 - the view must not freeze
+            except Exception, asyncio.CancelledError:  # noqa: BLE001 - the view must not freeze
                 _log.exception(
                     "on_view failed for a view of %d instances; it will be called again for the next view",
                     len(self.view),

@@ -106,7 +106,7 @@ def parse_report(header: str | None) -> LoadReport | None:
             fields = _json_fields(header[5:])
         else:
             return None
-    except (ValueError, TypeError, RecursionError, OverflowError):
+    except ValueError, TypeError, RecursionError, OverflowError:
         return None
     if not fields or not all(math.isfinite(value) and value >= 0.0 for value in fields.values()):
         return None

@@ -412,7 +412,7 @@ class Transport(_Base):
             )
             target = asked.join(location)
             target_at = (target.host, target.port)  # httpx raises for a host name that cannot be decoded
-        except (self._http.InvalidURL, ValueError, KeyError):
+        except self._http.InvalidURL, ValueError, KeyError:
             return location
         path = target.raw_path
         is_below = path.partition(b"?")[0] == prefix or path.startswith(prefix + b"/")

@@ -158,7 +158,7 @@ class WsgiAdapter:
         timer = task.get_loop().call_later(THREAD_WAIT_S, lambda: started.cancel() and task.cancel())
         try:
             await channel.relay(upload, send)
-        except (Exception, Restart):
+        except Exception, Restart:
             channel.stop()
             await asyncio.wait([task])  # a generator's cleanup may still use the request's state
             raise

@@ -86,7 +86,7 @@ def _loan_in(headers: dict[bytes, bytes]) -> LoanRequest:
     """Later versions may append fields."""
     try:
         return LoanRequest(*json.loads(headers[LOAN_HEADER])[: len(LoanRequest._fields)])
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         raise Problem(400, "the request does not name a key to borrow") from None
 
 

@@ -216,7 +216,7 @@ class SavingResponse:
                 return
             self._held = []
             await self._save_and_begin(held, is_whole=is_last)
-        except (SynodError, Restart):
+        except SynodError, Restart:
             # Django has no background tasks to stop, and an exception would keep it from releasing its connections.
             if is_last and layer_with(self.app, "get_response_async"):
                 with contextlib.suppress(Restart):

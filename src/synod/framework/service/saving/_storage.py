@@ -61,7 +61,7 @@ class Storage:
         try:
             async with asyncio.timeout(_LOOKUP_S):
                 entry = await self.store.load(write.key, no_hold, request)
-        except (SynodError, TimeoutError):
+        except SynodError, TimeoutError:
             return False
         return entry.response is not None
 

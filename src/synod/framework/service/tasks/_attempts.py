@@ -310,7 +310,7 @@ class DeliveryAttempt:
                         await shared.set_aside(call.failed(text).with_failures(counts.used, text), text)
                     else:
                         await shared.calls.replace(call.name, call.with_counts(counts))
-        except (SynodError, TimeoutError):
+        except SynodError, TimeoutError:
             if self._suspect and not has_blocked:
                 shared.survived.append(self._suspect.id)
 

@@ -37,7 +37,7 @@ class FunctionBody:
                 return await self._function(*bound.args, **bound.kwargs)
             result = await asyncio.wrap_future(self._threads.submit(copy_context().run, self._in_thread, bound))
             return await result if inspect.isawaitable(result) else result  # a `def` decorator around `async def`
-        except (Exception, asyncio.CancelledError, Restart):
+        except Exception, asyncio.CancelledError, Restart:
             raise
         except BaseException as error:
             if asyncio.current_task(loop) is not task:  # an abandoned coroutine is being closed

@@ -105,7 +105,7 @@ class ReleaseCheck:
                 try:
                     if not await self._check():
                         return
-                except (BadVersion, NodeExists):  # another instance has written the record
+                except BadVersion, NodeExists:  # another instance has written the record
                     continue
                 except SynodError as error:
                     if not self._has_result.is_set():

@@ -77,6 +77,6 @@ class TaskOwners:
     def _key_of(self, to: str) -> str | None:
         try:
             found = self._table.find("POST", FUNCTIONS_PREFIX + to, "")
-        except (KeyTooLong, ValueError):  # the owner of its bucket reports that
+        except KeyTooLong, ValueError:  # the owner of its bucket reports that
             return None
         return found[1] if found is not None and is_creation_key(found[1]) else None

@@ -99,7 +99,7 @@ class CellCalls:
                 with contextlib.suppress(NoAuth):
                     async with asyncio.timeout(REQUEST_S):
                         self._usage = await Quotas(self._cell).usage(self._layout.calls)
-            except (SynodError, TimeoutError):
+            except SynodError, TimeoutError:
                 raise unsaved(Unavailable, "the cell is not responding", "Try again later.") from None
             usage = self._usage_with(calls)
             if self._usage is not None and _is_full(usage):

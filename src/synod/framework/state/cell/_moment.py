@@ -58,7 +58,7 @@ async def _read_parts(batches: Batches, paths: list[str]) -> tuple[dict[str, Fou
         try:
             found.update(zip(part, await batches.read(part), strict=True))
             requests += 1
-        except (BadArguments, QuotaExceeded):  # the request or its response would exceed a frame
+        except BadArguments, QuotaExceeded:  # the request or its response would exceed a frame
             if not (size := len(part) // 2):
                 raise
     return found, requests

@@ -56,5 +56,5 @@ class ResponseReaper:
     async def _delete(self, batch: list[Delete]) -> None:
         try:
             await self._cell.multi(batch, timeout=GRACE_S / 4)
-        except (NoNode, BadVersion):  # one such znode fails the whole transaction
+        except NoNode, BadVersion:  # one such znode fails the whole transaction
             await asyncio.gather(*(self._cell.multi([deletion]) for deletion in batch), return_exceptions=True)

@@ -88,7 +88,7 @@ async def read_functions(cell: Cell, name: str) -> tuple[FunctionRecord, int | N
     """Return a service's record of its functions, and the version of that znode if it exists."""
     try:
         data, stat = await cell.get(Layout(name).functions)
-    except (NoNode, NoAuth):
+    except NoNode, NoAuth:
         return FunctionRecord(), None
     try:
         return FunctionRecord.decode(data), stat.version

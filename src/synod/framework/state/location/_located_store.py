@@ -240,7 +240,7 @@ class LocatedStore:
                 if not self._has_marker:
                     await self._cell.ensure_path(self._locator.marker_path)
                 self._has_marker = self._can_send = True
-        except (TimeoutError, OutcomeUnknown):
+        except TimeoutError, OutcomeUnknown:
             raise unsaved(
                 Unavailable,
                 f"{self._locator.name} could not prepare for its first task, because the cell or the store is "
@@ -345,6 +345,6 @@ async def _in_time(name: str) -> AsyncIterator[None]:
     try:
         async with asyncio.timeout(REQUEST_S):
             yield
-    except (TimeoutError, OutcomeUnknown, SessionExpired):
+    except TimeoutError, OutcomeUnknown, SessionExpired:
         cause = f"the data of {name} could not be read, because the cell is not responding"
         raise unsaved(Unavailable, cause, "Try again later.", outcome=UNCHANGED) from None

@@ -68,5 +68,5 @@ class NativeView:
 def _is_untouched(data: dict[str, Any] | None, state: bytes) -> bool:
     try:
         return data is None or to_text(data).encode() == state
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         return False

@@ -96,7 +96,7 @@ class WorkingCopy:
             if self._data == self._saved:
                 return False
             return to_text(self._data).encode() != self.stored and self._data != decode(self.stored)
-        except (TypeError, ValueError, RecursionError):
+        except TypeError, ValueError, RecursionError:
             return True
 
     def encoded(self) -> bytes:

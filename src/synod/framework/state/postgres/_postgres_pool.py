@@ -171,7 +171,7 @@ class Database:
         try:
             try:
                 return await self._send(sql, values)
-            except (OutcomeUnknown, _Interrupted):
+            except OutcomeUnknown, _Interrupted:
                 return await self._send(sql, values)
         except OutcomeUnknown as error:
             raise Unavailable(str(error)) from None
@@ -253,7 +253,7 @@ class Database:
             [await prepared.command_for(connection, value) if type(value) is QueryText else value for value in values]
         )
 
-    async def stream(self, sql: str, *values: object, page_rows: int) -> AsyncGenerator[list[Any], None]:
+    async def stream(self, sql: str, *values: object, page_rows: int) -> AsyncGenerator[list[Any]]:
         """Yield the rows of one query in pages, which all show the same moment. The time limit applies to each page.
 
         Raises:

@@ -267,7 +267,7 @@ def _service(name: str) -> dict[str, str]:
         if name:
             services.read(os.environ.get("PGSERVICEFILE") or os.path.expanduser("~/.pg_service.conf"))  # noqa: PTH111 -- Path raises without a home
         return dict(services[name])
-    except (KeyError, configparser.Error):
+    except KeyError, configparser.Error:
         return {}
 
 

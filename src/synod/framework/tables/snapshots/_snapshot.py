@@ -125,7 +125,9 @@ class Snapshot:
 
     def is_outdated(self) -> bool:
         """Return whether there are any `changes`."""
-        return not all(all(map(_are_same, access.read(values), before)) for access, values, before in self._groups)
+        return not all(
+            all(map(_are_same, access.read(values), before, strict=False)) for access, values, before in self._groups
+        )
 
     def restore(self) -> None:
         """Give each object its contents back. An unchanged object is not touched, because a loop may be running over it."""
@@ -142,7 +144,9 @@ def write_contents(value: object, contents: Contents) -> None:
 
 
 def _are_same(now: Contents, before: Contents) -> bool:
-    return len(now) == len(before) and (all(map(operator.is_, now, before)) or all(map(is_same, now, before)))
+    return len(now) == len(before) and (
+        all(map(operator.is_, now, before, strict=False)) or all(map(is_same, now, before, strict=False))
+    )
 
 
 def is_same(now: object, before: object) -> bool:
@@ -215,7 +219,7 @@ def _write_set(value: set[Any], items: Contents) -> None:
 def _read_dict(value: dict[Any, Any]) -> Contents:
     """A subclass may have its own order, and may compute what `[]` returns."""
     keys = [*value]
-    return [*keys, *map(dict.get, [value] * len(keys), keys)]
+    return [*keys, *map(dict.get, [value] * len(keys), keys, strict=False)]
 
 
 def _write_dict(value: dict[Any, Any], contents: Contents) -> None:

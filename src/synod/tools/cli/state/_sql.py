@@ -249,7 +249,7 @@ def _write_tables(snapshot: Snapshot, directory: Path, sql: str) -> tuple[_Views
     usages = [Usage(sql) for _ in shapes]
 
     def views_for(usages: Iterable[Usage]) -> _Views:
-        return dict(zip(names, [*common, *map(_typed, paths, columns, readers, usages)], strict=True))
+        return dict(zip(names, [*common, *map(_typed, paths, columns, readers, usages, strict=False)], strict=True))
 
     views = views_for(usages)
     for name, reader, usage in zip(names[2:], readers, usages, strict=True):
