@@ -139,6 +139,12 @@ def slip_in_later_round(value, other):
     return value, other
 
 
+def withdraw_if_covered(account, amount):  # noqa: RET503 -- the slip
+    if account["balance"] < amount:
+        return account
+    account["balance"] -= amount
+
+
 def debit(balance, amount):
     balance -= amount
 
@@ -160,6 +166,7 @@ ACCIDENTS = {
     "a variable of a loop": ({"balance": 100}, slip_in_later_round),
     "a helper changes nothing": ({"balance": 100}, lambda value, other: (withdraw(value, 0), other)),
     "a helper beside a log": ({"balance": 100}, lambda value, other: (withdraw(value, 10), [value])),
+    "beside a literal": ({"balance": 100}, lambda value, n: (None, n) if n else (withdraw_if_covered(value, 10), n)),
     "a helper for a number": (100, lambda value, other: (debit(value, 10), other + 10)),
     "append to a copy": ([1], lambda value, other: (list(value).append(2), other)),
     "shuffle of one": ([1], lambda value, other: (random.shuffle(value), other + 1)),
