@@ -63,15 +63,24 @@ def test_a_connection_gets_the_keepalive_options_that_the_kernel_has(refused):
 
 @pytest.mark.parametrize("number", [errno.ENOSYS, errno.EPERM])
 def test_a_key_is_loaded_from_a_private_folder_without_files_in_memory(monkeypatch, number):
-    monkeypatch.setattr(os, "memfd_create", refusal(number))
+    monkeypatch.setattr(os, "memfd_create", refusal(number), raising=False)
     with platform.secret_as_file("key") as name:
         path = Path(name)
         assert (path.read_text(), path.parent.stat().st_mode & 0o777) == ("key", 0o700)
     assert not path.parent.exists()
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has files in memory")
+def test_a_key_stays_off_the_disk_with_a_python_that_lacks_the_call(monkeypatch):
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    with platform.secret_as_file("key") as name:
+        assert Path(name).read_text() == "key"
+        assert str(Path(name).readlink()).startswith("/memfd:")
+        assert not os.get_inheritable(int(Path(name).name))
+
+
 def test_a_key_stays_off_the_disk_when_descriptors_run_short(monkeypatch):
-    monkeypatch.setattr(os, "memfd_create", refusal(errno.EMFILE))
+    monkeypatch.setattr(os, "memfd_create", refusal(errno.EMFILE), raising=False)
     with pytest.raises(OSError, match="Too many open files"), platform.secret_as_file("key"):
         pass
 

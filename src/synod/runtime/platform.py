@@ -164,14 +164,26 @@ def secret_as_file(text: str) -> Iterator[str]:
 
 def _file_in_memory() -> int | None:
     """Return the descriptor of a new file that `/proc/self/fd` names, or None if the system offers no such file."""
-    if not hasattr(_os, "memfd_create") or not os.path.isdir("/proc/self/fd"):  # noqa: PTH112 -- pathlib is slow to import
+    if not os.path.isdir("/proc/self/fd"):  # noqa: PTH112 -- pathlib is slow to import
         return None
     try:
-        return int(_os.memfd_create("secret"))
+        return int(getattr(_os, "memfd_create", _memfd_create_of_libc)("secret"))
     except OSError as error:
         if error.errno in (errno.ENOSYS, errno.EPERM, errno.EACCES):  # a sandbox lacks the call, or forbids it
             return None
         raise
+
+
+def _memfd_create_of_libc(name: str) -> int:
+    """Stand in for `os.memfd_create`, which a Python that was built for an old glibc lacks, as that of conda-forge does."""
+    create = _from_libc("memfd_create")
+    if create is None:
+        raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
+    fd: int = create(name.encode(), _MFD_CLOEXEC)
+    if fd < 0:
+        number = _module("ctypes").get_errno()
+        raise OSError(number, os.strerror(number))
+    return fd
 
 
 def open_files_limit() -> int | None:
@@ -401,6 +413,7 @@ signal_main_thread: Final = _native.signal_main_thread
 waking_up: Final = _native.waking_up
 
 _PR_SET_PDEATHSIG: Final = 1
+_MFD_CLOEXEC: Final = 1
 
 
 def signals(*names: str) -> list[signal.Signals]:
@@ -532,7 +545,7 @@ def gc_untracker() -> Callable[[object], None] | None:
 
 def _from_libc(name: str) -> Any:  # noqa: ANN401 -- a C function
     ctypes = _module("ctypes")
-    return getattr(ctypes.CDLL(None), name, None) if ctypes and IS_POSIX else None
+    return getattr(ctypes.CDLL(None, use_errno=True), name, None) if ctypes and IS_POSIX else None
 
 
 def parent_death_signal() -> Callable[[int], object] | None:

@@ -10,7 +10,7 @@ import socket
 import time
 
 LINUX_ONLY = {
-    os: "fdatasync memfd_create O_DIRECT O_TMPFILE pidfd_open pipe2 posix_fadvise posix_fallocate sched_getaffinity waitid",
+    os: "fdatasync memfd_create O_DIRECT O_TMPFILE pidfd_open pipe2 posix_fadvise posix_fallocate sched_getaffinity",
     socket: "TCP_KEEPIDLE TCP_USER_TIMEOUT",
     time: "CLOCK_BOOTTIME",
     fcntl: "F_SETLEASE F_SETSIG",
@@ -26,7 +26,7 @@ def remove(names):
 
 class Libc(ctypes.CDLL):
     def __getattr__(self, name):
-        if name in ("prctl", "syscall"):
+        if name in ("memfd_create", "prctl", "syscall"):
             raise AttributeError(name)
         return super().__getattr__(name)
 
@@ -41,7 +41,6 @@ def with_full_sync(fd, command, *more, real=fcntl.fcntl):
 
 
 remove(LINUX_ONLY)
-if hasattr(os, "process_cpu_count"):  # since Python 3.13; on Linux it needs `sched_getaffinity`
-    os.process_cpu_count = os.cpu_count
+os.process_cpu_count = os.cpu_count  # on Linux it needs `sched_getaffinity`
 ctypes.CDLL = Libc
 fcntl.F_FULLFSYNC, fcntl.fcntl = F_FULLFSYNC, with_full_sync
