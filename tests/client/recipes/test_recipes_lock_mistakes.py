@@ -156,14 +156,18 @@ async def test_a_plain_lock_waits_for_readers_and_they_wait_for_it(hosts, root):
 
 
 async def test_a_task_whose_wait_for_has_timed_out_releases_nothing(hosts, root):
+    async def first_holder():
+        return await first.acquire()
+
     async def next_holder():
         return await shared.acquire()
 
     async with synod.connect(hosts) as cell, synod.connect(hosts) as other:
-        shared = cell.lock(root)
-        async with other.lock(root):
-            with pytest.raises(TimeoutError):
-                await asyncio.wait_for(shared.acquire(), 0.1)
+        shared, first = cell.lock(root), other.lock(root)
+        assert await asyncio.create_task(first_holder())
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(shared.acquire(), 0.1)
+        await first.release()
         assert await asyncio.create_task(next_holder())
         await shared.release()
         assert shared.held

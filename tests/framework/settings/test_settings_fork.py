@@ -53,7 +53,8 @@ def in_child(work, *, parent=lambda: None):
 
 def run(hosts, program):
     code = f"HOSTS = {hosts!r}\nimport synod.settings{PROGRAM}{textwrap.dedent(program)}"
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=2 * PATIENCE_S)
+    command = [sys.executable, "-W", "ignore:This process:DeprecationWarning", "-c", code]  # it forks beside threads
+    done = subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE_S)
     assert (done.returncode, done.stderr) == (0, "")
 
 

@@ -156,6 +156,9 @@ class Transport(_Base):
         """See `handle_request`; a client for threads calls this first in a `with` block."""
         self.handle_request(None)
 
+    def __exit__(self, *_: object) -> None:
+        """Never called. Without it, `ExitStack` would raise its own error before `__enter__` can explain."""
+
     def handle_request(self, _request: object) -> NoReturn:
         """Refuse a client for threads.
 
