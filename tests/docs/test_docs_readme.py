@@ -59,7 +59,8 @@ def terminal(tmp_path: Path, synod_cell: CellFixture, lines: queue.Queue[str]) -
 def test_the_readme_begins_with_two_commands() -> None:
     """A fresh machine: what to install, what runs the main job, what passes the tests."""
     first = README[: README.index("```sh")]
-    assert "apt-get install python3 " in first
+    assert f"Python {(ROOT / '.python-version').read_text().strip()} " in first
+    assert "apt-get install make " in first
     assert blocks("sh")[0].splitlines() == ["make demo", "make test"]
 
 
