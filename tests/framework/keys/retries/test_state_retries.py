@@ -18,6 +18,7 @@ from releases import unpacked
 from synod.framework.http import asgi
 from synod.framework.http.asgi import Problem
 from synod.framework.service.retries import _stored_response as stored
+from synod.framework.service.retries import fingerprint_of
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 
@@ -236,6 +237,15 @@ async def test_a_refreshed_token_repeats_nothing_and_another_user_gets_no_result
 
 
 @both_kinds
+async def test_a_user_with_custom_credentials_gets_no_result_of_another(kind):
+    async with open_till(kind) as till:
+        for _ in range(2):
+            assert (await till.post(path="/unkeyed", **{"x-user-id": "ann"})).json() == 1
+        assert (await till.post(path="/unkeyed", **{"x-user-id": "bob"})).status_code == 422
+        assert await till.total() == 1
+
+
+@both_kinds
 async def test_each_fenced_block_of_a_function_is_applied_once(kind):
     with contextlib.closing(sqlite3.connect(":memory:")) as db:
         db.execute("CREATE TABLE rows (number)")
@@ -303,21 +313,18 @@ async def test_headers_may_be_an_iterator_and_a_key_cannot_forge_log_lines(kind,
     assert "\nforged" not in caplog.text
 
 
-async def test_this_version_and_0_3_0_read_the_records_of_each_other(monkeypatch):
+async def test_the_records_of_0_3_0_are_read(monkeypatch):
     monkeypatch.setitem(sys.modules, "synod.framework.service.asgi", asgi)  # the old module imports it from there
     old = runpy.run_path(str(unpacked("0.3.0") / "synod/framework/service/owned_keys/_stored_response.py"))
     scope, start, sent = {"headers": [(b"cookie", b"a")]}, {"status": 201, "headers": []}, asyncio.Queue()
     before, now = (
         old["fingerprint_of"]("hash", scope),
-        stored.Fingerprint(stored.fingerprint_of("hash", scope["headers"]), "hash", "k"),
+        stored.Fingerprint(fingerprint_of("hash", scope["headers"]), "hash", "k"),
     )
-    await old["replay"](stored.record_of(now, start, b"body", 100), before, sent.put)
     record = stored.StoredResponse.of(old["record_of"](before, start, b"body"), "k")
     record.check(now)
     await record.replay(sent.put)
-    assert [sent.get_nowait()[name] for name in 2 * ["status", "body"]] == 2 * [201, b"body"]
-    with pytest.raises(Problem, match="already been applied"):
-        await old["replay"](stored.without_response(now, is_complete=True), before, sent.put)
+    assert [sent.get_nowait()[name] for name in ["status", "body"]] == [201, b"body"]
     with pytest.raises(Problem, match="may not have finished"):
         await stored.StoredResponse.of(old["without_response"](before), "k").replay(sent.put)
     with pytest.raises(Problem, match="withheld"):

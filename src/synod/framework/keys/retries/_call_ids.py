@@ -25,7 +25,7 @@ from synod.base import OutcomeUnknown
 from synod.framework.http.asgi import Problem
 from synod.framework.http.peers import FUNCTIONS_PREFIX, Headers
 from synod.framework.service.kinds import Write
-from synod.framework.service.retries import CURRENT_CALLS, Lifetime, RequestCalls, fingerprint_of
+from synod.framework.service.retries import CURRENT_CALLS, Lifetime, RequestCalls, caller_of, fingerprint_of
 from synod.framework.shards import GENERATED_KEY_PREFIX, run_if_any
 
 from ._read_results import READ_BYTES_MAX, READS, ReadResult, UnstoredReads
@@ -145,7 +145,11 @@ class CallIds:
                 return failed.pop(0)
             position, repeats = self._count(function, path), self._count(function, path, arguments)
         write, run = self._write, self._request.run
-        sender = self.own.sender if self.own else fingerprint_of(self._request.body_hash, write.headers)
+        if self.own:
+            sender = self.own.sender
+        else:
+            caller = caller_of(write.headers, self._idempotency_key)
+            sender = fingerprint_of(self._request.body_hash + caller, write.headers)
         if run is None:  # no stored response keeps other users out, so equal arguments must not be enough
             request, arguments = _hash(write.method, write.path, write.query), arguments + sender
         else:

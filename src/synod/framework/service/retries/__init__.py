@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ._credentials import caller_of, fingerprint_of
 from ._idempotency import hide_automatic_key, ids_of
 from ._lifetime import Lifetime, request_id
 from ._request_calls import CURRENT_CALLS, UNKEYED_CHANGES, NumberedCalls, RequestCalls
@@ -13,7 +14,6 @@ from ._stored_response import (
     RESULT_BYTES_MAX,
     Fingerprint,
     StoredResponse,
-    fingerprint_of,
     record_of,
     without_response,
 )
@@ -31,6 +31,7 @@ __all__ = [
     "RetryRecord",
     "SentWrites",
     "StoredResponse",
+    "caller_of",
     "fingerprint_of",
     "hide_automatic_key",
     "ids_of",

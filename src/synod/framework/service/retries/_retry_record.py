@@ -7,9 +7,10 @@ from synod.framework.service.kinds import Write
 from synod.framework.shards import Run
 from synod.framework.state.commit import Entry
 
+from ._credentials import caller_of, fingerprint_of
 from ._lifetime import request_id
 from ._request_calls import CURRENT_CALLS
-from ._stored_response import Fingerprint, StoredResponse, fingerprint_of
+from ._stored_response import Fingerprint, StoredResponse
 
 
 class RetryRecord:
@@ -29,7 +30,10 @@ class RetryRecord:
         self.calls = CURRENT_CALLS.get()
         self.request = request_id(run.idempotency_key, write, session_timeout_s, is_call=run.is_call)
         self.fingerprint = Fingerprint(
-            fingerprint_of(content, write.headers), short or content[:16], run.idempotency_key
+            whole=fingerprint_of(content, write.headers),
+            request=short or content[:16],
+            idempotency_key=run.idempotency_key,
+            caller=caller_of(write.headers, run.idempotency_key),
         )
 
     def stored(self, entry: Entry) -> StoredResponse | None:

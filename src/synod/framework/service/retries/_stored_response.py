@@ -1,8 +1,8 @@
 """The response that is stored with a write's state, so that a retry with the same `Idempotency-Key` gets it again.
 
-The format is one line of JSON, `[fingerprint, status, headers]`, followed by the body. A record with only the
-fingerprint says that the response is not available, and has `[request, is_complete]` in place of the body. A record with a
-response has `request` as its last header. Version 0.3.0 does not store these two values, and tolerates them in these places.
+The format is one line of JSON, `[fingerprint, status, headers]`, followed by the body. The last header is
+`["synod-request", request, caller]`. The status is 0 if the response is not available. A record with only the fingerprint
+has no response either, and has `[request, is_complete]` in place of the body.
 
 If the response was streamed or too large, a retry gets 409 with `"applied": "yes"`, or `"perhaps"` if the request was
 interrupted. A retry that does not get its key has `"perhaps"` if the owner finds a stored response, or if another
@@ -15,9 +15,7 @@ client's key with their prefix, `synod-retry-`, is renamed (`_idempotency`).
 
 from __future__ import annotations
 
-import hashlib
 import json
-from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from synod.framework.http.asgi import Message, Problem, Send
@@ -40,15 +38,7 @@ _REQUEST: Final = "synod-request"
 
 REPLAYED: Final = (b"idempotent-replayed", b"true")
 
-_CREDENTIALS: Final = frozenset({b"authorization", b"cookie", b"x-api-key"})
-
 _to_json: Final = json.JSONEncoder(separators=(",", ":")).encode
-
-
-def fingerprint_of(request_hash: str, headers: Iterable[tuple[bytes, bytes]]) -> str:
-    """Return a hash of a request and its credentials. A replay skips the application, and with it the login."""
-    credentials = sorted([b"%s: %s\n" % (name, value) for name, value in headers if name in _CREDENTIALS])
-    return hashlib.blake2b(b"".join([request_hash.encode(), *credentials]), digest_size=12).hexdigest()
 
 
 class Fingerprint(NamedTuple):
@@ -58,31 +48,40 @@ class Fingerprint(NamedTuple):
         whole: the result of `fingerprint_of`.
         request: a hash of the request without its credentials, or `CallId.fingerprint`.
         idempotency_key: of the request. It is not stored.
+        caller: the result of `caller_of`.
     """
 
     whole: str
     request: str
     idempotency_key: str
+    caller: str = ""
 
 
 def without_response(fingerprint: Fingerprint, *, is_complete: bool) -> bytes:
     """Return the record of a request whose response is a stream, is too large, or is not known yet."""
-    record = f'["{fingerprint.whole}"]\n{_to_json([fingerprint.request, is_complete])}'.encode()
+    if is_complete:
+        record = _head(fingerprint, 0, [])
+    else:  # its retry learns only that the outcome is unknown, which is also what another caller learns
+        record = f'["{fingerprint.whole}"]\n{_to_json([fingerprint.request, False])}'.encode()
     return sealed(record, fingerprint.idempotency_key)
 
 
 def record_of(fingerprint: Fingerprint, start: Message, body: bytes, body_bytes_max: int) -> bytes:
     """Return the record of a complete response."""
     headers = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in start["headers"]]
-    head = _to_json([fingerprint.whole, start["status"], [*headers, (_REQUEST, fingerprint.request)]])
-    record = head.encode() + b"\n" + body
+    record = _head(fingerprint, start["status"], headers) + body
     if len(body) <= body_bytes_max and len(record) <= body_bytes_max + _HEAD_BYTES_MAX:
         return sealed(record, fingerprint.idempotency_key)
     return without_response(fingerprint, is_complete=start["status"] < 400)
 
 
+def _head(fingerprint: Fingerprint, status: int, headers: list[tuple[str, str]]) -> bytes:
+    request = _REQUEST, fingerprint.request, fingerprint.caller
+    return _to_json([fingerprint.whole, status, [*headers, request]]).encode() + b"\n"
+
+
 class StoredResponse(NamedTuple):
-    """A decoded record. `request` is None if 0.3.0 has stored it, and `status` is 0 if it has no response."""
+    """A decoded record. `request` and `caller` are None if it lacks them, and `status` is 0 if it has no response."""
 
     whole: str
     request: str | None
@@ -90,6 +89,7 @@ class StoredResponse(NamedTuple):
     status: int
     headers: list[list[str]]
     body: bytes
+    caller: str | None = None
 
     @classmethod
     def of(cls, stored: bytes, idempotency_key: str) -> StoredResponse:
@@ -100,12 +100,13 @@ class StoredResponse(NamedTuple):
             request, is_complete = json.loads(body) if body else (None, False)
             return cls(whole, request, is_complete, 0, [], b"")
         status, headers = response
-        request = headers.pop()[1] if headers and headers[-1][0] == _REQUEST else None
-        return cls(whole, request, True, status, headers, body)
+        hashes = headers.pop()[1:] if headers and headers[-1][0] == _REQUEST else []
+        request, caller = [*hashes, None, None][:2]
+        return cls(whole, request, True, status, headers, body, caller)
 
     def check(self, fingerprint: Fingerprint) -> None:
         """Raise `Problem` unless this is the record of the same request, with the same credentials."""
-        if self.whole == fingerprint.whole:
+        if self.whole == fingerprint.whole and self.caller in (None, fingerprint.caller):
             return
         if self.request in (None, fingerprint.request):  # a refreshed token looks the same as another user
             raise Problem(

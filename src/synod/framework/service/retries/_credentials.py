@@ -1,0 +1,72 @@
+"""Tells the callers of a request apart. A replay skips the application and its login, so it must go to the same caller.
+
+Headers differ between the attempts of one caller too: gateways add their own, and a client signs each attempt. So only
+credentials are compared, and their names say which headers those are.
+
+    header                                        a retry must have
+    --------------------------------------------  ------------------------------------------------------------------
+    Authorization, Cookie, X-API-Key              the same value
+    X-User-ID, X-Tenant, X-Client-Cert, ...       the same value
+    X-Auth-Token, X-Session, ...                  the same value, or any value if the idempotency key is a random UUID
+
+Nobody can guess a random UUID, so its sender may refresh a token between two attempts. If a header is mistaken for a
+credential, a retry gets 422, and the write is still applied once.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterable
+from functools import lru_cache
+from typing import Final
+
+from synod.framework.shards import GENERATED_KEY_PREFIX
+
+_STANDARD: Final = frozenset({b"authorization", b"cookie", b"x-api-key"})
+
+_TOKEN: Final = re.compile(rb"token|jwt|session|assertion|auth(orization|entication)?$")
+_IDENTITY: Final = re.compile(
+    rb"auth(?!ority)|key|secret|passw|credential|cert|access|-[cd]n$|(client|app|device|shop|store)(.?id)?$"
+    rb"|user|email|login|identity|principal|subject|caller|actor|owner|member|customer|account|role"
+    rb"|tenant|org|company|team|workspace|project|merchant|partner"
+)
+_PER_ATTEMPT: Final = re.compile(
+    rb"^sec-|idempotency|user-agent|[cx]srf|captcha|signature|nonce|time|\bdate$|\bip$"
+    rb"|request.?id|trace|correlation|attempt|retry"
+)
+
+_RANDOM_UUID: Final = re.compile(
+    r"(?<![0-9a-f])[0-9a-f]{8}-?[0-9a-f]{4}-?[47][0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}(?![0-9a-f])",
+    re.IGNORECASE,
+)
+"""Versions 4 and 7. The others are computed from a name or a clock."""
+
+
+def fingerprint_of(request_hash: str, headers: Iterable[tuple[bytes, bytes]]) -> str:
+    """Return a hash of a request and its standard credentials."""
+    return _hash(request_hash, [(name, value) for name, value in headers if name in _STANDARD])
+
+
+def caller_of(headers: Iterable[tuple[bytes, bytes]], idempotency_key: str) -> str:
+    """Return a hash of the other credentials of a request; empty if it has none."""
+    if idempotency_key.startswith(GENERATED_KEY_PREFIX):  # only synod's own retries know this key
+        return ""
+    credentials = [(name, value) for name, value in headers if _is_custom_credential(name)]
+    if not credentials:
+        return ""
+    if _RANDOM_UUID.search(idempotency_key):
+        credentials = [(name, b"" if _TOKEN.search(name) else value) for name, value in credentials]
+    return _hash(idempotency_key, credentials)
+
+
+@lru_cache(maxsize=1024)
+def _is_custom_credential(name: bytes) -> bool:
+    if name in _STANDARD or _PER_ATTEMPT.search(name):
+        return False
+    return bool(_TOKEN.search(name) or _IDENTITY.search(name))
+
+
+def _hash(text: str, headers: list[tuple[bytes, bytes]]) -> str:
+    lines = sorted([b"%s: %s\n" % (name, value) for name, value in headers])
+    return hashlib.blake2b(b"".join([text.encode(), *lines]), digest_size=12).hexdigest()

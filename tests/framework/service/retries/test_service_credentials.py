@@ -1,0 +1,110 @@
+"""A stored response goes only to the caller whose request has caused it, however the application identifies its users."""
+
+# ruff: noqa: F401, F811 -- pytest collects the imported fixtures
+
+import asyncio
+import runpy
+import uuid
+
+import pytest
+from fastapi import FastAPI, Response
+
+from framework.service_kinds import both_kinds
+from framework.state.state_databases import server, url
+from framework.state.state_stores import few_shards, options
+from framework.state.state_world import once, problem, serving
+from framework.tables.library_world import in_both
+from releases import unpacked
+from synod.framework.http.asgi import Problem
+from synod.framework.service.retries import Fingerprint, StoredResponse, caller_of, record_of, without_response
+
+CREDENTIALS = (
+    "x-auth-token x-access-token apikey api-key x-user-id x-userid remote-user x-forwarded-email x-auth-request-user "
+    "x-tenant x-org-id x-customer-id x-client-id x-ssl-client-s-dn x-forwarded-client-cert x-session-id x_auth_token "
+    "cf-access-jwt-assertion x-ms-client-principal-id x-amzn-oidc-identity ocp-apim-subscription-key proxy-authorization"
+)
+
+PER_ATTEMPT = (
+    "user-agent traceparent x-request-id x-ms-client-request-id x-forwarded-for x-client-ip x-amz-cf-id x-csrftoken host "
+    "x-signature x-auth-nonce x-auth-timestamp x-retry-count x-captcha-token sec-fetch-user x-envoy-attempt-count"
+)
+
+
+def open_shop(kind, padding="", **options):
+    api = FastAPI()
+    shop = kind(api, **options)
+
+    @api.post("/items/{sku}")
+    async def order(sku: str):
+        return Response(f"{await shop.bump(sku)}{padding}")
+
+    return shop
+
+
+@in_both
+@both_kinds
+async def test_a_stored_response_goes_only_to_its_caller(kind, options):
+    async with serving(open_shop(kind, **options).service) as client:
+        for count, name in enumerate(CREDENTIALS.split(), 1):
+            ann, bob, nobody, retry = [
+                await client.post("/items/a", headers=once(f"order-{count}") | login)
+                for login in ({name: "ann"}, {name: "bob"}, {}, {name: "ann"})
+            ]
+            assert ann.text == retry.text == str(count), name
+            assert problem(bob) == problem(nobody) == (422, "perhaps"), name
+
+
+@in_both
+@both_kinds
+async def test_headers_that_change_between_attempts_are_ignored(kind, options):
+    async with serving(open_shop(kind, **options).service) as client:
+        for attempt in "12":
+            headers = once() | {"x-user": "ann"} | dict.fromkeys(PER_ATTEMPT.split(), attempt)
+            assert (await client.post("/items/a", headers=headers)).text == "1"
+
+
+@in_both
+@both_kinds
+async def test_another_caller_is_not_told_that_its_request_was_applied(kind, options):
+    """The response is too large to be stored."""
+    async with serving(open_shop(kind, " " * 5000, **options).service) as client:
+        _, retry, bob = [
+            await client.post("/items/a", headers=once() | {"x-user": user}) for user in ("ann", "ann", "bob")
+        ]
+    assert (problem(retry), problem(bob)) == ((409, "yes"), (422, "perhaps"))
+
+
+@pytest.mark.parametrize(
+    ("key", "is_random"),
+    [
+        ("0b7e9a52-3c1d-4f6e-9a41-5d2c8e7f1b30", True),
+        ("order-0B7E9A523C1D7F6E9A415D2C8E7F1B30", True),
+        (str(uuid.uuid5(uuid.NAMESPACE_OID, "order-1")), False),
+        ("0b7e9a523c1d4f6e9a415d2c8e7f1b30" * 2, False),  # a SHA-256 of the request
+        ("order-1", False),
+    ],
+)
+def test_only_a_random_key_lets_a_token_change(key, is_random):
+    first = caller_of([(b"x-auth-token", b"old"), (b"x-user", b"ann")], key)
+    assert (caller_of([(b"x-auth-token", b"new"), (b"x-user", b"ann")], key) == first) == is_random
+    assert caller_of([(b"x-auth-token", b"old"), (b"x-user", b"bob")], key) != first
+    assert caller_of([(b"x-user", b"ann")], key) != first
+
+
+async def test_this_version_and_0_11_0_replay_the_records_of_each_other():
+    """A retry may reach either version during a rolling upgrade."""
+    path = unpacked("0.11.0") / "synod/framework/service/retries/_stored_response.py"
+    old = runpy.run_path(str(path), run_name="synod.framework.service.retries.released")
+    before = old["Fingerprint"]("whole", "request", "order-1")
+    now = Fingerprint(*before, caller_of([(b"x-auth-token", b"ann")], "order-1"))
+    start, sent = {"status": 201, "headers": []}, asyncio.Queue()
+    for record, fingerprint in (
+        (old["StoredResponse"].of(record_of(now, start, b"body", 100), "order-1"), before),
+        (StoredResponse.of(old["record_of"](before, start, b"body", 100), "order-1"), now),
+    ):
+        record.check(fingerprint)
+        await record.replay(sent.put)
+        assert sent.get_nowait()["headers"] == [(b"idempotent-replayed", b"true")]
+        assert sent.get_nowait()["body"] == b"body"
+    with pytest.raises(Problem, match="already been applied"):
+        await old["StoredResponse"].of(without_response(now, is_complete=True), "order-1").replay(sent.put)
