@@ -143,6 +143,28 @@ async def test_get_many_in_several_requests_sees_whole_commits(library, monkeypa
 
 
 @in_cell
+async def test_get_many_without_a_whole_moment_fails_and_works_in_a_transaction(library, monkeypatch):
+    names, read_parts = ["a", "b", "c"], _moment._read_parts
+    await library.put(*[Member(name=name) for name in names])
+
+    async def raise_credits():
+        for member in (await library.members.get_many(names)).values():
+            member.credit += 1
+
+    async def read_and_commit(batches, paths):
+        found = await read_parts(batches, paths)
+        await library.apart(raise_credits)
+        return found
+
+    monkeypatch.setattr(_moment, "_PATHS_MAX", 2)
+    monkeypatch.setattr(_moment, "_PATIENCE_S", 0)
+    monkeypatch.setattr(_moment, "_read_parts", read_and_commit)
+    with pytest.raises(synod.Unavailable, match="in a transaction"):
+        await library.members.get_many(names)
+    assert list(await library.apart(lambda: library.members.get_many(names))) == names
+
+
+@in_cell
 async def test_get_many_reads_more_than_a_frame_holds(library):
     names = [f"m{number}" for number in range(90)]
     for start in range(0, 90, 10):

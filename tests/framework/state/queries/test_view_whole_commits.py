@@ -19,8 +19,6 @@ from synod.framework.state.models import decode, encode
 from synod.framework.state.queries import Selection, TableSpec, _view_sqlite, select
 from synod.wire import Create, Delete, SetData
 
-WARNING = "may have seen only a part of a commit"
-
 
 @dataclasses.dataclass
 class Account:
@@ -105,13 +103,12 @@ COMMITS = {
 
 
 @pytest.mark.parametrize("name", COMMITS)
-async def test_a_query_sees_whole_commits(bank, name, caplog):
+async def test_a_query_sees_whole_commits(bank, name):
     await bank.commit(a=1, b=-1)
     bank.around_reads(before=COMMITS[name]())
     assert await bank.total() == 0
     assert await bank.total() == 0
     assert bank.reads <= 6 or name == "more than one round"
-    assert WARNING not in caplog.text
 
 
 async def test_a_commit_just_after_a_read_is_neither_torn_nor_lost(bank):
@@ -144,15 +141,13 @@ async def test_a_commit_between_two_connections_is_whole(bank, monkeypatch):
     assert await bank.total() == 0
 
 
-async def test_without_a_whole_moment_a_query_warns_and_other_tables_are_not_affected(bank, monkeypatch, caplog):
+async def test_without_a_whole_moment_a_query_fails_and_other_tables_are_not_affected(bank, monkeypatch):
     monkeypatch.setattr(_view_sqlite, "WHOLE_S", 0.05)
     await bank.commit(a=1, n0=-1)
     bank.around_reads(before=chain())
     assert await bank.tables.keys(bank.other) == []
-    assert WARNING not in caplog.text
-    for _ in range(2):
+    with pytest.raises(synod.Unavailable, match="no moment between two commits"):
         await bank.total()
-    assert caplog.text.count(f"a query of /accounts/{{}} {WARNING}") == 1
 
 
 async def test_the_queries_of_a_transaction_do_not_wait_for_a_whole_moment(synod_cell, monkeypatch):

@@ -7,14 +7,11 @@ A znode that is the same both times had that value in between. The others, and t
 from __future__ import annotations
 
 import asyncio
-import logging
 from typing import Final
 
 from synod.base import BadArguments, QuotaExceeded
 
 from ._batches import Batches, Found
-
-_log = logging.getLogger("synod.state")
 
 _PATHS_MAX: Final = 5000
 """A larger request would hold up a replica, and rarely fits into a frame."""
@@ -23,8 +20,8 @@ _PATIENCE_S: Final = 2.0
 """After this time, no further search for a moment begins."""
 
 
-async def read_at_one_moment(batches: Batches, paths: list[str]) -> dict[str, Found]:
-    """Read distinct znodes, behind a `sync`. Warn if they keep changing and are too many for one request."""
+async def read_at_one_moment(batches: Batches, paths: list[str]) -> dict[str, Found] | None:
+    """Read distinct znodes, behind a `sync`. Return None if they keep changing and are too many for one request."""
     found, requests = await _read_parts(batches, paths)
     if requests == 1:
         return found
@@ -41,12 +38,7 @@ async def read_at_one_moment(batches: Batches, paths: list[str]) -> dict[str, Fo
         if not changed:
             return found
         if now() > deadline:
-            _log.warning(
-                "get_many may have seen only a part of a commit, because its %d records are too large for one request "
-                "and kept changing. If the result must be exact, call it in a transaction, or pass fewer IDs.",
-                len(paths),
-            )
-            return found
+            return None
         unstable |= changed
 
 
