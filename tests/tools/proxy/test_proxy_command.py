@@ -28,6 +28,7 @@ from _waiting import PATIENCE_S, wait_for
 from synod.client import Unavailable
 from synod.tools.proxy import ProxyOptions, _haproxy, _proxy, find_haproxy, run_proxy
 from synod.tools.proxy._config import SPARE_SERVERS
+from synod.tools.proxy._machines import machines_of
 from tools.cli.user_cell import Cell, connected, login
 from tools.proxy.proxy_parts import INSTANCES, STREAM, Machine, Proxy, call, create_parents, entry
 from tools.proxy.proxy_parts import site as site
@@ -208,15 +209,26 @@ app.mount("/v1", synod.Service("shop", api, key="/items/{sku}", state=True, atom
     ],
     ids=["plain mount", "outer route", "nested service"],
 )
-def test_writes_are_retried_only_if_the_service_handles_all_of_them(site, tmp_path, caplog, addition, cause):
+def test_writes_are_retried_only_if_the_service_handles_all_of_them(site, tmp_path, addition, cause):
     """Other code stores no response, so a retry would apply its write twice."""
     environment = clean_environment(PYTHONUNBUFFERED="1", SYNOD_CELL=site.hosts)
     running = Running(tmp_path, 1, STORING + addition, keys=(), env=environment)
     site.stack.callback(running.end)
     running.wait_said("1 instance at")
-    printed = command("proxy", "shop", "--print-config", cell=site.hosts)
-    assert f"proc.stores_responses int({0 if cause else 1})" in printed.stdout
-    assert cause in caplog.text
+
+    async def discover():
+        async with synod.Cell(site.hosts) as cell, _proxy._instances(cell, "shop") as instances:
+            return machines_of(instances.view, is_weighted=True)
+
+    machines, warnings = asyncio.run(discover())
+    assert machines.stores_responses == (not cause)
+    assert cause in "".join(warnings)
+
+
+def test_the_printed_configuration_retries_no_sent_write(site):
+    """The file outlives the release that it was printed for, and the next one may not store its responses."""
+    site.publish("127.0.0.2:8000", stores_responses=True)
+    assert "proc.stores_responses int(0)" in command("proxy", "shop", "--print-config", cell=site.hosts).stdout
 
 
 MOUNTED = """

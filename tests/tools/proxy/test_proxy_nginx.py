@@ -32,15 +32,19 @@ def nginx(tmp_path):
             process.terminate()
 
 
-def test_a_machine_that_is_cut_off_fails_no_safe_request(nginx):
-    """Reads and writes with a key go to the other machine. A POST without a key is never sent twice."""
+def test_a_machine_that_is_cut_off_fails_no_read(nginx):
+    """Reads go to the other machine."""
     port, first, second = nginx
     first.status = 503
-    for request in ((), ("/", "POST", b"body", {"Idempotency-Key": "7f3a"})):
-        assert {call(port, *request) for _ in range(4)} == {(200, second.address)}
-    for headers in ({}, {"Idempotency-Key": '""'}):
-        assert call(port, "/crash", "POST", b"", headers)[0] == 502
-    assert (first.paths + second.paths).count("/crash") == 2
+    assert {call(port) for _ in range(4)} == {(200, second.address)}
+
+
+@pytest.mark.parametrize("headers", [{}, {"Idempotency-Key": "7f3a"}])
+def test_a_post_is_never_sent_twice(nginx, headers):
+    """nginx cannot know whether a route stores its response."""
+    port, first, second = nginx
+    assert call(port, "/crash", "POST", b"", headers)[0] == 502
+    assert (first.paths + second.paths).count("/crash") == 1
 
 
 def test_a_route_that_fails_everywhere_takes_no_machine_out(nginx):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import errno
 import logging
 import os
@@ -60,6 +61,8 @@ IDLE_S: Final = 2.0
 async def current_config(cell: Cell, options: ProxyOptions) -> str:
     """Return a configuration with the machines that run now.
 
+    It retries no write that it has sent, because nothing updates it when a later release stops storing responses.
+
     Raises:
         UserError: there is no such machine, or HAProxy would not find the file of `--key`.
     """
@@ -76,7 +79,7 @@ async def current_config(cell: Cell, options: ProxyOptions) -> str:
             f"no usable instance of {options.service} is running, so the configuration would have no servers. "
             "Start the service, or check its name with `synod services`."
         )
-    return standalone_config(machines, options, _own_address(options))
+    return standalone_config(dataclasses.replace(machines, stores_responses=False), options, _own_address(options))
 
 
 def _check_haproxy_finds_key(chain: Path, key: Path | None) -> None:
