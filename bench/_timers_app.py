@@ -39,7 +39,7 @@ def _increment() -> dict[str, int]:
 
 async def service(setup: Setup) -> object:
     api = FastAPI()
-    app = synod.Service(setup.name, api, key="/items/{sku}", cell=setup.cell, state=True, fenced=True)
+    app = synod.Service(setup.name, api, key="/items/{sku}", cell=setup.cell, state=True, atomic=False, fenced=True)
     runs = 0
 
     @app.writes(key="/items/{sku}")

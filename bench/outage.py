@@ -209,7 +209,11 @@ def main(arguments: Sequence[str] | None = None) -> None:
         prog="python -m bench.outage", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("scenario", choices=DEFAULTS)
-    parser.add_argument("--service", default="", help="more arguments of `Service` (default for keys: atomic=True)")
+    parser.add_argument(
+        "--service",
+        default="",
+        help="more arguments of `Service` (default for keys: atomic=True; any others must include atomic)",
+    )
     parser.add_argument("--tables", action="store_true", help="keep the state in a table, whose records have no owner")
     parser.add_argument("--against", type=lambda path: Path(path).resolve(), metavar="CHECKOUT", help="to compare with")
     parser.add_argument("--turns", type=int, help="of each row")

@@ -29,7 +29,7 @@ def service_of(
     hosts: str, name: str, *, fenced: bool, state: bool
 ) -> tuple[synod.Service, synod.service.KeyedFunction]:
     """Return an instance of the service, and its function."""
-    service = synod.Service(name, cell=hosts, fenced=fenced, state=state)
+    service = synod.Service(name, cell=hosts, fenced=fenced, state=state, atomic=False)
 
     @service.writes(key="/items/{item}")
     async def where(item: int) -> int:  # noqa: ARG001 - it is the key

@@ -22,7 +22,9 @@ Name = Annotated[str, Field(pattern=r"^[a-z0-9-]{1,32}$")]
 
 api = FastAPI(title="Tickets")
 store = os.environ.get("DATABASE_URL") or True
-app = synod.Service("tickets", api, key=["/shows/{show}", "/wallets/{user}"], state=store, fenced=True, pipelined=True)
+app = synod.Service(
+    "tickets", api, key=["/shows/{show}", "/wallets/{user}"], state=store, atomic=False, fenced=True, pipelined=True
+)
 
 
 class Booking(BaseModel):

@@ -1,4 +1,4 @@
-"""A service that was written for 0.4.0, with typed state, functions and stored calls. Do not adapt it to later versions.
+"""A service that was written for 0.4.0, with typed state, functions and stored calls. Adapt it only with upgrade steps.
 
 Its state is in the database of `BANK_DATABASE`, or else in the cell. With `BANK_OUTAGE`, stored calls fail and so stay
 pending, and transfers fail halfway.
@@ -6,6 +6,7 @@ pending, and transfers fail halfway.
 
 import dataclasses
 import enum
+import inspect
 import os
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
@@ -60,7 +61,10 @@ PAYMENT = Payment(
 )
 
 api = FastAPI()
-app = synod.Service("bank", api, key=["/accounts/{name}", "/loans/{name}"], state=os.environ.get("BANK_DATABASE", True))
+UPGRADE_STEPS = {"atomic": False} if "atomic" in inspect.signature(synod.Service).parameters else {}
+app = synod.Service(
+    "bank", api, key=["/accounts/{name}", "/loans/{name}"], state=os.environ.get("BANK_DATABASE", True), **UPGRADE_STEPS
+)
 
 
 def fail_in_outage():

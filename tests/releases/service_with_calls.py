@@ -1,14 +1,17 @@
 """A service that runs on 0.3.0 too, where it cannot send. As a program, it serves until its standard input ends."""
 
 import asyncio
+import inspect
 import sys
 
 import synod
 
+UPGRADE_STEPS = {"atomic": False} if "atomic" in inspect.signature(synod.Service).parameters else {}
+
 
 def bank(url):
     """Return the service, and its function `pay`."""
-    app = synod.Service("bank", state=url or True, session_timeout_ms=20_000)
+    app = synod.Service("bank", state=url or True, session_timeout_ms=20_000, **UPGRADE_STEPS)
 
     @app.writes(key="/wallets/{wallet}")
     async def credit(wallet: str):

@@ -17,7 +17,8 @@ import asyncio, contextlib, os, sqlite3, sys, synod
 from fastapi import FastAPI
 
 api = FastAPI()
-app = synod.Service("shop", api, cell=CELL, state=STATE, session_timeout_ms=20_000)
+atomic = dict(atomic=False) if "atomic" in synod.Service.__init__.__code__.co_varnames else dict()
+app = synod.Service("shop", api, cell=CELL, state=STATE, session_timeout_ms=20_000, **atomic)
 
 @app.writes(key="/items/{sku}")
 async def add(sku):

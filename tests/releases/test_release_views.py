@@ -12,7 +12,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.requires("pure", "postgres"), pytest
 SHOP = """
 import asyncio, dataclasses, json, os, sys, psycopg, synod
 
-app = synod.Service("shop", state=os.environ["DATABASE"])
+atomic = dict(atomic=False) if "atomic" in synod.Service.__init__.__code__.co_varnames else dict()
+app = synod.Service("shop", state=os.environ["DATABASE"], **atomic)
 
 @dataclasses.dataclass
 class Item:

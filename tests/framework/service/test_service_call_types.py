@@ -85,9 +85,9 @@ def test_a_result_of_another_release_does_not_deny_the_call():
 
 @pytest.mark.usefixtures("synod_cell")
 def test_a_call_converts_what_was_passed_and_sends_no_defaults():
-    app, unsendable = synod.Service("shop", FastAPI(), state=True), object()
+    app, unsendable = synod.Service("shop", FastAPI(), state=True, atomic=False), object()
 
-    @app.writes(key="/orders/{order}")
+    @app.writes(key="/orders/{order:uuid}")
     async def pay(order: UUID, *prices: Decimal, note=unsendable, **fees: Decimal) -> Receipt:
         assert isinstance(order, UUID)
         assert note is unsendable

@@ -31,7 +31,7 @@ async def nightly():
             await add("ran")
 
 jobs = synod.Jobs(os.environ["NAME"], migrate, nightly, grace=25)
-app = synod.Service(os.environ["NAME"], FastAPI(lifespan=jobs.lifespan), state=True)
+app = synod.Service(os.environ["NAME"], FastAPI(lifespan=jobs.lifespan), state=True, atomic=False)
 
 @app.writes(key="/items/{sku}", wait_s=20)
 async def add(sku: str):
@@ -58,7 +58,7 @@ def test_a_migration_and_a_run_at_shutdown_complete(server, local_hosts, unique,
         finally:
             process.kill()
 
-    script = synod.Service(unique, cell=local_hosts, state=True)
+    script = synod.Service(unique, cell=local_hosts, state=True, atomic=False)
 
     @script.writes(key="/items/{sku}")
     async def add(sku: str): ...

@@ -40,7 +40,7 @@ def shop_api():
 
 def shop(api=None, name="shop", **options):
     options.setdefault("session_timeout_ms", 20_000)  # a busy machine must not cost it its keys
-    return synod.Service(name, api or shop_api(), key="/items/{sku}", state=True, **options)
+    return synod.Service(name, api or shop_api(), key="/items/{sku}", state=True, **{"atomic": False} | options)
 
 
 @contextlib.asynccontextmanager

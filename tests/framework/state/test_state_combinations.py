@@ -31,7 +31,7 @@ class Wallet:
 async def test_a_retry_with_models_in_postgresql(url, key, refunds, monkeypatch):
     accept_generated_keys(monkeypatch)
     api, failures = FastAPI(), [ValueError()]
-    app = synod.Service("shop", api, key="/orders/{order}", state=url)
+    app = synod.Service("shop", api, key="/orders/{order}", state=url, atomic=False)
 
     @app.writes(key="/wallets/{user}")
     async def add(user: str, amount: Decimal) -> Wallet:

@@ -242,7 +242,7 @@ async def test_a_streamed_read_that_changes_its_copy_is_broken_off():
 
 async def test_functions_have_the_state_of_their_own_key_and_service():
     """A creation has no state, so it stores the new resource through a function."""
-    api, billing, plain = shop_api(), synod.Service("billing", state=True), synod.Service("plain")
+    api, billing, plain = shop_api(), synod.Service("billing", state=True, atomic=False), synod.Service("plain")
     service = shop(api)
 
     @service.writes(key="/items/{sku}")

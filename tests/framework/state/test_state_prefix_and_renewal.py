@@ -45,7 +45,7 @@ def devices(**options):
     async def upload(user: int, file: str):
         pass
 
-    app = synod.Service("devices", api, key="/devices/{name}", **options)
+    app = synod.Service("devices", api, key="/devices/{name}", **{"atomic": False} | options)
 
     @app.writes(key="/devices/{name}")
     async def beat(name: str, renew: bool = False):

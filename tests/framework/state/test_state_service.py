@@ -201,7 +201,7 @@ def test_a_read_finds_the_key_of_the_writes_to_its_resource():
     api.include_router(router, prefix="/v1")
     api.include_router(router, prefix="/v2")
     order = str(uuid.UUID(int=0xABC))
-    with TestClient(synod.Service("orders", api, state=True)) as client:
+    with TestClient(synod.Service("orders", api, state=True, atomic=False)) as client:
         assert client.post(f"/v2/orders/{order}/pay").status_code == 200
         for path in (f"/v1/orders/{order}", f"/v2/orders/{order.upper()}/receipt", f"/v2/orders/{order}.json"):
             assert client.get(path).json() == {"paid": True}, path
@@ -213,7 +213,7 @@ def test_a_read_finds_the_key_of_the_writes_to_its_resource():
 
 @pytest.mark.usefixtures("each_store")
 async def test_a_function_saves_when_it_returns():
-    billing = synod.Service("billing", state=True)
+    billing = synod.Service("billing", state=True, atomic=False)
 
     @billing.writes(key="/accounts/{name}")
     async def add(name: str, cents: int):

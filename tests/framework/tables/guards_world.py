@@ -67,7 +67,7 @@ class Process:
     """A script. `books` has many indexes, `papers` is another table with an index, and `notes` has none."""
 
     def __init__(self, *, model=Book, index=INDEXES, unique=("isbn",), ttl_s=None, **options):
-        self.app = app = synod.Service(NAME, **options)
+        self.app = app = synod.Service(NAME, **{"atomic": False} | options)
         self.books = app.table("/books/{shelf}/{id}", model, index=[*index], unique=[*unique], ttl_s=ttl_s)
         self.papers = app.table("/papers/{id}", Note, index=["text"])
         self.notes = app.table("/notes/{id}", Note)

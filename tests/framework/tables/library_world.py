@@ -35,7 +35,7 @@ class Library:
 
     def __init__(self, **options):
         api = fastapi.FastAPI()
-        self.app = app = synod.Service("library", api, **options)
+        self.app = app = synod.Service("library", api, **{"atomic": False} | options)
         self.members = app.table("/members/{name}", Member, unique=["email"])
         self.loans = app.table("/loans/{member}/{book}", Loan, index=["shelf"])
         self.mails, self.runs, self._handlers = [], 0, []

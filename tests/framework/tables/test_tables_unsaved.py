@@ -66,7 +66,7 @@ class Batch(BaseModel):
 class Desk:
     def __init__(self, caplog):
         self.api, self._caplog = fastapi.FastAPI(), caplog
-        self.app = app = synod.Service("desk", self.api)
+        self.app = app = synod.Service("desk", self.api, atomic=False)
         self.tickets = app.table("/tickets/{id}", Ticket)
         self.people = app.table("/people/{name}", Person)
         self.slotted = app.table("/slotted/{id}", Slotted)

@@ -115,7 +115,7 @@ async def test_a_call_that_is_set_aside_is_listed_first_and_has_its_own_finding(
 async def test_doctor_names_the_calls_that_the_latest_release_cannot_run(tmp_path, state):
     async with replica(tmp_path) as running:
         await leave_calls(running.hosts, [call(4, 3600)], state)
-        async with synod.Service(name="shop", key="/users/{user}", cell=running.hosts, state=state):
+        async with synod.Service(name="shop", key="/users/{user}", cell=running.hosts, state=state, atomic=False):
             pass
         doctor = await asyncio.to_thread(typed, "doctor", "--cell", running.hosts, "--json")
         findings = {finding["id"]: finding["details"] for finding in json.loads(doctor.stdout)["findings"]}
@@ -136,7 +136,7 @@ async def test_many_timers_become_overdue_after_the_last_instance_has_stopped(tm
 async def test_a_real_failure_appears_while_the_service_runs_and_ends_with_its_cause(tmp_path, state, monkeypatch):
     monkeypatch.setattr(_call_report, "REPORT_S", 0.05)
     async with replica(tmp_path) as running:
-        app, is_broken = synod.Service(name="shop", cell=running.hosts, state=state), True
+        app, is_broken = synod.Service(name="shop", cell=running.hosts, state=state, atomic=False), True
 
         @app.writes(key="/users/{user}")
         async def charge(user: str):

@@ -55,7 +55,6 @@ from .admission import STEP_TIMER_IN_SCOPE, Admission, ThreadPools
 from .hosting import DEADLINE_IN_SCOPE, MiddlewareDeadline, RequestWatches, SiteCalls
 from .instance import InstanceLifecycle, LocalInstance, Meter, Traffic, respond_to_health_check
 from .kinds import Handler, Write, is_request, received
-from .retries import UNKEYED_CHANGES
 from .routes import ADMISSION_IN_SCOPE, Concurrency, Creates, Keyed, KeyTable, Mark, RouteNames, RouteRule, ViewGuard
 from .saving import read_tables
 from .steps import FAILURES, UnprotectedWrites, keyed_write, respond_to_failure, run_without_key, with_connection_close
@@ -313,16 +312,10 @@ class Dispatcher:
         if (rule is None or rule.mark is None) and writes_by_method(scope):
             respond = self._unprotected.watch(scope, None if rule is None else rule.route, respond)
         self._traffic.begun += 1
-        changes: dict[str, set[str]] = {}
-        before = UNKEYED_CHANGES.set(changes) if self._has_state else None
         try:
             await Effects.of(scope).count(run_without_key(app, scope, receive, respond))
         finally:
             self._traffic.ended += 1
-            if before is not None:
-                UNKEYED_CHANGES.reset(before)
-            if changes and (instance := self._lifecycle.instance) and instance.storage:
-                instance.keys.saver.check_separate_commits(scope["method"], scope["path"], changes)
 
     async def _read_with_state(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Run a request that holds no key. A read of a resource gets the state of the resource's key."""

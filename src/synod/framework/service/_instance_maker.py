@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
+from synod.base import UserError
 from synod.client._internal import is_at_edge
 from synod.framework.http.asgi import App
 
@@ -66,6 +67,7 @@ class InstanceMaker:
         """Describe the instance that joins the service. `internal` is the application of its internal port."""
         self._keys.decide(again=self._are_keys_provisional)
         self._keys.check_concurrency()
+        self._refuse(self._keys.doubts(self._keys.table))  # only now, because the lifespan may add routes
         self._are_keys_provisional = False
         settings, functions = self._make_with(calls, internal), self._keys.functions
         return replace(
@@ -81,6 +83,10 @@ class InstanceMaker:
         self._are_keys_provisional |= not self._keys.table.rules
         return self._make_with(calls, internal)
 
+    def _refuse(self, doubts: list[str]) -> None:
+        if doubts:
+            raise UserError(f"the service {self._service} cannot start: " + "\nAlso, ".join(doubts))
+
     def _stores_responses(self) -> bool:
         """Whether any write with an `Idempotency-Key` may be sent again. `Instance.stores_responses` has the reasons."""
         tables = {rule.route for rule in self._keys.table_rules}
@@ -94,6 +100,8 @@ class InstanceMaker:
     def _make_with(self, calls: Calls, internal: App) -> InstanceSettings:
         _adapt_frameworks(self._state)
         table = self._keys.decide()
+        if doubt := self._state.atomic_doubt(self._keys):
+            self._refuse([doubt])
         if self._state.has_state:
             adapt("state")  # after the routes are read, which imports Django's views and their libraries
         return self._new_settings(

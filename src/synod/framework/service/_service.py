@@ -161,7 +161,8 @@ class Service:
             A write without a key is a transaction too, even a login, an upload or a route with `synod.unkeyed()`. Its
             whole body is therefore read first, it is canceled after 60 seconds, and it can get 503 while the store is
             unreachable. For a longer limit, use `synod.creates(run_s=...)`.
-            This option needs `state`, and implies `fenced=True`. The default is `False`.
+            `True` needs `state`, and implies `fenced=True`. With `False`, each call commits separately, and stays saved
+            if its request fails. A service that has keyed functions, and state or tables, must pass this option.
         pipelined: Whether the writes that wait for one key share their commits. A handler may then see state that is not
             saved yet, so it must await `Run.confirm` before an outside effect. If a commit fails, the writes that
             depend on it get 503, or 502 if they may have been saved. A transaction that uses several keys shares no
@@ -214,7 +215,7 @@ class Service:
         cell: str | None = None,
         state: bool | str = False,
         state_ttl_s: float | None = None,
-        atomic: bool = False,
+        atomic: bool | None = None,
         pipelined: bool = False,
         fenced: bool = False,
         strict: bool = False,
@@ -235,21 +236,23 @@ class Service:
         self._attributes = AppAttributes(self._app)
         setattr(self, OWN_KEYS, True)
         self._keys = ServiceKeys(name, self._app, [key] if isinstance(key, str) else key, keys or {}, concurrency)
-        self._state = ServiceState(state, state_ttl_s, is_atomic=atomic, is_pipelined=pipelined, is_strict=strict)
+        self._state = ServiceState(state, state_ttl_s, atomic=atomic, is_pipelined=pipelined, is_strict=strict)
         self._tables: ServiceTables | None = None
         traffic = Traffic()
         new_settings = partial(
             InstanceSettings,
             hosts=cell,
             host=host,
-            fenced=fenced or atomic,
+            fenced=fenced or self._state.is_atomic,
             weight=weight,
             session_timeout_ms=session_timeout_of(session_timeout_ms),
             internal_ports=internal_ports_of(internal_ports),
             version=app_version(version, getattr(layer_with(self._app, "version"), "version", None)),
             traffic=traffic,
         )
-        self._maker = InstanceMaker(name, self._keys, self._state, new_settings, is_fenced=fenced or atomic)
+        self._maker = InstanceMaker(
+            name, self._keys, self._state, new_settings, is_fenced=fenced or self._state.is_atomic
+        )
         self._drain_s = arguments.seconds_or_none(drain_s, "drain_s")
         if cell is None:
             server_cell.expect()
@@ -268,7 +271,7 @@ class Service:
             UnprotectedWrites(name, is_strict=strict),
             traffic,
             has_state=self._state.has_state,
-            is_atomic=atomic,
+            is_atomic=self._state.is_atomic,
             max_body_bytes=max_body_bytes,
             concurrency=concurrency,
         )
@@ -537,14 +540,17 @@ class Service:
         """List the routes with their keys, as `synod routes` does. This works before the service has started.
 
         Returns:
-            A `RouteKey` for each route, and a warning for each pair of keys that may belong to the same resource.
+            A `RouteKey` for each route, and a message for each doubt that keeps the service from starting, such as two
+                keys that may belong to the same resource.
 
         Raises:
             UserError: The service has no keys, or its keys contradict each other.
         """
         self._declare_sessions()
-        rows, warnings = self._keys.report(has_state=self._state.has_state)
-        return [self._state.as_served(row) for row in rows], warnings
+        rows, doubts = self._keys.report(has_state=self._state.has_state)
+        if doubt := self._state.atomic_doubt(self._keys):
+            doubts.append(doubt)
+        return [self._state.as_served(row) for row in rows], doubts
 
     # -- state ----------------------------------------------------------------------------------------
 

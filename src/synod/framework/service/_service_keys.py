@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import logging
 import secrets
 from collections.abc import Iterable, Mapping
 from functools import cached_property
@@ -32,14 +31,11 @@ from .routes import (
     describe,
     describe_all,
     is_write,
-    misspellings,
+    key_doubts,
     options_of,
     routes_of,
-    stored_shape,
 )
 from .tasks import Functions
-
-_log = logging.getLogger("synod.service._service_keys")
 
 _DRAWS_MAX: Final = 200
 """Maximum number of random keys that an instance tries in order to find one that it owns."""
@@ -54,7 +50,7 @@ class RouteKey(NamedTuple):
 
     Example:
         ```python
-        routes, warnings = app.route_keys()
+        routes, problems = app.route_keys()
         assert not [route.path for route in routes if route.kind == "unprotected"]
         ```
 
@@ -105,7 +101,7 @@ class ServiceKeys:
         describe(layer_with(app, "routes"), self._rules)  # for scripts that export the schema without starting
 
     def decide(self, *, again: bool = False) -> KeyTable:
-        """Fix the keys, unless that is done and `again` is false, and log the doubtful ones.
+        """Fix the keys, unless that is done and `again` is false.
 
         Raises:
             UserError: the service has no keys, or they contradict each other.
@@ -113,43 +109,15 @@ class ServiceKeys:
         if again or not self.table.rules:
             vars(self).pop("reads", None)
             vars(self).pop("has_own_keys", None)
-            self.table = table = self._checked()
-            for warning in self._declarations.warnings(table):
-                _log.warning("%s: one resource may have two keys: %s", self._service, warning)
-            for template in self._declarations.unused(routes_of(self._app), self._function_rules(), root_of(self._app)):
-                _log.warning(
-                    "%s: a key template matches no route that writes, so it protects nothing: %s. Check its spelling. "
-                    "`synod routes` shows the key of each route.",
-                    self._service,
-                    template,
-                )
-            for key, similar in misspellings(self._function_rules(), table.rules):
-                _log.warning(
-                    "%s: the key of a function resembles another key: %s and %s. They do not exclude each other, and "
-                    "share no state. Correct the function's key. If it is right, add it to Service(key=[...]).",
-                    self._service,
-                    key,
-                    similar,
-                )
-            with_path = {shape.replace("{path}", "{}") for shape in table.shapes() if "{path}" in shape}
-            for rule in self._function_rules():
-                if stored_shape(rule.key) in with_path:
-                    _log.warning(
-                        "%s: a function escapes slashes in its key %s, but another write declares that parameter as a "
-                        "path. An ID with a slash therefore has two keys. Add :path to the function's parameter.",
-                        self._service,
-                        rule.key,
-                    )
-            for spelling in table.spellings():
-                if spelling.annotated_types.count(["uuid"]) > spelling.types.count(["uuid"]):
-                    _log.warning(
-                        "%s: a function takes a UUID, but its key has no type: %s. A read with an uppercase UUID "
-                        "therefore finds no state. Add :uuid to the parameter in the function's key, as in {id:uuid}.",
-                        self._service,
-                        spelling.shape,
-                    )
-            describe_all(table.rules)
+            self.table = self._checked()
+            describe_all(self.table.rules)
         return self.table
+
+    def doubts(self, table: KeyTable) -> list[str]:
+        """Return what the application must decide about its keys before the service can start."""
+        functions = self._function_rules()
+        unused = self._declarations.unused(routes_of(self._app), functions, root_of(self._app))
+        return key_doubts(table, functions, listed=self._declarations.listed(table), unused=unused)
 
     def check_concurrency(self) -> None:
         """Raise `UserError` if a limit names no route. Call this once the lifespan has added its routes."""
@@ -176,10 +144,10 @@ class ServiceKeys:
         return max((keyed.run_s for keyed in options if keyed is not None and keyed.run_s is not RUN_S), default=None)
 
     def report(self, *, has_state: bool) -> tuple[list[RouteKey], list[str]]:
-        """Return each route with its key, and the warnings about resources that may have two keys.
+        """Return each route with its key, and the `doubts`.
 
         Raises:
-            UserError: the service would not start.
+            UserError: the service has no keys, or they contradict each other.
         """
         table = self._checked()
         check_limited_routes(self._concurrency, table)
@@ -191,7 +159,7 @@ class ServiceKeys:
             if rule.route.handler is not None or rule.route.path in functions or (rule.mark and not is_readable)
         )
         reads = ReadKeys(table) if has_state else None
-        return [_row_of(rule, reads) for rule in rules], self._declarations.warnings(table)
+        return [_row_of(rule, reads) for rule in rules], self.doubts(table)
 
     def _rules(self) -> tuple[RouteRule, ...]:
         return self.table.rules or self._planned().rules

@@ -10,8 +10,10 @@ from synod.framework.state.commit import Narrowing
 from synod.framework.state.location import StateOptions, options_of
 from synod.framework.state.queries import ViewSpec
 
-from ._service_keys import RouteKey
+from ._django_sessions import TEMPLATE as SESSIONS_TEMPLATE
+from ._service_keys import RouteKey, ServiceKeys
 from .routes import Keyed
+from .tasks import TASK_KEY
 
 
 class ServiceState:
@@ -23,8 +25,9 @@ class ServiceState:
     """
 
     def __init__(
-        self, state: bool | str, ttl_s: float | None, *, is_atomic: bool, is_pipelined: bool, is_strict: bool
+        self, state: bool | str, ttl_s: float | None, *, atomic: bool | None, is_pipelined: bool, is_strict: bool
     ) -> None:
+        is_atomic = False if atomic is None else atomic
         options = options_of(state, ttl_s)
         for option, value in {"atomic": is_atomic, "pipelined": is_pipelined}.items():
             if type(value) is not bool:
@@ -36,6 +39,8 @@ class ServiceState:
         self.is_atomic = is_atomic
         self.is_pipelined = is_pipelined
         self._is_strict = is_strict
+        self._is_atomic_given = atomic is not None
+        self._is_state_given = options is not None
 
     @property
     def has_state(self) -> bool:
@@ -48,6 +53,24 @@ class ServiceState:
     def use_tables(self, narrowing: Callable[[], Narrowing]) -> None:
         """Keep tables, in the cell unless the service has named a database. See `StateOptions` for `narrowing`."""
         self.options = (self.options or StateOptions(None, None))._replace(has_tables=True, narrowing=narrowing)
+
+    def atomic_doubt(self, keys: ServiceKeys) -> str | None:
+        """Return why the service must pass `atomic`, or None if it need not.
+
+        Neither value can be the default. False keeps half of a failed transfer. True forbids a rolling deploy from False,
+        and discards what a request saves on purpose before it fails, such as a count of failed logins.
+        """
+        names = [name for name, function in keys.functions.functions.items() if function.keyed.key != TASK_KEY]
+        has_data = self._is_state_given or any(rule.key != SESSIONS_TEMPLATE for rule in keys.table_rules)
+        if self._is_atomic_given or not (names and has_data):
+            return None
+        option = "atomic=True" if self._is_state_given else "state=True, atomic=True"
+        return (
+            f"it stores data and has the keyed function {names[0]}, but does not say how a call commits. Pass {option} to "
+            "synod.Service, so that a request and the functions that it awaits save all of their changes or none. With "
+            "atomic=False, each call commits separately, and stays saved if its request fails. To deploy beside "
+            "instances that run without the option, pass atomic=False."
+        )
 
     def as_served(self, route: RouteKey) -> RouteKey:
         """Return a route as `synod routes` lists it. A transaction without a key runs like a write that creates one."""

@@ -38,13 +38,13 @@ _INSTEAD_OF_A_KEY: Final = {
     about="a path template such as /items/{sku}; writes under one matching path share a key; can be repeated",
 )
 @flag("--factory", about="call APP to create the application; by default, this is detected from its signature")
-@flag("--check", about="exit with code 1 if a write is unprotected, or if there is a warning about a key")
+@flag("--check", about="exit with code 1 if a write is unprotected")
 @json_option
 def routes(app: str, name: str | None, keys: tuple[str, ...], factory: bool, check: bool, as_json: bool) -> None:
     """List the routes of a service with their keys, and its tables.
 
     Requests with the same key run one at a time, and writes without a key are flagged. The application is imported but not
-    started, so no cell is needed.
+    started, so no cell is needed. The exit code is 1 if a doubtful key would keep the service from starting.
 
     Example: synod routes shop:app
     """
@@ -53,7 +53,7 @@ def routes(app: str, name: str | None, keys: tuple[str, ...], factory: bool, che
 
     with contextlib.redirect_stdout(sys.stderr):  # the application may print while it is imported
         service = load(app, name, keys, factory=factory)[1]
-        rows, warnings = service.route_keys()
+        rows, doubts = service.route_keys()
     tables: list[dict[str, Any]] = [
         {
             "key": one.template,
@@ -65,13 +65,14 @@ def routes(app: str, name: str | None, keys: tuple[str, ...], factory: bool, che
         for one in tables_of(service)
     ]
     unprotected = sum(row.kind == "unprotected" for row in rows)
+    warnings = []
     if unprotected:
         warnings.append(
             f"{unprotected} {'route writes' if unprotected == 1 else 'routes write'} without a key: add "
             "@synod.writes() or @synod.creates(), or @synod.unkeyed() if no key is needed"
         )
     if as_json:
-        listed = {"service": service.name, "routes": [_as_json(row) for row in rows], "warnings": warnings}
+        listed = {"service": service.name, "routes": [_as_json(row) for row in rows], "warnings": doubts + warnings}
         print_json(listed | ({"tables": tables} if tables else {}))
     else:
         click.echo(_table(rows, has_tables=bool(tables)))
@@ -81,9 +82,11 @@ def routes(app: str, name: str | None, keys: tuple[str, ...], factory: bool, che
                 *((one["key"], one["model"], _table_options(one)) for one in tables),
             ]
             click.echo("\n".join(["", *format_table(lines)]))
+        for doubt in doubts:
+            click.echo(f"error: the service cannot start: {doubt}", err=True)
         for warning in warnings:
             click.echo(f"warning: {warning}", err=True)
-    raise SystemExit(1 if check and warnings else 0)
+    raise SystemExit(1 if doubts or (check and warnings) else 0)
 
 
 def _as_json(row: RouteKey) -> dict[str, object]:

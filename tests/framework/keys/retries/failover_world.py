@@ -109,7 +109,9 @@ class Outage:
 
         await asyncio.sleep(1 + self._rng.random() / 2)
         own = self._world.hosts.split(",")[machine - 1]
-        service = synod.Service("shop", app, key="/k/{key}", cell=own, host="127.0.0.1", state=True, **self.options)
+        service = synod.Service(
+            "shop", app, key="/k/{key}", cell=own, host="127.0.0.1", state=True, **{"atomic": False} | self.options
+        )
 
         @service.writes(key="/k/{key}")
         async def append(key: int, number: int) -> None:

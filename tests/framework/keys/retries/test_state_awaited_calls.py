@@ -100,56 +100,9 @@ class Bank:
 
 @contextlib.asynccontextmanager
 async def open_bank(name="shop", **options):
-    bank = Bank(name, **{"state": True, "fenced": True} | options)
+    bank = Bank(name, **{"state": True, "atomic": False, "fenced": True} | options)
     async with serving(bank.service, raise_app_exceptions=False) as bank.client:
         yield bank
-
-
-# -- the warning --------------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("path", "key", "first"),
-    [
-        (KEYED, None, "own"),
-        (KEYED, "one", "own"),
-        (KEYED, None, "nested"),
-        (UNKEYED, None, "call"),
-        (UNKEYED, "one", "call"),
-        (SENDING, None, "own"),
-    ],
-)
-async def test_the_first_change_of_two_keys_warns(path, key, first, caplog):
-    async with open_bank() as bank:
-
-        async def work():
-            if first == "own":
-                synod.state()["total"] = synod.state().get("total", 0) + 1
-            else:
-                await (bank.indirect("b") if first == "nested" else bank.inner())
-            await bank.add("w", 1)
-
-        bank.work, bank.inner = work, lambda: bank.add("v", 1)
-        for count in (1, 2):
-            await bank.post(path, key and key * count)
-            assert path != SENDING or await bank.attempt_stored_call()
-            assert await bank.balance("w") == count
-            assert caplog.text.count("atomic=True") == 1
-
-
-async def test_changes_that_a_transaction_would_not_join_do_not_warn(caplog):
-    async with open_bank() as bank, open_bank("other") as other, open_bank("plain", state=False) as plain:
-
-        async def only_own():
-            synod.state()["total"] = await bank.balance("w") + await other.add("w", 1)
-
-        bank.inner, plain.inner = lambda: bank.add("w", 1), lambda: asyncio.sleep(0)
-        for key, work in {"a": only_own, "b": lambda: asyncio.gather(bank.inner(), bank.indirect("b"))}.items():
-            bank.work = work
-            assert (await bank.post(key=key)).is_success
-        plain.work = lambda: asyncio.gather(plain.indirect("v"), plain.indirect("w"))
-        assert (await plain.post()).is_success
-    assert "atomic=True" not in caplog.text
 
 
 # -- the same results ---------------------------------------------------------------------------------

@@ -248,6 +248,7 @@ class StatefulShop:
                 cell=self.world.hosts.split(",")[number] if self._has_sites else self.world.hosts,
                 host="127.0.0.1",
                 state=True,
+                atomic=False,
                 fenced=self.fenced,
                 session_timeout_ms=30_000 if self._has_sites else SESSION_MS,
                 drain_s=3.0,

@@ -66,7 +66,7 @@ class Shop(Commits):
     def __init__(self, monkeypatch, api=None, **options):
         super().__init__(monkeypatch)
         self.api, self.log = api or shop_api(), []
-        options = {"state": True, "pipelined": True, "session_timeout_ms": 20_000} | options
+        options = {"state": True, "atomic": False, "pipelined": True, "session_timeout_ms": 20_000} | options
         self.app = synod.Service("shop", self.api, key="/items/{sku}", **options)
 
     @contextlib.asynccontextmanager

@@ -109,6 +109,7 @@ class HotKey:
             cell=self.world.hosts,
             host="127.0.0.1",
             state=True,
+            atomic=False,
             pipelined=True,
             fenced=self.world.seed % 2 == 1,
             session_timeout_ms=SESSION_MS,

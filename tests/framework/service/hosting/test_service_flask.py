@@ -284,7 +284,7 @@ async def test_a_view_writes_through_fenced(api, serve, tmp_path):
 
 
 async def test_views_call_keyed_functions(api, serve, unique, local_hosts):
-    service = synod.Service(unique, api, key="/items/{sku}", state=True, cell=local_hosts)
+    service = synod.Service(unique, api, key="/items/{sku}", state=True, atomic=False, cell=local_hosts)
 
     @service.writes(key="/wallets/{user}")
     async def charge(user: str):

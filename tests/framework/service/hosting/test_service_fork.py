@@ -277,7 +277,7 @@ def test_a_feed_and_reads_of_state(local_hosts, unique):
     script = """
         import logging, threading
         logging.disable()
-        app = synod.Service(NAME, state=True, cell=HOSTS)
+        app = synod.Service(NAME, state=True, atomic=False, cell=HOSTS)
 
         @app.writes(key="/items/{sku}")
         async def put(sku: str):

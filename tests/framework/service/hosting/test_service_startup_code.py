@@ -96,7 +96,7 @@ def test_startup_code_is_found_exactly_if_a_server_would_run_some(shape):
 
 
 def service_with_task(api, unique, hosts):
-    app, done = synod.Service(unique, api, state=True, cell=hosts), asyncio.Event()
+    app, done = synod.Service(unique, api, state=True, atomic=False, cell=hosts), asyncio.Event()
 
     @app.writes(key="/members/{name}")
     async def welcome(name: str):

@@ -29,7 +29,7 @@ class Record:
 
 class Shop:
     def __init__(self, *, index=("name",)):
-        self.app = app = synod.Service("shop", state=True, session_timeout_ms=20_000)
+        self.app = app = synod.Service("shop", state=True, atomic=False, session_timeout_ms=20_000)
         self.users = app.table("/users/{id}", Record, index=list(index))
         self.orders = app.table("/orders/{id}", Record)
         self.events = app.table("/events/{id}", Record)

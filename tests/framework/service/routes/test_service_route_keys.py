@@ -53,7 +53,7 @@ def api(routes):
     return app
 
 
-def warnings_of(app, **options):
+def doubts_of(app, **options):
     return synod.Service("shop", app, **options).route_keys()[1]
 
 
@@ -61,7 +61,8 @@ def warnings_of(app, **options):
     ("key", "routes", "function", "is_unused"),
     [
         ("/item/{sku}", {"POST /items/{sku}": None}, None, True),
-        ("/items/{sku}", {"GET /items/{sku}": None}, None, True),
+        ("/items/{sku}", {"GET /items/{sku}": None, "POST /login": None}, None, False),
+        ("/item/{sku}", {"POST /items/{sku}": synod.unkeyed()}, None, False),
         ("/item/{sku}", {"POST /items/{sku}": None}, "/orders/{id}", True),
         ("/items/{sku}", {"POST /items/{sku}/reserve": None}, None, False),
         ("/items/{sku}", {"POST /api/v2/items/{sku}": None}, None, False),
@@ -72,7 +73,7 @@ def warnings_of(app, **options):
         ("/item/{sku}", None, None, False),
     ],
 )
-def test_a_template_that_protects_nothing_is_logged(caplog, key, routes, function, is_unused):
+def test_a_template_that_misses_a_write_is_reported(key, routes, function, is_unused):
     """Without `routes`, the application is a bare ASGI function, whose routes cannot be read."""
 
     async def bare(scope, receive, send): ...
@@ -83,8 +84,7 @@ def test_a_template_that_protects_nothing_is_logged(caplog, key, routes, functio
         @service.writes(key=function)
         async def pay(id: str): ...  # noqa: A002
 
-    service._keys.decide()
-    assert (f"a key template matches no route that writes, so it protects nothing: {key}." in caplog.text) == is_unused
+    assert (f"the key template {key} matches no route that writes" in str(service.route_keys()[1])) == is_unused
 
 
 # -- nesting --------------------------------------------------------------------------------------------
@@ -101,7 +101,7 @@ def test_a_template_that_protects_nothing_is_logged(caplog, key, routes, functio
 def test_a_mark_keeps_the_key_that_covers_its_path(mark, options, key):
     app = api({"POST /orders/{order_id}/items/{sku}": mark, "POST /orders/{order_id}/pay": None})
     assert keys_of(app, "/orders/5/items/a", "/orders/5/pay", **options) == [key, key]
-    assert warnings_of(app, **options) == []
+    assert doubts_of(app, **options) == []
 
 
 def test_an_entry_of_keys_keeps_the_key_that_covers_its_path():
@@ -109,22 +109,22 @@ def test_an_entry_of_keys_keeps_the_key_that_covers_its_path():
     assert keys_of(Starlette(), "PUT /orders/5/items/a", key="/orders/{id}", keys=keys) == ["/orders/5"]
 
 
-def test_a_key_below_another_one_is_reported_until_it_is_named(caplog):
+def test_a_key_below_another_one_is_reported_until_it_is_named():
     """Only the application knows whether a chat belongs to its user's data, so both keys stay."""
     routes = {"POST /users/{user}": synod.writes(), "POST /users/{user}/chats/{chat}": synod.writes()}
     assert keys_of(api(routes), "/users/1", "/users/1/chats/2") == ["/users/1", "/users/1/chats/2"]
-    (warning,) = caplog.messages
-    assert "POST /users/{user}/chats/{chat} has" in warning
-    assert "key='/users/{user}'" in warning
+    (doubt,) = doubts_of(api(routes))
+    assert "POST /users/{user}/chats/{chat} has" in doubt
+    assert "key='/users/{user}'" in doubt
     routes["POST /users/{user}/chats/{chat}"] = synod.writes(key="/users/{user}/chats/{chat}")
-    assert warnings_of(api(routes), key="/users/{user}") == []
+    assert doubts_of(api(routes), key="/users/{user}") == []
     assert keys_of(api(routes), "/users/1/chats/2", key="/users/{user}") == ["/users/1/chats/2"]
 
 
 def test_a_key_below_the_route_of_a_named_key_is_reported():
     routes = {"POST /shop/orders/{id}": synod.writes("/orders/{id}"), "POST /shop/orders/{o}/items/{i}": synod.writes()}
-    (warning,) = warnings_of(api(routes))
-    assert "key='/orders/{o}'" in warning
+    (doubt,) = doubts_of(api(routes))
+    assert "key='/orders/{o}'" in doubt
 
 
 def test_a_mark_does_not_inherit_a_key_that_is_longer_than_its_own():
@@ -153,7 +153,7 @@ def test_a_named_key_applies_to_its_neighbors_below_a_prefix(prefix, is_mounted)
     app.mount(prefix, inner) if is_mounted else app.include_router(inner.router, prefix=prefix)
     start = prefix.format(shop="a")
     assert keys_of(app, f"{start}/orders/5/items", f"{start}/orders/5/items/a") == ["/orders/5"] * 2
-    assert warnings_of(app) == []
+    assert doubts_of(app) == []
 
 
 @pytest.mark.parametrize("prefixes", [("/api/v2", "/api/v10"), ("", "/internal"), ("/app", "/mobile")])
@@ -201,9 +201,9 @@ def test_two_named_keys_for_one_path_fail_the_start():
 
 @pytest.mark.parametrize("other", ["/admin/orders/{id}", "/users/{user}/orders/{id}"])
 def test_a_second_path_to_what_may_be_the_same_resource_is_reported(other):
-    (warning,) = warnings_of(api({"POST /api/orders/{id}": synod.writes(), f"POST {other}": synod.writes()}))
-    assert warning.startswith(f"POST {other} has the key")
-    assert "key='/api/orders/{id}'" in warning
+    (doubt,) = doubts_of(api({"POST /api/orders/{id}": synod.writes(), f"POST {other}": synod.writes()}))
+    assert doubt.startswith(f"POST {other} has the key")
+    assert "key='/api/orders/{id}'" in doubt
 
 
 @pytest.mark.parametrize(
@@ -216,31 +216,31 @@ def test_a_second_path_to_what_may_be_the_same_resource_is_reported(other):
 )
 def test_paths_that_name_the_same_kind_of_id_are_reported_until_one_key_is_named(first, second):
     routes = {f"POST {first}": synod.writes(), f"POST {second}": synod.writes()}
-    (warning,) = warnings_of(api(routes))
-    assert warning.startswith(f"POST {second} has the key")
-    same, separate = warning.split("'")[1::2]
+    (doubt,) = doubts_of(api(routes))
+    assert doubt.startswith(f"POST {second} has the key")
+    same, separate = doubt.split("'")[1::2]
     for key in (separate, same):
         routes[f"POST {second}"] = synod.writes(key=key)
-        assert warnings_of(api(routes)) == []
+        assert doubts_of(api(routes)) == []
     assert len({row.key.partition("{")[0] for row in synod.Service("shop", api(routes)).route_keys()[0]}) == 1
 
 
 def test_an_action_that_the_key_takes_for_an_id_is_reported():
     app = api(dict.fromkeys(["PUT /orders/{order_id}", "POST /orders/cancel/{order_id}", "POST /orders/import"]))
-    (warning,) = warnings_of(app, key="/orders/{order_id}")
-    assert warning.startswith("POST /orders/cancel/{order_id} has the key /orders/cancel and")
-    assert "key='/orders/{order_id}'" in warning
+    (doubt,) = doubts_of(app, key="/orders/{order_id}")
+    assert doubt.startswith("POST /orders/cancel/{order_id} has the key /orders/cancel and")
+    assert "key='/orders/{order_id}'" in doubt
 
 
 def test_one_id_for_different_resources_is_not_reported():
     urls = ["/users/{user_id}", "/carts/{user_id}", "/films/{a}/notes/{note_id}", "/posts/{a}/notes/{note_id}"]
-    assert warnings_of(api({f"POST {url}": synod.writes() for url in [*urls, "/packages/{a}/{version}"]})) == []
+    assert doubts_of(api({f"POST {url}": synod.writes() for url in [*urls, "/packages/{a}/{version}"]})) == []
 
 
 def test_a_version_parameter_in_a_key_is_reported():
-    (warning,) = warnings_of(api({"POST /api/{version}/orders/{id}/pay": synod.writes()}))
-    assert "key='/api/orders/{id}'" in warning
-    assert warnings_of(api({"POST /api/{version}/orders/{id}/pay": synod.writes("/api/orders/{id}")})) == []
+    (doubt,) = doubts_of(api({"POST /api/{version}/orders/{id}/pay": synod.writes()}))
+    assert "key='/api/orders/{id}'" in doubt
+    assert doubts_of(api({"POST /api/{version}/orders/{id}/pay": synod.writes("/api/orders/{id}")})) == []
 
 
 def test_one_router_with_different_dependencies_keeps_its_keys():
@@ -249,15 +249,15 @@ def test_one_router_with_different_dependencies_keeps_its_keys():
     for region in ("eu", "us"):
         app.include_router(router, prefix=f"/{region}", dependencies=[Depends(handler())])
     assert keys_of(app, "/eu/orders/5", "/us/orders/5") == ["/eu/orders/5", "/us/orders/5"]
-    assert len(warnings_of(app)) == 1
+    assert len(doubts_of(app)) == 1
 
 
-def test_different_resources_keep_their_keys_without_a_warning():
+def test_different_resources_keep_their_keys_without_a_doubt():
     urls = ["/shop/items/{id}", "/blog/items/{id}", "/posts/{a}/notes/{b}", "/films/{a}/notes/{b}", "/docs/no-{id}"]
     app = api({f"POST {url}": synod.writes() for url in urls} | {"POST /shop/items/{id}/x": synod.writes("/x/{id}")})
     requests = [url.format(id=5, a=1, b=2) for url in urls]
     assert keys_of(app, *requests, "/shop/items/5/x") == [*requests, "/x/5"]
-    assert warnings_of(app) == []
+    assert doubts_of(app) == []
 
 
 # -- suffixes -------------------------------------------------------------------------------------------
@@ -421,7 +421,7 @@ def test_django_routes_have_marks_converters_and_suffixes(project):
     requests = "PUT /orders/05/", "/orders/5/pay", "/orders/05.json", "/de/orders/5/pay"
     assert keys_of(app, *requests) == ["/orders/5"] * 4
     assert keys_of(app, "GET /orders/5/", "GET /orders/5/pay") == [None, None]
-    assert warnings_of(app) == []
+    assert doubts_of(app) == []
 
 
 def test_marks_and_types_are_read_from_django_ninja_and_below_api_view(project):

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.usefixtures("synod_cell")
 
 def shop():
     api = FastAPI()
-    app = synod.Service("shop", api, key="/items/{sku}", state=True, session_timeout_ms=20_000)
+    app = synod.Service("shop", api, key="/items/{sku}", state=True, atomic=False, session_timeout_ms=20_000)
 
     @app.writes(key="/counters/{name}")
     async def count(name: str):
@@ -68,7 +68,7 @@ def test_an_error_that_leaves_the_application_tells_it_too():
                 await count("a")
             await app.state_of("/counters/" + "a" * 5000)
 
-    app = synod.Service("shop", application, key="/items/{sku}", state=True, session_timeout_ms=20_000)
+    app = synod.Service("shop", application, key="/items/{sku}", state=True, atomic=False, session_timeout_ms=20_000)
 
     @app.writes(key="/counters/{name}")
     async def count(name: str):

@@ -56,7 +56,13 @@ class Shop:
 
     def __init__(self, edge: EdgeWorld, place: str, hosts: str, options: dict[str, Any]) -> None:
         self._edge, self._place = edge, place
-        options = {"key": "/items/{sku}", "keys": {"POST /orders": synod.creates()}, "state": True, **options}
+        options = {
+            "key": "/items/{sku}",
+            "keys": {"POST /orders": synod.creates()},
+            "state": True,
+            "atomic": False,
+            **options,
+        }
         self.service = synod.Service("shop", self._handle, cell=hosts, host="127.0.0.1", fenced=True, **options)
 
         async def add(sku: str, fails: bool = False) -> int:

@@ -58,7 +58,7 @@ class Burst:
 
         keys = {f"POST {KEY}": synod.Keyed(**self._keyed)} if self._keyed else {}
         service = synod.Service(
-            "shop", app, key=KEY, keys=keys, cell=self.world.hosts, host="127.0.0.1", **self._options
+            "shop", app, key=KEY, keys=keys, cell=self.world.hosts, host="127.0.0.1", atomic=False, **self._options
         )
         function = service.writes(key=KEY)(work)
         async with service:

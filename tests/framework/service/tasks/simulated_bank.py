@@ -100,6 +100,7 @@ class Bank:
             cell=self.world.hosts,
             host="127.0.0.1",
             state=True,
+            atomic=False,
             fenced=self.world.seed % 2 == 1,
             session_timeout_ms=self.session_ms,
             drain_s=3.0,

@@ -91,7 +91,7 @@ async def test_a_send_that_cannot_be_saved_raises(kind):
             return StreamingResponse((world.count.send("never") or "" for _ in "a"), 400)
         return StreamingResponse((send() for _ in "a"), 400)
 
-    other = synod.Service("other", state=True)
+    other = synod.Service("other", state=True, atomic=False)
 
     @other.writes(key="/k/{k}")
     async def foreign(k):
@@ -196,7 +196,7 @@ async def test_a_stream_that_has_begun_can_send_within_the_limits_of_one_write(k
 async def test_a_sent_call_gets_the_same_arguments_and_key_as_an_awaited_one():
     world, seen = World(), []
 
-    @world.app.writes(key="/orders/{order}/{name}")
+    @world.app.writes(key="/orders/{order:uuid}/{name}")
     async def pay(order: UUID, name: str, amount: Decimal, *, seconds: date):
         seen.append((synod.current_run().key, order, name, amount, seconds))
 

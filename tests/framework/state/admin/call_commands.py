@@ -28,7 +28,7 @@ class Shop:
 
     def deliver(self, prefix="/items", meanwhile=lambda: None):
         """Run all calls, and return how many were ever applied. Each attempt calls `meanwhile`."""
-        app = synod.Service("shop", state=self.url or True, session_timeout_ms=20_000)
+        app = synod.Service("shop", state=self.url or True, atomic=False, session_timeout_ms=20_000)
 
         @app.writes(key=prefix + "/{sku}")
         async def restock(sku: str):

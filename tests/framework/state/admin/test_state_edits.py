@@ -52,7 +52,7 @@ class Counters:
 
     def __init__(self, **options):
         api, self.held, self.resume = fastapi.FastAPI(), asyncio.Event(), asyncio.Event()
-        self.app = synod.Service("counters", api, key="/c/{name:int}", **{"state": True, **options})
+        self.app = synod.Service("counters", api, key="/c/{name:int}", **{"state": True, "atomic": False, **options})
         self.view = self.app.view("/c/{name:int}", Count, index=["n"])
         self.http = httpx.AsyncClient(transport=httpx.ASGITransport(self.app), base_url="http://counters")
 

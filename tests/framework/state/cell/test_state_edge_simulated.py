@@ -39,7 +39,7 @@ class Prices:
 
 
 def shop(hosts, ttl_s):
-    app = synod.Service("shop", cell=hosts, host="127.0.0.1", state=True, state_ttl_s=ttl_s, fenced=True)
+    app = synod.Service("shop", cell=hosts, host="127.0.0.1", state=True, atomic=False, state_ttl_s=ttl_s, fenced=True)
 
     @app.writes(key="/items/{name}")
     async def put(name: str, number: int):

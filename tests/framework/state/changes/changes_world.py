@@ -30,7 +30,7 @@ def store(request, tmp_path):
 
 
 def shop(**options):
-    app = synod.Service("shop", session_timeout_ms=20_000, **{"state": True} | options)
+    app = synod.Service("shop", session_timeout_ms=20_000, **{"state": True, "atomic": False} | options)
 
     @app.writes(key="/items/{sku:int}")
     async def put(stock, sku: int = 1):

@@ -94,7 +94,7 @@ async def websocket(port):
 )
 async def test_a_client_gets_changes_and_its_disconnection_releases_the_key(make, view, guide, urls, monkeypatch):
     monkeypatch.setattr(_watchers, "WATCHED_KEYS_MAX", 1)
-    app = guide["app"] = synod.Service("library", make(guide, urls), key="/members/{name}", state=True)
+    app = guide["app"] = synod.Service("library", make(guide, urls), key="/members/{name}", state=True, atomic=False)
     borrow = app.writes(key="/members/{name}")(guide["borrow"])
 
     async def is_released():

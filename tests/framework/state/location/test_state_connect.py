@@ -13,7 +13,7 @@ READ_AND_ADMIN = 17
 
 
 def shop(state):
-    app = synod.Service("shop", state=state)
+    app = synod.Service("shop", state=state, atomic=False)
 
     @app.writes(key="/items/{sku}")
     async def add(sku: str):

@@ -20,7 +20,7 @@ def release(argument, *, route=None, key="/items/{sku}", migrated=None):
         migrated.extend([found async for found, _ in app.states(key.partition("{")[0])])
 
     api = FastAPI(lifespan=None if migrated is None else synod.Jobs("shop", migrate).lifespan)
-    app = synod.Service("shop", api, state=True)
+    app = synod.Service("shop", api, state=True, atomic=False)
 
     @app.writes(key=key)
     async def add(sku: argument):

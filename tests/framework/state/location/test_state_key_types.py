@@ -37,7 +37,7 @@ def release(kind=str, *, key="/items/{sku}", function=None, argument=str):
     async def add(sku: argument):
         return add_one()
 
-    client = TestClient(synod.Service("shop", api, key=key, state=True))
+    client = TestClient(synod.Service("shop", api, key=key, state=True, atomic=False))
     client.add = function and client.app.writes(key=function)(add)
     return client
 
@@ -146,12 +146,12 @@ def test_a_new_route_that_takes_over_stored_keys_is_checked():
         posted(routes("/items/{sku:int}"), "/")
 
 
-def test_a_function_keeps_its_escaped_slashes_until_they_are_renamed(monkeypatch, caplog):
+def test_a_function_keeps_its_escaped_slashes_until_they_are_renamed(monkeypatch):
     path = "/items/{sku:path}"
-    assert called(release(key=path, function="/items/{sku}"), "a/b") == 1
-    assert "a function escapes slashes" in caplog.text
-    assert called(release(key=path, function="/items/{sku}"), "a%2Fb") == 2
-    assert "two arguments share a key" in caplog.text
+    with pytest.raises(synod.UserError, match=r"a function escapes slashes.*sku:path.*sku:str"):
+        called(release(key=path, function="/items/{sku}"), "a/b")
+    assert called(release(key=path, function="/items/{sku:str}"), "a/b") == 1
+    assert called(release(key=path, function="/items/{sku:str}"), "a%2Fb") == 2
     command("rm", "/state/shop/types")  # 0.3.0 records only the shapes
     with pytest.raises(synod.UserError, match="such as '/items/a%2Fb'"):
         posted(release(key=path, function=path), "/")

@@ -30,7 +30,7 @@ def release(*keys, function=None, state=True):
 
     for key in keys:
         api.post(key)(lambda sku: add_one())
-    service = synod.Service("shop", api, key=keys, state=state)
+    service = synod.Service("shop", api, key=keys, state=state, atomic=False)
     if function:
         service.writes(key=function)(add)
     return TestClient(service)
@@ -113,9 +113,13 @@ def test_shapes_match_whole_keys():
     assert not any(map(matches, ["/axb/1", "/a.b/1/2", "/filesx", "/posts/1"]))
 
 
-@pytest.mark.parametrize(
-    ("function", "is_warned"), [("/item/{sku}", True), ("/itmes/{sku}", True), (ITEMS, False), (CARTS, False)]
-)
-def test_a_misspelled_key_of_a_function_is_a_warning(synod_cell, caplog, function, is_warned):
-    posted(release(ITEMS, function=function), "/items/a")
-    assert (f"resembles another key: {function} and {ITEMS}" in caplog.text) is is_warned
+@pytest.mark.parametrize("function", ["/item/{sku}", "/itmes/{sku}"])
+def test_a_misspelled_key_of_a_function_is_refused_until_it_is_listed(synod_cell, function):
+    with pytest.raises(synod.UserError, match=f"the key {function} of a function resembles the key {ITEMS}"):
+        posted(release(ITEMS, function=function), "/items/a")
+    assert posted(release(ITEMS, function, function=function), "/items/a") == 1
+
+
+@pytest.mark.parametrize("function", [ITEMS, CARTS])
+def test_the_same_key_or_a_different_one_is_no_misspelling(synod_cell, function):
+    assert posted(release(ITEMS, function=function), "/items/a") == 1

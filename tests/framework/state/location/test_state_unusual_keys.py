@@ -21,7 +21,7 @@ class Plan(enum.Enum):
     "template", ["/w/{plan}/{day}/{user}", "/w/{user}/{plan}/{day}", "/w/{plan}/{day}/{user:path}"]
 )
 async def test_a_function_builds_the_key_that_it_writes(template):
-    app = synod.Service("bank", state=True, session_timeout_ms=20_000)
+    app = synod.Service("bank", state=True, atomic=False, session_timeout_ms=20_000)
 
     @app.writes(key=template)
     async def credit(user: str, plan: Plan, day: date, cents: int):
@@ -43,7 +43,7 @@ async def test_a_function_builds_the_key_that_it_writes(template):
 
 
 async def test_a_traceback_has_no_raw_key_whoever_logs_it(caplog):
-    app = synod.Service("shop", state=True, session_timeout_ms=20_000)
+    app = synod.Service("shop", state=True, atomic=False, session_timeout_ms=20_000)
 
     @dataclass
     class Item:

@@ -318,7 +318,7 @@ async def test_a_query_fails_once_the_state_has_moved(start, url, change):
 
 
 def shop(url):
-    app = synod.Service("shop", state=url)
+    app = synod.Service("shop", state=url, atomic=False)
 
     @app.writes(key="/items/{sku}")
     async def add(sku: str):

@@ -56,7 +56,7 @@ def cell(request, synod_cell, tmp_path):
 
 class Shop:
     def __init__(self, model=Item, index=("stock", "title", "tags"), **options):
-        self.app = app = synod.Service("shop", state=True, session_timeout_ms=20_000, **options)
+        self.app = app = synod.Service("shop", state=True, session_timeout_ms=20_000, **{"atomic": False} | options)
         self.view = app.view("/items/{sku}", model, index=index)
 
         @app.writes(key="/items/{sku}")
@@ -446,7 +446,7 @@ def test_only_a_view_imports_sqlite_and_a_forked_child_has_its_own_copy(synod_ce
         import asyncio, dataclasses, os, sys, synod
 
         def make():
-            app = synod.Service("shop", state=True, cell=sys.argv[1], session_timeout_ms=20_000)
+            app = synod.Service("shop", state=True, atomic=False, cell=sys.argv[1], session_timeout_ms=20_000)
 
             @app.writes(key="/items/{sku}")
             async def put(sku: str):

@@ -25,7 +25,7 @@ async def test_views_share_one_extra_client_and_watch_and_other_services_have_ne
         return submit(cell, request, *arguments, **options)
 
     monkeypatch.setattr(synod.Cell, "submit", counted)
-    app = synod.Service("shop", state=True, session_timeout_ms=20_000)
+    app = synod.Service("shop", state=True, atomic=False, session_timeout_ms=20_000)
     declared = [app.view("/items/{sku}", Item) for _ in range(views)]
 
     @app.writes(key="/items/{sku}")

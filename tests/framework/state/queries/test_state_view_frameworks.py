@@ -95,7 +95,7 @@ def shop(framework, urls, **options):
         return {"count": await view.count(stock=stock)}
 
     api = framework(count, urls)
-    app = synod.Service("shop", api, state=True, session_timeout_ms=20_000, **options)
+    app = synod.Service("shop", api, state=True, session_timeout_ms=20_000, **{"atomic": False} | options)
     view = app.view("/items/{sku}", Item, index=["stock"])
 
     @app.writes(key="/items/{sku}")

@@ -33,7 +33,7 @@ class Lists:
         world.process(self._lister, script)
 
     def _service(self):
-        app = synod.Service("shop", cell=self.world.hosts, host="127.0.0.1", state=True, fenced=True)
+        app = synod.Service("shop", cell=self.world.hosts, host="127.0.0.1", state=True, atomic=False, fenced=True)
 
         @app.writes(key="/items/{key}")
         async def put(key: int, number: int | None):

@@ -29,7 +29,7 @@ class World:
         self.random = random.Random(seed)
         self.meanings, self.well_formed = {}, set()
         self.twins = TWINS
-        self.app = synod.Service("things", state=state)
+        self.app = synod.Service("things", state=state, atomic=False)
 
         async def store(fields):
             synod.state().clear()

@@ -5,16 +5,13 @@ from __future__ import annotations
 from ._automatic_keys import AutomaticKeys
 from ._call_ids import CHANGED, CallIds, current_calls
 from ._call_record import KeyedRecord
-from ._separate_commits import SeparateCommits, changed_keys, note_changed_keys, reporting_keys
+from ._read_results import reporting_key
 
 __all__ = [
     "CHANGED",
     "AutomaticKeys",
     "CallIds",
     "KeyedRecord",
-    "SeparateCommits",
-    "changed_keys",
     "current_calls",
-    "note_changed_keys",
-    "reporting_keys",
+    "reporting_key",
 ]

@@ -28,9 +28,8 @@ from synod.framework.service.kinds import Write
 from synod.framework.service.retries import CURRENT_CALLS, Lifetime, RequestCalls, caller_of, fingerprint_of
 from synod.framework.shards import GENERATED_KEY_PREFIX, run_if_any
 
-from ._read_results import READ_BYTES_MAX, READS, ReadResult, UnstoredReads
+from ._read_results import KEYS, READ_BYTES_MAX, READS, ReadResult, UnstoredReads
 from ._refusal import UNDONE, refusal_in
-from ._separate_commits import KEYS
 
 _log = logging.getLogger("synod.state")
 

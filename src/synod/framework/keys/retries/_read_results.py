@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from synod.base import NotApplied, OutcomeUnknown
 from synod.formats.state import StoredCall
+from synod.framework.http.asgi import Message, Send
 from synod.framework.service.retries import RESULT_BYTES_MAX, Fingerprint, record_of
 from synod.framework.shards import Run
 from synod.framework.state import RequestId, unsaved
@@ -28,8 +29,22 @@ from synod.framework.state.commit import Entry, EntryLoader
 
 READS: Final = b"call-reads"
 
+KEYS: Final = b"call-keys"
+"""In the response to a call: a JSON list that starts with the function's key, under which a result would be stored."""
+
 READ_BYTES_MAX: Final = 32 * 1024
 """Maximum size of the results that one call carries, each with about 160 bytes of names: half the limit of its headers."""
+
+
+def reporting_key(send: Send, key: str) -> Send:
+    """Add the function's key to the response of a call."""
+
+    async def report(message: Message) -> None:
+        if message["type"] == "http.response.start":
+            message = {**message, "headers": [*message["headers"], (KEYS, json.dumps([key]).encode())]}
+        await send(message)
+
+    return report
 
 
 class ReadResult(NamedTuple):

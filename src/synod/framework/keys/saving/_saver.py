@@ -5,13 +5,12 @@ Start with `KeyedSaver.write`. The rest is as for tables: see `framework.service
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import nullcontext
 from functools import partial
 
 from synod.base import QuotaExceeded, SynodError
 from synod.framework.http.asgi import App, Send
-from synod.framework.keys.retries import AutomaticKeys, KeyedRecord, SeparateCommits, changed_keys, reporting_keys
+from synod.framework.keys.retries import AutomaticKeys, KeyedRecord, reporting_key
 from synod.framework.keys.state import Pipelines, Stage
 from synod.framework.keys.transactions import Borrower, KeyedAttempt
 from synod.framework.service.kinds import Handler, Write
@@ -39,7 +38,6 @@ class KeyedSaver:
 
     def __init__(self, storage: Storage, borrower: Borrower, *, is_atomic: bool, is_pipelined: bool) -> None:
         self._storage, self._borrower, self._is_atomic = storage, borrower, is_atomic
-        self._separate_commits = SeparateCommits(storage.service)
         self.automatic_keys = AutomaticKeys(storage.service, storage.session_timeout_s, storage.loop.time)
         self._pipelines = Pipelines(storage.store, storage.outbox, self._identify) if is_pipelined else None
         self._gate = Gate(storage.loop)
@@ -76,7 +74,7 @@ class KeyedSaver:
             run.key, record.with_reads(target) if record else target, attempt or stage or storage.outbox, state
         )
         if write.kind == "call":
-            send = reporting_keys(send, run, state, is_atomic=attempt is not None and attempt.is_atomic)
+            send = reporting_key(send, run.key)
         pipelined = None if stage is None else PipelinedWrite(storage.loop, stage, saves)
         fingerprint, calls = (retry.fingerprint, retry.calls) if retry else (None, None)
         response = SavingResponse(write.app, saves, send, run, attempt, fingerprint, calls, pipelined)
@@ -90,8 +88,6 @@ class KeyedSaver:
             is_joined = attempt is not None and attempt.is_joined
             if is_joined or storage.catalog is not None or state.copy.is_used:
                 run.note_state_used()
-            if run.changed_keys:
-                self._check_commits(write, run, state, attempt)
             if timed is not None and not is_joined and storage.catalog is None:
                 self._hint.count(run, timed)
             storage.end_write(write, run, response)
@@ -134,10 +130,7 @@ class KeyedSaver:
         saves = Saves(run.key, attempt or entry, attempt or stage or storage.outbox, state, is_delivery=True)
         pipelined = None if stage is None else PipelinedWrite(storage.loop, stage, saves)
         response = SavingResponse(None, saves, send, run, attempt, None, CURRENT_CALLS.get(), pipelined)
-        try:
-            await self._call(handler, response, state, attempt, pipelined)
-        finally:
-            self._check_commits(write, run, state, attempt)
+        await self._call(handler, response, state, attempt, pipelined)
 
     async def _call(
         self,
@@ -163,15 +156,6 @@ class KeyedSaver:
                 pipelined.close()
             elif pipelines is not None and isinstance(response.saves.failure, QuotaExceeded):
                 pipelines.note_full()
-
-    def _check_commits(self, write: Write, run: Run, state: KeyState, attempt: KeyedAttempt | None) -> None:
-        if attempt is None or not attempt.is_atomic:
-            has_records = attempt is not None and attempt.transaction is not None and attempt.transaction.has_written
-            keys = changed_keys(run, state) | ({"records of tables"} if has_records else set())
-            self.check_separate_commits(write.method, write.path, {run.service: keys})
-
-    def check_separate_commits(self, method: str, path: str, changes: Mapping[str, set[str]]) -> None:
-        self._separate_commits.check(method, path, changes)
 
     async def lend(self, run: Run) -> Loan:
         """Load a key for a transaction. Its pipeline must end, because the borrower will change the stored state."""

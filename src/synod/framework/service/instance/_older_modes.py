@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable
 from typing import Any, Protocol
 
 from synod.framework.http.asgi import App, Message, Receive, Send
@@ -46,9 +46,6 @@ class KeySaver(Saver[Any], Protocol):
 
     async def share(self, write: Write, handler: Handler, send: Send) -> None:
         """Serve a request with `busy="share"`. Another request may be writing to its key, so it cannot save."""
-
-    def check_separate_commits(self, method: str, path: str, changes: Mapping[str, set[str]]) -> None:
-        """Warn if a request has changed two keys of this service."""
 
 
 class Loans(Protocol):

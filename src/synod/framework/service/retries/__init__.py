@@ -5,7 +5,7 @@ from __future__ import annotations
 from ._credentials import caller_of, fingerprint_of
 from ._idempotency import hide_automatic_key, ids_of
 from ._lifetime import Lifetime, request_id
-from ._request_calls import CURRENT_CALLS, UNKEYED_CHANGES, NumberedCalls, RequestCalls
+from ._request_calls import CURRENT_CALLS, NumberedCalls, RequestCalls
 from ._retry_record import RetryRecord
 from ._sent_writes import SentWrites
 from ._stored_response import (
@@ -23,7 +23,6 @@ __all__ = [
     "CURRENT_CALLS",
     "RECORD_BYTES_MAX",
     "RESULT_BYTES_MAX",
-    "UNKEYED_CHANGES",
     "Fingerprint",
     "Lifetime",
     "NumberedCalls",

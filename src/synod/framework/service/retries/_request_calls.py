@@ -19,9 +19,6 @@ _log = logging.getLogger("synod.state")
 
 CURRENT_CALLS: Final[ContextVar[RequestCalls | None]] = ContextVar("synod_calls", default=None)
 
-UNKEYED_CHANGES: Final[ContextVar[dict[str, set[str]] | None]] = ContextVar("synod_changes", default=None)
-"""The counterpart of `Run.changed_keys` for a request without a key."""
-
 
 class NumberedCalls(Protocol):
     """What the calls of one attempt mean for its response."""

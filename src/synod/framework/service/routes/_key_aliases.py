@@ -6,12 +6,12 @@
     come from the same handler and dependencies under two prefixes              likewise
     `/shop/orders/{id}`, where another route of it names `key="/orders/{id}"`   the named key
     two different named keys for the same path                                  an error
-    `/orders/{id}` and `/orders/{id}/items/{sku}`                               a warning
-    `/orders/{id}` and `/admin/orders/{id}`, with different handlers            a warning
-    `/shop/orders/{order_id}` and `/admin/orders/{order_id}`                    a warning
-    `/api/{version}/orders/{id}` with two versions                              a warning
+    `/orders/{id}` and `/orders/{id}/items/{sku}`                               a doubt
+    `/orders/{id}` and `/admin/orders/{id}`, with different handlers            a doubt
+    `/shop/orders/{order_id}` and `/admin/orders/{order_id}`                    a doubt
+    `/api/{version}/orders/{id}` with two versions                              a doubt
 
-The last four are correct in some applications, so their keys stay. A key that a route or function names is never changed.
+The last four are correct in some applications, so `key=` must decide them. A key that a route or function names is never changed.
 The lowest version wins so that adding `/v2` keeps the keys of `/v1`, and the release that adds it can be rolled out.
 
 There is also a warning if one handler serves two paths with different dependencies or under different names, such as
@@ -29,10 +29,12 @@ from typing import Final
 from synod.base import UserError
 from synod.framework.service.routes import _paths as paths
 
-from ._route import Route, RouteRule
+from ._route import TABLES_PATH, Route, RouteRule
 
 _SIMILARITY_MIN: Final = 0.8
 """Includes `item` and `items`, and two swapped letters in a word of five."""
+
+_WHERE: Final = "Pass the key to @synod.writes(), or to synod.Keyed() in Service(keys=...)."
 
 _VERSIONED: Final = re.compile(r"(/api)?/v?\{(?:api_?)?version(?::\w+)?\}(/.*\})", re.IGNORECASE)
 
@@ -126,7 +128,7 @@ def _tail(shape: str) -> str:
     return "/".join(head.split("/")[-2:]) + brace + rest
 
 
-def ambiguity_warnings(rules: Sequence[RouteRule], listed: Sequence[RouteRule]) -> list[str]:
+def ambiguities(rules: Sequence[RouteRule], listed: Sequence[RouteRule]) -> list[str]:
     """Return a message for each key that may denote the same resource as another key.
 
     Args:
@@ -146,18 +148,20 @@ def ambiguity_warnings(rules: Sequence[RouteRule], listed: Sequence[RouteRule]) 
     for (shape, ours), (other_shape, theirs) in permutations(by_shape.items(), 2):
         if any(rule.is_named for rule in ours) or frozenset((shape, other_shape)) in reported:
             continue
+        if all(rule.route.path.startswith(TABLES_PATH) for rule in theirs):
+            continue  # commits protect a table's records, whichever key a route has
         for rule, other, suggestion in _suspects(ours, theirs, may_nest=shape in on_purpose):
             reported.add(frozenset((shape, other_shape)))
             messages.append(
                 f"{rule.route} has the key {rule.key} and {other.route} has the key {other.key}, so they can run "
-                f"concurrently. If they change the same data, give the first route key={suggestion!r}; if they do not, "
-                f"confirm that with key={rule.key!r}"
+                f"concurrently. If they change the same data, give the first route key={suggestion!r}. If they do not, "
+                f"confirm that with key={rule.key!r}. {_WHERE}"
             )
             break
     unnamed = [ours[0] for ours in by_shape.values() if not any(rule.is_named for rule in ours)]
     return messages + [
         f"{rule.route} has a different key for each version. If the versions change the same data, give it "
-        f"key={(found[1] or '') + found[2]!r}; if they do not, confirm that with key={rule.key!r}"
+        f"key={(found[1] or '') + found[2]!r}. If they do not, confirm that with key={rule.key!r}. {_WHERE}"
         for rule in unnamed
         if (found := _VERSIONED.fullmatch(rule.key))
     ]

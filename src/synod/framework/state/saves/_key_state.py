@@ -28,12 +28,11 @@ class KeyState:
         copy: the dict and the models that the handler reads and changes.
     """
 
-    __slots__ = ("_is_renewing", "_is_write", "_loaded", "_saving", "copy", "key")
+    __slots__ = ("_is_renewing", "_is_write", "_saving", "copy", "key")
 
     def __init__(self, key: str, loaded: bytes, *, is_write: bool) -> None:
         self.key = key
         self.copy = WorkingCopy(key, loaded, can_save=is_write)
-        self._loaded = loaded
         self._is_write = is_write
         self._is_renewing = False
 
@@ -46,11 +45,6 @@ class KeyState:
             )
         self.copy.note_used()
         self._is_renewing = self.copy.stored != EMPTY
-
-    @property
-    def has_new_value(self) -> bool:
-        """Whether the request has saved a state other than the one that it loaded."""
-        return self.copy.stored != self._loaded
 
     @property
     def is_changed(self) -> bool:
