@@ -18,7 +18,7 @@ import synod
 from _waiting import wait_until
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options
-from framework.tables.library_world import in_cell
+from framework.tables.library_world import accept, in_cell
 from synod.framework.service._internal import models_of
 from synod.framework.service.instance import _model_check
 from synod.framework.state.location import read_schemas
@@ -157,6 +157,7 @@ async def test_a_release_starts_with_a_warning_that_a_migration_ends(options, ca
 
     async with app:
         await add()
+    await accept(declare(new, **options)[0])
     app, items = declare(new, **options)
     async with app, synod.connect() as cell:
 

@@ -12,6 +12,7 @@ from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, needing, options
 from framework.tables.library_world import in_both, in_cell
 from framework.tables.rolling_deploys import Duplicate, Fleet, LostWrite, Release, WrongQuery
+from synod.framework.service.instance._model_check import ModelCheck
 
 pytestmark = pytest.mark.slow
 
@@ -137,7 +138,7 @@ async def test_renaming_a_field_with_an_alias(fleet):
     ],
     indirect=["options"],
 )
-async def test_replacing_a_field(fleet, steps, caplog):
+async def test_replacing_a_field(fleet, steps):
     """All five steps, all the way back, and all five again."""
 
     async def go_forward(deploy):
@@ -151,7 +152,6 @@ async def test_replacing_a_field(fleet, steps, caplog):
 
     await fleet.start(FIRST)
     await go_forward(fleet.deploy)
-    assert "drops credits" in caplog.text
     await fleet.deploy(steps[3])
     await fleet.migrate(steps["back"])
     await fleet.deploy(steps[1])
@@ -267,12 +267,16 @@ async def test_adding_a_unique_value(fleet):
 
 
 @in_cell
-async def test_the_audit_finds_the_write_that_a_rename_without_step_3_loses(fleet):
+async def test_a_rename_without_step_3_is_refused_because_it_would_lose_a_write(fleet, monkeypatch):
     await fleet.start(FIRST)
     await fleet.deploy(RENAME[1])
     await fleet.migrate(RENAME[2])
     tolerant = edited(RENAME[1], "credits: int\n", "credits: int = 0\n")  # or it cannot load the new records
     await fleet.deploy(tolerant)
+    with pytest.raises(synod.UserError, match="drops credits"):
+        await fleet.deploy(RENAME[4])
+    await fleet.audit()
+    monkeypatch.setattr(ModelCheck, "_check_beside_others", lambda *_: None)
     with pytest.raises(LostWrite, match="cents"):
         await fleet.deploy(RENAME[4])
     fleet.serving = fleet.serving[1:]
@@ -281,8 +285,7 @@ async def test_the_audit_finds_the_write_that_a_rename_without_step_3_loses(flee
 
 
 @in_cell
-@pytest.mark.parametrize("release", [LOWERCASE, step("wallet-generated")], ids=["validator", "generated"])
-async def test_the_audit_finds_the_records_that_queries_miss_without_a_migration(fleet, release):
+async def test_the_audit_finds_the_records_that_queries_miss_without_a_migration(fleet):
     await fleet.start(FIRST)
     with pytest.raises(WrongQuery):
-        await fleet.deploy(release)
+        await fleet.deploy(LOWERCASE)

@@ -141,13 +141,14 @@ class Renamed(BaseModel):
 
 
 @in_both
-async def test_a_renamed_field_is_a_warning_until_the_records_are_migrated(options, caplog):
+async def test_an_accepted_rename_is_a_warning_until_the_records_are_migrated(options, caplog):
     def move(data):
         if "cents" in data:
             data["amount"] = data.pop("cents")
 
     async with (old := Shop(options)).app:
         await old.put(Order(id=1), Order(id=2))
+    await accept(Shop(options, Renamed).app)
     async with (new := Shop(options, Renamed)).app:
         assert "does not read the stored cents, and shows the default of amount. If you renamed" in caplog.text
         assert (await published()).models[0].misfit.is_rename
@@ -347,22 +348,3 @@ async def test_a_schema_from_0_6_0_excuses_only_a_field_that_the_new_model_rejec
         await Shop(options, Priced).app.start()
     async with Shop(options, Even).app:
         pass
-
-
-@in_cell
-async def test_dropping_a_field_of_a_running_release_is_a_warning(options, caplog):
-    class Aliased(Order):
-        note: str = Field("hi", validation_alias=AliasChoices("Note", "remark"))
-
-    class Smaller(BaseModel):
-        id: int
-        cents: int = 5
-        note: str = Field("hi", alias="Note")
-        lines: list[create_model("Line", code=(str, ""))] | None = None
-
-    async with Shop(options, Tagged).app:
-        pass
-    async with Shop(options).app, Shop(options, Aliased).app:
-        assert "drops" not in caplog.text
-        async with Shop(options, Smaller).app:
-            assert "drops status, lines.sku from the table /orders/{id}" in caplog.text

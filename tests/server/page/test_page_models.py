@@ -99,6 +99,9 @@ async def test_a_refused_release_is_diagnosed_listed_accepted_and_repaired(tmp_p
         warning = "Order does not read the stored currency, and shows the default of unit"
         checked = await command("--check", "--app", "renamed:app")
         assert (checked.returncode, warning in checked.stdout) == (0, True), checked.stderr
+        with pytest.raises(synod.UserError, match=warning):
+            await release("renamed", "unit: str = ''").app.start()
+        assert (await command("--accept-release")).returncode == 0
         async with renamed.app:
             await wait_until(lambda: has_findings("state-model-misfit"), "the finding", every_s=0.2)
             doctor = " ".join((await asyncio.to_thread(typed, "doctor", "--cell", running.hosts)).stdout.split())

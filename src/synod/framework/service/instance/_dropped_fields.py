@@ -3,38 +3,69 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 from synod.formats.state import field_names, plain_parts
 
 _Part = dict[str, Any]
+_Field = tuple[tuple[str, ...], _Part]
 
 
-def dropped_fields(old: _Part, new: _Part) -> list[str]:
-    """Return the paths of the fields, at any depth, that the new schema reads under none of their names."""
+class DroppedField(NamedTuple):
+    """A field whose stored values one release writes, and the other does not find.
+
+    Attributes:
+        path: its stored name, after those of the fields that contain it.
+        is_retired: it had the default None, as after the first step of its removal, so its release does without it.
+        lookalikes: the fields beside it that only the newer release has, and that have its type.
+        moved_to: the name under which the newer release stores it, if that release still reads the old name.
+    """
+
+    path: tuple[str, ...]
+    is_retired: bool
+    lookalikes: tuple[str, ...] = ()
+    moved_to: str = ""
+
+    def __str__(self) -> str:
+        """Return how messages name it."""
+        return ".".join(self.path)
+
+
+def dropped_fields(old: _Part, new: _Part) -> list[DroppedField]:
+    """Return the fields of the old schema, at any depth, that the new schema does not read and store under their names."""
     seen: set[tuple[int, ...]] = set()
 
-    def compare(before: list[_Part], after: list[_Part], prefix: str) -> Iterator[str]:
+    def compare(before: list[_Part], after: list[_Part], outer: tuple[str, ...]) -> Iterator[DroppedField]:
         before = [plain for part in before for plain in plain_parts(part, old)]
         after = [plain for part in after for plain in plain_parts(part, new)]
         if not before or not after or (pair := (*map(id, before), 0, *map(id, after))) in seen:
             return
         seen.add(pair)  # a model may contain itself
-        kept = _fields(after)
-        if kept:
-            for names, field in _fields(before):
-                if successors := [other for other_names, other in kept if {*names} & {*other_names}]:
-                    yield from compare([field], successors, f"{prefix}{names[0]}.")
+        earlier, later = _fields(before), _fields(after)
+        known = {names[0] for names, _ in earlier}
+        added = {names[0]: _types(field, new) for names, field in later if known.isdisjoint(names)}
+        if later:
+            for names, field in earlier:
+                path = (*outer, names[0])
+                if readers := [(others, other) for others, other in later if names[0] in others]:
+                    if all(others[0] not in names for others, _ in readers):
+                        yield DroppedField(path, is_retired=False, moved_to=readers[0][0][0])
+                    yield from compare([field], [other for _, other in readers], path)
                 else:
-                    yield prefix + names[0]
-        yield from compare(_items(before), _items(after), prefix)
+                    lookalikes = tuple(name for name, types in added.items() if types == _types(field, old))
+                    yield DroppedField(path, field.get("default", ...) is None, lookalikes)
+        yield from compare(_items(before), _items(after), outer)
 
-    return list(dict.fromkeys(compare([old], [new], "")))
+    return list(dict.fromkeys(compare([old], [new], ())))
 
 
-def _fields(parts: list[_Part]) -> list[tuple[tuple[str, ...], _Part]]:
+def _fields(parts: list[_Part]) -> list[_Field]:
     named = (item for part in parts for item in part.get("properties", {}).items())
     return [(field_names(name, field), field) for name, field in named]
+
+
+def _types(field: _Part, root: _Part) -> set[tuple[str, str]]:
+    return {(str(part.get("type")), str(part.get("format"))) for part in plain_parts(field, root)}
 
 
 def _items(parts: list[_Part]) -> list[Any]:

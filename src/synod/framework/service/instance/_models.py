@@ -6,7 +6,7 @@ import contextlib
 import functools
 import hashlib
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from synod.formats.state import ModelSchema, Schemas
 from synod.framework.conversion import Outline, json_schema, load, simple_schema, stored_fields, try_load_text
@@ -42,6 +42,12 @@ class Model(NamedTuple):
     check: Checker
     renamed: Checker | None = None
     changed: Checker | None = None
+    kind: type = dict
+    table: Schema | None = None
+
+    def stored(self, key: str, state: bytes) -> dict[str, Any]:
+        """Return the dict from which the class `kind` loads a record."""
+        return decode(state if self.table is None else self.table.with_ids(key, state))
 
 
 def declared_models(tables: Sequence[Schema], specs: Sequence[ViewSpec]) -> list[Model]:
@@ -80,8 +86,8 @@ def _model(spec: ViewSpec, table: Schema | None, describe: Callable[[type], dict
 
     published = published._replace(digest=_digest(published, kind))
     if table is None:
-        return Model(published, check)
-    return Model(published, check, table.renamed, functools.partial(changed_values, table))
+        return Model(published, check, kind=kind)
+    return Model(published, check, table.renamed, functools.partial(changed_values, table), kind, table)
 
 
 def _digest(published: ModelSchema, kind: type) -> str:

@@ -13,7 +13,7 @@ warnings about a class                    `_warnings`
 from __future__ import annotations
 
 from ._assignments import listen_to_assignments, watch_assignments
-from ._defaults import possible_renames
+from ._defaults import could_be, fields_of, missing_fields, possible_renames, shown_defaults
 from ._encoding import EMPTY, STATE_BYTES_MAX, check_size, decode, encode, encode_and_copy, to_text
 from ._native_view import NativeView
 from ._typed import ModelView, as_model, check_model
@@ -29,12 +29,16 @@ __all__ = [
     "as_model",
     "check_model",
     "check_size",
+    "could_be",
     "decode",
     "encode",
     "encode_and_copy",
+    "fields_of",
     "listen_to_assignments",
+    "missing_fields",
     "origins",
     "possible_renames",
+    "shown_defaults",
     "to_text",
     "watch_assignments",
 ]

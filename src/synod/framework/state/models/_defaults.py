@@ -42,7 +42,7 @@ class Defaults:
         self.generated: set[str] = set()
         self.assignments = Assignments(model)
         for record, raw in origins(form, stored):
-            for key in _missing(record, raw):
+            for key in missing_fields(record, raw):
                 self.generated.update(_generated(record, key))
                 self.assignments.watch(record.source, record.spellings[key][-1:])
                 for inner, _ in origins(record[key], record[key]):
@@ -52,20 +52,28 @@ class Defaults:
 def possible_renames(form: object, stored: object) -> Iterator[tuple[DumpedModel, dict[str, Any], list[str]]]:
     """Yield each object that has both stored members which it does not read, and fields that show their defaults."""
     for record, raw in origins(form, stored):
-        if missing := _missing(record, raw):
+        if missing_fields(record, raw):
             declared = {name for names in record.spellings.values() for name in names} | record.keys()
             unread = {name: raw[name] for name in sorted(raw.keys() - declared - record.detail_names().keys())}
-            given = getattr(record.source, "model_fields_set", ())  # a validator may have read the old member
-            missing = [key for key in missing if record.spellings[key][-1] not in given]
-            if unread and (defaults := [key for key in missing if not _is_computed(record, key)]):
+            if unread and (defaults := shown_defaults(record, raw)):
                 yield record, unread, defaults
+
+
+def shown_defaults(record: DumpedModel, raw: dict[str, Any]) -> list[str]:
+    """Return the fields that are not stored, and that no validator has filled, such as from an older member."""
+    return [
+        key
+        for key in missing_fields(record, raw)
+        if record.spellings[key][-1] not in getattr(record.source, "model_fields_set", ())
+        and not _is_computed(record, key)
+    ]
 
 
 def warn_of_renames(form: object, stored: object) -> None:
     """Warn if a field shows its default, while the stored object has an undeclared field that could be its value."""
     for record, unread, defaults in possible_renames(form, stored):
         for key in defaults:
-            if any(_could_be(value, record[key]) for value in unread.values()):
+            if any(could_be(value, record[key]) for value in unread.values()):
                 _warn_of_rename(type(record.source), key, list(unread), is_evident=len(unread) == len(defaults) == 1)
 
 
@@ -94,13 +102,15 @@ def fields_of(kind: type) -> dict[str, ClassField]:
     return {field.name: field for field in class_fields(kind)}
 
 
-def _missing(record: DumpedModel, raw: dict[str, Any]) -> list[str]:
+def missing_fields(record: DumpedModel, raw: dict[str, Any]) -> list[str]:
+    """Return the fields of a loaded object that the dict lacks from which it was loaded."""
     if record.keys() <= raw.keys():
         return []
     return [key for key, names in record.spellings.items() if key in record and raw.keys().isdisjoint(names)]
 
 
-def _could_be(stored: object, default: object) -> bool:
+def could_be(stored: object, default: object) -> bool:
+    """Return whether a stored value has the JSON type of a default, and differs from it."""
     if stored is None or stored == default:
         return False
     kinds = (bool, int | float, str, list, dict)
@@ -122,7 +132,7 @@ def _generated(record: DumpedModel, key: str) -> Iterator[str]:
     field, item = _field(record, key), record[key]
     if field.has_factory or _is_computed(record, key):
         if isinstance(item, DumpedModel):
-            for inner in _missing(item, {}):
+            for inner in missing_fields(item, {}):
                 yield from _generated(item, inner)
         elif item not in ([], {}):
             yield f"{type(record.source).__name__}.{field.name}"
