@@ -19,7 +19,6 @@ from django.contrib.sessions.management.commands.clearsessions import Command as
 from django.core.asgi import get_asgi_application
 from django.core.exceptions import ImproperlyConfigured
 from django.core.wsgi import get_wsgi_application
-from django.db.utils import ConnectionHandler
 from django.http import HttpResponse, JsonResponse
 from django.test import Client, override_settings
 from django.urls import path
@@ -441,29 +440,6 @@ def test_a_failed_commit_saves_no_session(site):
     key = site.log_in()
     assert site.ask("POST", view).status_code == 500
     assert SessionStore(key).load() == {"user": "ann"}
-
-
-@in_both
-def test_a_restart_after_a_write_through_the_orm_is_logged(site, synod_cell, caplog):
-    def warns(sql, *, uses_table=True):
-        def view(_):
-            database = ConnectionHandler({"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
-            with database["default"].cursor() as cursor:
-                cursor.execute("CREATE TABLE orders (name TEXT)")
-                cursor.execute(sql)
-            database["default"].connection.close()
-            if uses_table:
-                site.count()
-
-        caplog.clear()
-        assert site.ask("POST", view).status_code == 200
-        return "POST / is restarted after it has written" in caplog.text
-
-    synod_cell.restart_transactions()
-    assert warns('UPDATE "orders" SET "name" = 1')
-    assert warns("/* tag */ WITH one AS (SELECT 1) insert into orders SELECT * FROM one")
-    assert not warns("SELECT (REPLACE (name, '; DELETE it', '')) FROM orders")
-    assert not warns("DELETE FROM orders", uses_table=False)
 
 
 def test_saving_every_request_keeps_the_expiry_that_another_request_has_set(site, monkeypatch, synod_cell):

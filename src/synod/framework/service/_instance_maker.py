@@ -121,11 +121,11 @@ class InstanceMaker:
 def _adapt_frameworks(state: ServiceState) -> None:
     """Install the patches that a service needs before its routes are read."""
     if state.is_atomic or state.has_tables:
-        adapt("deferring", "atomic")
+        adapt("atomic", "orm")
         adapt_thread_pools()
     if state.has_state or is_at_edge():
         adapt("errors")
     if state.specs or state.has_tables:
         adapt("views")
-    if state.is_pipelined:
+    if state.has_state or state.has_tables:
         adapt("deferring")

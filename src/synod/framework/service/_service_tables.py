@@ -46,7 +46,7 @@ class ServiceTables:
         self._app, self._keys, self._calls, self._lifecycle, self._access = app, keys, calls, lifecycle, access
         self._serve, self._sessions = serve, sessions
         table_services[id(self)] = self
-        adapt("keys", "tables")
+        adapt("keys", "tables", "orm")
         if test_fixtures:
             adapt("tests")
 

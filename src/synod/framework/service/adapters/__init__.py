@@ -4,8 +4,9 @@
     ----------  -------------------------------------------------------------------------------------------------
     keys        refuse a view that middleware has reached without its key, and clean up after an exit or a restart
     state       note that a view has raised, so that nothing is saved (`_watch`); some patches for keys do that too
-    deferring   hold background tasks back until the write is saved, and skip those of an attempt that restarts
-    atomic      clean up after a restart, where that needs a patch of its own, and note the writes of Django's ORM
+    deferring   hold background tasks back until the write is saved, and skip those of a write that is not (`_background`)
+    atomic      clean up after a restart, where that needs a patch of its own
+    orm         hold the writes of Django's ORM back until the outcome of their attempt is known (`_django_orm`)
     errors      respond with 400 to an uncaught `BadQuery`, 409 to `Taken`, and 503 to `Unavailable` in a read
     causes      note the type of an exception that the framework turns into a response; Flask's row for keys does that
     views       give such a 400 or 409 the headers of middleware, such as CORS, which costs every request a call
@@ -20,14 +21,14 @@ from __future__ import annotations
 import sys
 from typing import Final
 
-from synod.framework.service.adapters import _django, _flask, _litestar, _starlette
+from synod.framework.service.adapters import _django, _django_orm, _flask, _litestar, _starlette
 
 from ._bypass import APP_IN_SCOPE, BYPASSING, table_services
 from ._patch import NEEDED, Need, apply
 
 __all__ = ["APP_IN_SCOPE", "BYPASSING", "PATCHES", "adapt", "table_services"]
 
-PATCHES: Final = (*_django.PATCHES, *_flask.PATCHES, *_litestar.PATCHES, *_starlette.PATCHES)
+PATCHES: Final = (*_django.PATCHES, *_django_orm.PATCHES, *_flask.PATCHES, *_litestar.PATCHES, *_starlette.PATCHES)
 
 
 def adapt(*needs: Need) -> None:

@@ -11,7 +11,6 @@ import asyncio
 import functools
 import importlib
 import logging
-import re
 import sys
 from typing import Any, Final
 
@@ -28,14 +27,6 @@ from ._bypass import Detour, Response, TableService, arriving, service_around, w
 from ._patch import Patch
 from ._shared import DROPPED_STATUS, MEDIA_TYPE, error_response, is_restart
 from ._watch import Watch, note_in_view, status_by
-
-_SQL_TEXTS: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|--[^\n]*|/\*.*?\*/""", re.DOTALL)
-"""Strings, quoted names and comments."""
-
-_SQL_WRITE: Final = re.compile(
-    r"(?:^|[;()])\s*(?:INSERT|UPDATE|DELETE|REPLACE|MERGE|TRUNCATE)\s+(?![\s(])", re.IGNORECASE
-)
-"""Also matches in and behind `WITH`, but neither `FOR UPDATE` nor the function `REPLACE`."""
 
 
 def _scope_of(request: Any) -> Scope | None:
@@ -78,17 +69,6 @@ def _watch_view(make_atomic: Any) -> Any:
         return functools.wraps(view)(watched_async if is_async else watched)
 
     return watching
-
-
-def _note_write(execute: Any) -> Any:
-    def noting(self: object, sql: object, *args: Any, **kwargs: Any) -> Any:
-        result = execute(self, sql, *args, **kwargs)
-        response = current_response()
-        if response is not None and response.attempt is not None and not response.has_orm_write:
-            response.has_orm_write = bool(_SQL_WRITE.search(_SQL_TEXTS.sub(" ", str(sql))))
-        return result
-
-    return noting
 
 
 def _note_handled(module: str, name: str, handle: Any) -> Any:
@@ -269,8 +249,6 @@ PATCHES: Final = (
     Patch("state", "rest_framework.views:APIView.handle_exception", _note_for_rest_framework, _is_set_up),
     Patch("state", "ninja.main:NinjaAPI.on_exception", _note_for_ninja, _is_set_up),
     Patch("atomic", "django.core.handlers.asgi:ASGIHandler.send_response", _finish_stream),
-    Patch("atomic", "django.db.backends.utils:CursorWrapper.execute", _note_write),
-    Patch("atomic", "django.db.backends.utils:CursorWrapper.executemany", _note_write),
     Patch("errors", "django.core.handlers.base:BaseHandler.process_exception_by_middleware", _refuse),
     Patch("causes", "django.core.handlers.exception:response_for_exception", _note_cause),
     Patch("tests", "django.test.client:ClientHandler.__call__", _take_detour),

@@ -12,9 +12,9 @@ from typing import Any, Final
 from synod.framework.http.asgi import SAFE_METHODS
 from synod.framework.service.instance import test_fixtures
 from synod.framework.service.routes import ADMISSION_IN_SCOPE, Route, flask_methods
-from synod.framework.service.transactions import CURRENT_ATTEMPT
 from synod.framework.shards import current_gate
 
+from ._background import gate_callback
 from ._bypass import Response, arriving, service_around, wsgi_detour
 from ._patch import Patch
 from ._shared import MEDIA_TYPE, REJECTIONS, error_response
@@ -70,14 +70,12 @@ def _note_crash(handle: Any) -> Any:
 
 
 def _defer_callback(register: Any) -> Any:
-    """Run a callback only after the save, and never for an attempt that restarts."""
+    """Run a callback only after the save, and never for a write that is not saved."""
 
     def call_on_close(self: object, func: Callable[[], object]) -> object:
         if (gate := current_gate()) is not None:
             gate.hold_key()
-        if (attempt := CURRENT_ATTEMPT.get()) is None:
-            return register(self, func)
-        register(self, lambda: attempt.progress.restart_reason or func())
+        register(self, gate_callback(func))
         return func
 
     return call_on_close

@@ -15,9 +15,10 @@ from synod.framework.http.asgi import Scope
 from synod.framework.service.routes import ADMISSION_IN_SCOPE
 from synod.runtime.libraries import part_of, require_fields
 
+from ._background import gate_task
 from ._bypass import mark_asgi
 from ._patch import NEEDED, Patch
-from ._shared import DROPPED_STATUS, MEDIA_TYPE, error_response, gate_task, is_restart, views_of
+from ._shared import DROPPED_STATUS, MEDIA_TYPE, error_response, is_restart, views_of
 from ._watch import Watch, status_by
 
 _status_of: Final = status_by("litestar.exceptions", "HTTPException")
@@ -30,8 +31,10 @@ def _check_view(respond: Any) -> Any:
             views = functools.partial(views_of, getattr(function, "__func__", function), scope["method"])
             admission[0].check(admission, scope["method"], scope.get("root_path", ""), scope["path"], views)
         try:
-            with Watch(scope, scope.get("route_handler"), _status_of):
-                return await respond(self, scope, *args, **kwargs)
+            with (watch := Watch(scope, scope.get("route_handler"), _status_of)):
+                response = await respond(self, scope, *args, **kwargs)
+                watch.note_status(getattr(response, "status_code", None))
+                return response
         except BaseException as error:
             if not is_restart(error):
                 raise
@@ -46,6 +49,14 @@ def _watch_guards(authorize: Any) -> Any:
             await authorize(self, connection)
 
     return watched
+
+
+def _gate_hook(resolve: Any) -> Any:
+    def resolving(self: object) -> Any:
+        hook = resolve(self)
+        return hook and gate_task(hook)
+
+    return resolving
 
 
 def _close_each(close: Any) -> Any:
@@ -80,6 +91,7 @@ PATCHES: Final = (
     Patch("state", "litestar.handlers.base:BaseRouteHandler.authorize_connection", _watch_guards),
     Patch("deferring", "litestar.background_tasks:BackgroundTask.__call__", gate_task),
     Patch("deferring", "litestar.background_tasks:BackgroundTasks.__call__", gate_task),
+    Patch("deferring", "litestar.handlers:HTTPRouteHandler.resolve_after_response", _gate_hook),
     Patch("atomic", "litestar._kwargs.cleanup:DependencyCleanupGroup.__aexit__", _close_each),
     Patch(
         "errors",

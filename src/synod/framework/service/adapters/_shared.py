@@ -1,4 +1,4 @@
-"""What the adapters share: the response to an uncaught error, restarts, and the gate of background tasks.
+"""What the adapters share: the response to an uncaught error, and restarts.
 
 A framework turns an unknown exception into a 500 and logs it, before the service could see it. So each patch for errors
 sits at the point where its framework has tried the application's own error handlers, and is about to give up.
@@ -8,13 +8,11 @@ invite a retry, and middleware may need the exception to roll back. Likewise, a 
 a read. In a write, only a transaction knows whether anything was applied. At an edge site, `SiteCalls` knows it too.
 """
 
-# ruff: noqa: ANN401 -- classes and objects of the framework
-
 from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 
 from synod.base import OutcomeUnknown
 from synod.client import Unavailable
@@ -23,7 +21,7 @@ from synod.framework.service.hosting import SiteCalls
 from synod.framework.service.routes import WRITE_METHODS, BadKeyArgument, Route, mark_of
 from synod.framework.service.saving import current_response, problem_of
 from synod.framework.service.transactions import Restart
-from synod.framework.shards import current_gate, run_if_any
+from synod.framework.shards import run_if_any
 from synod.framework.state import BadQuery, TooLarge
 from synod.framework.tables import Taken
 
@@ -86,14 +84,3 @@ def views_of(handler: object, method: str) -> Iterator[Route]:
 def is_restart(error: BaseException | None) -> bool:
     """Return whether an error is a restart, which a task group may have wrapped. Frameworks expect only an `Exception`."""
     return isinstance(error, Restart) or (isinstance(error, BaseExceptionGroup) and error.subgroup(Restart) is not None)
-
-
-def gate_task(call: Any) -> Any:
-    """Make the background tasks of a pipelined write wait until its state is saved."""
-
-    async def gated(self: object) -> None:
-        if getattr(self, "tasks", True) and (gate := current_gate()) is not None:
-            await gate.confirm()
-        await call(self)
-
-    return gated

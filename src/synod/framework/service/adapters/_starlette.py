@@ -16,9 +16,10 @@ from synod.framework.service.routes import ADMISSION_IN_SCOPE
 from synod.framework.service.saving import current_response
 from synod.runtime.libraries import part_of
 
+from ._background import gate_task
 from ._bypass import mark_asgi
 from ._patch import NEEDED, Patch
-from ._shared import MEDIA_TYPE, REJECTIONS, error_response, gate_task, views_of
+from ._shared import MEDIA_TYPE, REJECTIONS, error_response, views_of
 from ._watch import Watch, note_in_view, status_by
 
 _status_of: Final = status_by("starlette.exceptions", "HTTPException")
@@ -29,7 +30,7 @@ def _watch(scope: Scope, send: Send) -> tuple[Watch, Send]:
     watch = Watch(scope, (scope.get("route"), scope.get("endpoint")), _status_of)
 
     def send_and_end(message: Message) -> Any:
-        watch.begin()
+        watch.begin(message.get("status"))
         if message["type"] in ("http.response.body", "http.response.pathsend") and not message.get("more_body"):
             watch.end()
         return send(message)

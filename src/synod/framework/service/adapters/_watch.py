@@ -31,11 +31,11 @@ class Watch:
         status_of: of the framework.
     """
 
-    __slots__ = ("_before", "_is_noting", "_route", "_scope", "_status_of", "has_begun", "response")
+    __slots__ = ("_before", "_is_noting", "_route", "_status_of", "has_begun", "response", "scope")
 
     def __init__(self, scope: Scope | None, route: object, status_of: StatusOf) -> None:
         self.response, self._route, self._status_of = current_response(), route, status_of
-        self._scope = scope
+        self.scope = scope
         self.has_begun = False
         """Whether the view has begun its response."""
         if scope is not None:
@@ -46,16 +46,27 @@ class Watch:
     def note(self, error: BaseException, status_of: StatusOf | None = None) -> None:
         """Note an exception of the view."""
         if isinstance(error, Exception):  # not a restart
-            note_cause(self._scope, error)
+            note_cause(self.scope, error)
         if self._is_noting and self.response is not None:
             status = (status_of or self._status_of)(error)
             self.response.note_raised(error, status, self._route, has_begun=self.has_begun)
 
-    def begin(self) -> None:
-        """Note that the view has begun its response."""
+    def begin(self, status: int | None) -> None:
+        """Note that the view sends a part of its response."""
         self.has_begun = True
         if self.response is not None:
             self.response.note_view_responds(self)
+            self.note_status(status)
+
+    def note_status(self, status: int | None) -> None:
+        """Note the status of the view's own response, which middleware may replace."""
+        if status is not None and self._is_noting and self.response is not None:
+            self.response.view_status = status
+
+    @property
+    def is_inside_view(self) -> bool:
+        """Whether the request's own view is still running, because this view has not responded, or was called by that one."""
+        return not self.has_begun or (self.scope is not None and ADMISSION_IN_SCOPE not in self.scope)
 
     def end(self) -> None:
         """Ignore later exceptions, such as those of background tasks, because the view's response is complete."""
@@ -72,6 +83,11 @@ class Watch:
         if self.response is not None:
             self.response.note_view_responds(self)
         _CURRENT.reset(self._before)
+
+
+def current_watch() -> Watch | None:
+    """Return the watch around the calling code."""
+    return _CURRENT.get()
 
 
 def note_in_view(error: BaseException, status_of: StatusOf | None = None) -> None:

@@ -33,6 +33,7 @@ from synod.framework.shards import Run, run_if_any
 from synod.framework.state import StateMismatch
 from synod.framework.state.saves import Saves
 from synod.framework.tables import Taken, Transaction
+from synod.framework.tables.orm import HeldSql
 
 from ._decision import Decision, decide
 from ._errors import problem_of
@@ -86,12 +87,14 @@ class SavingResponse:
         "_calls",
         "_fingerprint",
         "_held",
+        "_is_overruled",
         "_is_sized",
         "_send",
         "_silent_views",
         "app",
         "attempt",
         "deferral",
+        "has_ended",
         "has_orm_write",
         "hides_changes",
         "is_aborted",
@@ -99,10 +102,13 @@ class SavingResponse:
         "is_call",
         "is_saved",
         "is_transaction_result",
+        "postponed",
         "run",
         "saves",
+        "sql",
         "status",
         "view_failure",
+        "view_status",
     )
 
     def __init__(
@@ -128,6 +134,15 @@ class SavingResponse:
         """Whether changes were discarded behind a status below 400."""
         self.has_orm_write = False
         """Whether the request has written to a database of Django, which no restart undoes."""
+        self.sql: HeldSql | None = None
+        """What the attempt has written through Django's ORM."""
+        self.view_status = 0
+        """Of the response that the view has given to its middleware, if that is known."""
+        self.postponed: list[Callable[[], Awaitable[None]]] | None = None
+        """While the application runs, the background tasks that were due before its response had ended."""
+        self.has_ended = False
+        """Whether the last part of the response has arrived and is saved, or the response is aborted."""
+        self._is_overruled = False
         self.is_call = calls is not None and run is not None and run.is_call
         self.is_transaction_result = False
         self.is_begun = False
@@ -174,6 +189,24 @@ class SavingResponse:
         has_effects = run is not None and (run.has_effects or run.has_sent_write)
         return self.saves.is_saved or has_effects or (self.run is None and Effects.current().may_be_applied)
 
+    @property
+    def is_withdrawn(self) -> bool:
+        """Whether the view's response does not stand, so that its background tasks must not run."""
+        is_restarted = self.attempt is not None and self.attempt.progress.restart_reason is not None
+        return self.is_aborted or self._is_overruled or is_restarted
+
+    async def serve(self, handler: Callable[[Send], Awaitable[None]]) -> None:
+        """Call the application, and then its postponed tasks."""
+        postponed = self.postponed = []
+        try:
+            await handler(self.send)
+        finally:
+            self.postponed = None
+            if postponed:
+                async with contextlib.AsyncExitStack() as stack:  # each has something to close
+                    for task in reversed(postponed):
+                        stack.push_async_callback(task)
+
     def note_raised(self, error: BaseException, status: int | None, route: object, *, has_begun: bool) -> None:
         """Save nothing more, unless the view has raised a response such as a redirect. See `ViewFailure.of`."""
         is_response = status is not None and status < 400 and not has_begun
@@ -207,6 +240,7 @@ class SavingResponse:
         try:
             if self.is_begun or (kind != START and not held):
                 await self._pass_on(message, is_last=is_last)
+                self.has_ended = is_last or kind == "http.response.pathsend"
                 return
             if kind == START:  # ASGI allows an iterator, which can be read only once
                 message = {**message, "headers": [*message.get("headers", ())]}
@@ -216,6 +250,7 @@ class SavingResponse:
                 return
             self._held = []
             await self._save_and_begin(held, is_whole=is_last)
+            self.has_ended = self.is_aborted or is_last or kind == "http.response.pathsend"
         except SynodError, Restart:
             # Django has no background tasks to stop, and an exception would keep it from releasing its connections.
             if is_last and layer_with(self.app, "get_response_async"):
@@ -254,7 +289,7 @@ class SavingResponse:
         elif self.status >= 400 and attempt is not None:
             self.is_transaction_result = attempt.rests_on_reads
         if self.deferral is not None and is_whole:
-            self.deferral.defer()
+            self._defer(self.deferral)
         match decision := decide(status, self, has_idempotency_key=self._fingerprint is not None):
             case Decision.SAVE | Decision.SAVE_AND_STORE:
                 await self._commit(held if is_whole else None, is_stored=decision is Decision.SAVE_AND_STORE)
@@ -266,12 +301,19 @@ class SavingResponse:
             case Decision.REPLACE:
                 await self._abort()
                 return
+        if self.sql is not None:
+            await self._commit_sql(self.sql)
         if self.deferral is not None:
             await self.deferral.respond(partial(self._begin, held))
             return
         self.is_begun = True
         for message in held:
             await self._send(message)
+
+    def _defer(self, deferral: Deferral) -> None:
+        """The key's next write must see what this one has written through Django's ORM."""
+        if self.sql is None or not self.sql.is_pending:
+            deferral.defer()
 
     async def _commit(self, whole: list[Message] | None, *, is_stored: bool) -> None:
         """Save the changes of a successful response. `whole` is None for a stream."""
@@ -289,6 +331,22 @@ class SavingResponse:
         self.is_saved = whole is not None and self.run is not None
         if attempt is not None:
             attempt.close(is_committed=True)
+
+    async def _commit_sql(self, sql: HeldSql) -> None:
+        """Commit the writes of Django's ORM, now that the attempt cannot be lost."""
+        if self.saves.is_delivery:  # it has failed
+            return
+        if self.deferral is not None and sql.is_pending:
+            await self.deferral.confirm()
+        try:
+            await sql.end_in_thread(is_lost=False)
+        except Exception as error:
+            _log.exception("Django's database has failed to commit, or a hook of on_commit has raised an exception")
+            self.saves.failure = OutcomeUnknown(
+                "the commit of Django's database, or one of its hooks, has failed. A part of the request may have been "
+                "applied."
+            )
+            raise self.saves.failure from error
 
     async def _reject(self, taken: Taken) -> None:
         """Treat a unique value that is taken at the commit like a 409 of the handler, which synod's own response replaces."""
@@ -318,7 +376,7 @@ class SavingResponse:
 
     async def _abort(self) -> None:
         self.saves.freeze()
-        self.is_aborted = True
+        self.is_aborted = self.has_ended = True
         await self.end_in_failure()
 
     async def end_in_failure(self) -> None:
@@ -340,6 +398,7 @@ class SavingResponse:
         """Roll back for an error response of the application, and then save what outlives it, such as Django's session."""
         transaction = None if self.attempt is None else self.attempt.transaction
         steps = [] if transaction is None else transaction.after_error_response
+        self._is_overruled = 0 < self.view_status < 400 and self.has_changes
         await self._roll_back()
         try:
             for step in steps:
@@ -404,6 +463,8 @@ class SavingResponse:
         if attempt is not None:
             await attempt.before_partial_save()
         await self.saves.save(self._record_of(None), is_forced=attempt is not None and attempt.must_commit)
+        if self.sql is not None:
+            await self._commit_sql(self.sql)
 
     def _record_of(self, whole: list[Message] | None) -> bytes | None:
         """Return what a save stores for a retry: the whole response, or at the first save that the request has begun."""

@@ -25,6 +25,7 @@ _VARIABLES: Final = frozenset(
         "synod_tables",
         "synod_sent_call",
         "synod_savepoint",
+        "synod_sql",
         CURRENT_ATTEMPT.name,
     }
 )

@@ -60,6 +60,7 @@ class Saves:
     Attributes:
         calls: those that were sent and are not saved yet.
         can_send: whether the last save has not begun.
+        is_delivery: whether the write is a stored call that has not been saved.
         is_saved: whether this request has stored anything.
         is_over: whether the request has ended, so that nothing can be saved any more.
         failure: why the latest `save` failed. Frameworks respond to the exception and may not pass it on.
@@ -68,12 +69,12 @@ class Saves:
     __slots__ = (
         "_before",
         "_destination",
-        "_is_delivery",
         "_sender",
         "_waiting",
         "calls",
         "can_send",
         "failure",
+        "is_delivery",
         "is_over",
         "is_saved",
         "key",
@@ -98,7 +99,7 @@ class Saves:
         self.failure: SynodError | None = None
         self._destination = destination
         self._sender = sender
-        self._is_delivery = is_delivery
+        self.is_delivery = is_delivery
         self._waiting: list[asyncio.Future[None]] | None = None  # during a `save`, the later calls
 
     def __enter__(self) -> None:
@@ -160,7 +161,7 @@ class Saves:
             state = self.state if with_changes else None
             encoded = None if state is None else state.to_write()
             if (destination := self._destination) is not None:
-                if with_changes and (self._is_delivery or self.calls):
+                if with_changes and (self.is_delivery or self.calls):
                     await self._save_with_calls(destination, encoded, response)
                     self.is_saved = True
                 elif encoded is not None or response is not None or is_forced:
@@ -188,7 +189,7 @@ class Saves:
         if calls:
             await self._sender.prepare()
         await destination.save(state, response, calls)
-        self._is_delivery = False
+        self.is_delivery = False
         del self.calls[: len(calls)]
         self._sender.add(calls)
 

@@ -1,0 +1,137 @@
+"""A transaction that stays open in the database, while Django's connection believes that it has committed.
+
+Django's connection keeps its own view: it is in autocommit mode, or in an `atomic` block. So `durable=True`, `select_for_update`
+and a caught `IntegrityError` behave as they do without synod. A private copy of that connection, the *twin*, shares its driver's
+connection, knows the true state, and may be used in any thread.
+"""
+
+# ruff: noqa: ANN401 -- objects of Django
+
+from __future__ import annotations
+
+import copy
+import threading
+from collections import deque
+from collections.abc import Callable, Collection
+from typing import Any, Final, TypeVar
+
+from ._statements import Write, check_constraints
+
+T = TypeVar("T")
+
+_HELD: Final = "synod_held"
+"""The attribute of a connection whose driver's connection has a held transaction."""
+
+_IS_TWIN: Final = "synod_is_twin"
+
+_MARK: Final = "synod_mark"
+"""The savepoint that stands for the latest commit."""
+
+_lending: Final = threading.Lock()
+
+
+class Twin:
+    """Runs statements on the driver's connection of a Django connection, unseen by the application and by the patches."""
+
+    def __init__(self, connection: Any) -> None:
+        twin = self.connection = copy.copy(connection)
+        twin.in_atomic_block = twin.needs_rollback = twin.health_check_enabled = False
+        twin.savepoint_ids, twin.atomic_blocks, twin.run_on_commit, twin.execute_wrappers = [], [], [], []
+        twin.queries_log = deque(maxlen=twin.queries_limit)
+        twin.inc_thread_sharing()
+        setattr(twin, _IS_TWIN, True)
+
+    @staticmethod
+    def is_twin(connection: Any) -> bool:
+        """Return whether a connection is the private copy of another."""
+        return hasattr(connection, _IS_TWIN)
+
+    def run(self, *statements: str) -> None:
+        """Run statements without values."""
+        with self.connection.cursor() as cursor:
+            for statement in statements:
+                cursor.execute(statement)
+
+
+class HeldTransaction:
+    """Takes over the open transaction of a connection, or begins one. Its caller serializes the calls of its methods.
+
+    Attributes:
+        holder: the attempt's `HeldSql`.
+    """
+
+    def __init__(self, connection: Any, holder: object) -> None:
+        self.holder = holder
+        self._owner, self._twin = connection, Twin(connection)
+        self._has_mark = False
+        if connection.autocommit:
+            self._twin.run("BEGIN")
+        setattr(connection, _HELD, self)
+
+    @staticmethod
+    def of(connection: Any) -> HeldTransaction | None:
+        """Return the transaction that is open on the driver's connection of a connection."""
+        return getattr(connection, _HELD, None)
+
+    def detach(self) -> None:
+        """Keep the driver's connection, and let its owner open another. The owner is closed, or serves another request."""
+        with _lending:
+            if self.of(self._owner) is self:
+                delattr(self._owner, _HELD)
+                self._owner.connection = None
+
+    def adopt(self, cursor: Any) -> None:
+        """Move a cursor into this transaction, if it is that of another thread."""
+        if cursor.db.connection is not self._twin.connection.connection:
+            cursor.cursor = self._twin.connection.create_cursor(getattr(cursor.cursor, "name", None))
+
+    def run_alone(self, execute: Callable[[], T], write: Write | None) -> T:
+        """Run a statement as in autocommit mode: if it fails, the earlier statements stay."""
+        if write is None and self._twin.connection.vendor != "postgresql":  # there, any error aborts the transaction
+            return execute()
+        self.mark()
+        try:
+            result = execute()
+            self.check([] if write is None else [write])
+        except BaseException:
+            self.return_to_mark()
+            raise
+        return result
+
+    def mark(self) -> None:
+        """Keep the statements so far. The old mark is released only now, because SQLite cannot while rows are unfetched."""
+        if self._has_mark:
+            self._twin.run(f"RELEASE SAVEPOINT {_MARK}")
+        self._twin.run(f"SAVEPOINT {_MARK}")
+        self._has_mark = True
+
+    def return_to_mark(self) -> None:
+        """Undo the statements since `mark`."""
+        self._twin.run(f"ROLLBACK TO SAVEPOINT {_MARK}")
+
+    def check(self, writes: Collection[Write]) -> None:
+        """Raise the error that a commit of these writes would raise."""
+        if writes:
+            check_constraints(self._twin.connection, writes)
+
+    def end(self, *, is_lost: bool) -> None:
+        """Commit or roll back, and give the driver's connection back."""
+        twin = self._twin.connection
+        try:
+            if not is_lost:
+                self._twin.run("SELECT 1")  # PostgreSQL would confirm the COMMIT of an aborted transaction
+            if twin.autocommit:
+                self._twin.run("ROLLBACK" if is_lost else "COMMIT")
+            else:
+                (twin.rollback if is_lost else twin.commit)()
+                twin.set_autocommit(True)
+        except Exception:
+            self.detach()  # closing it rolls back
+            if not is_lost:
+                raise
+        finally:
+            with _lending:
+                if is_attached := self.of(self._owner) is self:
+                    delattr(self._owner, _HELD)
+            if not is_attached:
+                twin.close()
