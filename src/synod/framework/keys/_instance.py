@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from asyncio import get_running_loop
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Sequence
 from functools import cached_property, partial
 
 from synod.framework.http.asgi import Receive, Send
@@ -11,6 +11,7 @@ from synod.framework.service.instance import LocalInstance
 from synod.framework.service.kinds import Write
 from synod.framework.service.retries import RequestCalls
 from synod.framework.service.steps import plain_write, storage_of
+from synod.framework.state.queries import ViewSpec
 
 from .retries import CallIds
 from .saving import KeyedSaver
@@ -20,14 +21,16 @@ from .transactions import Borrower, HeldKeys, Hold, lend, lend_to_peer
 class KeyedInstance:
     """The `InstanceKeys`, which describes its methods."""
 
-    def __init__(self, instance: LocalInstance) -> None:
-        self._instance = instance
+    def __init__(self, instance: LocalInstance, specs: Sequence[ViewSpec] = ()) -> None:
+        self._instance, self._specs = instance, specs
 
     @cached_property
     def saver(self) -> KeyedSaver:
         instance = self._instance
         is_atomic, is_pipelined = instance.is_atomic, instance.is_pipelined
-        return KeyedSaver(storage_of(instance), self._borrower, is_atomic=is_atomic, is_pipelined=is_pipelined)
+        return KeyedSaver(
+            storage_of(instance), self._borrower, self._specs, is_atomic=is_atomic, is_pipelined=is_pipelined
+        )
 
     @cached_property
     def _borrower(self) -> Borrower:

@@ -80,11 +80,10 @@ class StateReads:
                     f"{prefix!r:.100} is not a prefix of the keys of the service {self.name}. Pass the start of a key, "
                     f"without wildcards or parameters, such as '/items/'. `synod routes` lists the keys. {SLASH_HINT}"
                 )
-            if etags and not any(key.startswith(prefix) for key in etags):
-                _log.warning(
-                    "no key in known starts with %.100r, so deletions that your copy has missed are not reported. Pass "
-                    "whole keys, as app.changes yields them.",
-                    prefix,
+            if etags and not any(key.startswith(prefix) or self.keys.reads.canonical(key) for key in etags):
+                raise UserError(
+                    f"known has no key of the service {self.name}, so the feed would not report deletions. Pass whole "
+                    f"keys, as app.changes yields them, not {next(iter(etags))!r:.100}."
                 )
             await self.confirm_own_key(lambda own: own.startswith(prefix))
             return FeedSubscription(

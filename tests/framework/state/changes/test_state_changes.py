@@ -347,8 +347,8 @@ async def test_mistakes_are_named(caplog):
         for known in (["/items/1"], "etag", {b"/items/1": "etag"}, {"/items/1": None}):
             with pytest.raises(synod.UserError, match="known must be"):
                 app.changes(known=known)
-        assert await step(app.changes("/items/", known={"1": "etag"})) == []
-        assert "Pass whole keys" in caplog.text
+        with pytest.raises(synod.UserError, match="Pass whole keys"):
+            await step(app.changes("/items/", known={"1": "etag"}))
 
 
 async def test_a_watch_with_a_wildcard_points_to_changes(caplog):

@@ -42,10 +42,10 @@ def release(argument, *, route=None, key="/items/{sku}", migrated=None):
     return client
 
 
-@pytest.mark.parametrize("sku", [5, ID])
-def test_a_route_with_the_type_of_the_function_can_be_rolled_back(sku):
+@pytest.mark.parametrize(("sku", "key"), [(5, "/items/{sku}"), (ID, "/items/{sku:str}")])
+def test_a_route_with_the_type_of_the_function_can_be_rolled_back(sku, key):
     for count, route in enumerate([None, type(sku), None], 1):
-        assert called(release(type(sku), route=route), sku) == count
+        assert called(release(type(sku), route=route, key=key), sku) == count
 
 
 @pytest.mark.parametrize(("argument", "route"), [(str, None), (int | str, None), (int, str)])
@@ -55,13 +55,12 @@ def test_a_writer_that_takes_any_spelling_is_still_refused(argument, route):
         called(release(argument, route=route), 5)
 
 
-def test_an_untyped_uuid_key_causes_a_warning_whose_cure_works(caplog):
-    called(release(UUID), ID)
-    assert "Add :uuid" in caplog.text
-    caplog.clear()
+def test_an_untyped_uuid_key_is_refused_and_both_cures_keep_the_state():
+    with pytest.raises(synod.UserError, match=r"takes a UUID.*sku:uuid.*sku:str"):
+        called(release(UUID), ID)
+    called(release(UUID, key="/items/{sku:str}"), ID)
     with release(UUID, key="/items/{sku:uuid}") as client:
         assert client.get(f"/items/{str(ID).upper()}").json() == {"stock": 1}
-    assert "Add :uuid" not in caplog.text
 
 
 @pytest.mark.parametrize(("key", "renamed"), [("/products/{sku}", "/products/5"), ("/items/{sku:int}", "/items/5")])

@@ -5,6 +5,7 @@ Start with `KeyedSaver.write`. The rest is as for tables: see `framework.service
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import nullcontext
 from functools import partial
 
@@ -19,9 +20,11 @@ from synod.framework.service.saving import SavingResponse, Storage, begin_delive
 from synod.framework.service.transactions import Progress
 from synod.framework.shards import Gate, KeyTurn, QueueEntry, Run, current_run
 from synod.framework.state.commit import Entry, Identity, Loan, StoredEntry
+from synod.framework.state.queries import ViewSpec
 from synod.framework.state.saves import KeyState, Saves
 from synod.framework.tables import RequestTransaction
 
+from ._foreign_models import ForeignModels
 from ._pipelined_write import PipelinedWrite
 from ._pipelining_hint import PipeliningHint, TimedEntry
 
@@ -32,14 +35,18 @@ class KeyedSaver:
     Args:
         storage: of the instance.
         borrower: the instance as a borrower of keys.
+        specs: the views and tables of the service.
         is_atomic: whether keyed functions join the transaction of their caller.
         is_pipelined: whether the writes of one key share their commits.
     """
 
-    def __init__(self, storage: Storage, borrower: Borrower, *, is_atomic: bool, is_pipelined: bool) -> None:
+    def __init__(
+        self, storage: Storage, borrower: Borrower, specs: Sequence[ViewSpec], *, is_atomic: bool, is_pipelined: bool
+    ) -> None:
         self._storage, self._borrower, self._is_atomic = storage, borrower, is_atomic
         self.automatic_keys = AutomaticKeys(storage.service, storage.session_timeout_s, storage.loop.time)
         self._pipelines = Pipelines(storage.store, storage.outbox, self._identify) if is_pipelined else None
+        self._foreign_models = ForeignModels(borrower.table, specs)
         self._gate = Gate(storage.loop)
         self._hint = PipeliningHint(storage.loop.time)
 
@@ -75,6 +82,8 @@ class KeyedSaver:
         )
         if write.kind == "call":
             send = reporting_key(send, run.key)
+        else:
+            state.check_model = partial(self._foreign_models.check, write)
         pipelined = None if stage is None else PipelinedWrite(storage.loop, stage, saves)
         fingerprint, calls = (retry.fingerprint, retry.calls) if retry else (None, None)
         response = SavingResponse(write.app, saves, send, run, attempt, fingerprint, calls, pipelined)

@@ -71,6 +71,10 @@ class WorkingCopy:
         view.replace(value)
         self._views[model] = view
 
+    def has_model(self, model: type) -> bool:
+        """Return whether the handler has the state as an object of this class."""
+        return model in self._views or (self._native is not None and type(self._native.value) is model)
+
     @property
     def is_used(self) -> bool:
         """Whether the handler has asked for the state."""

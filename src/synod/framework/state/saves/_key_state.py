@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, TypeVar, overload
 
 from synod.base import UserError
@@ -26,13 +27,15 @@ class KeyState:
 
     Attributes:
         copy: the dict and the models that the handler reads and changes.
+        check_model: raises `UserError` if `set_state` must not store an object.
     """
 
-    __slots__ = ("_is_renewing", "_is_write", "_saving", "copy", "key")
+    __slots__ = ("_is_renewing", "_is_write", "_saving", "check_model", "copy", "key")
 
     def __init__(self, key: str, loaded: bytes, *, is_write: bool) -> None:
         self.key = key
         self.copy = WorkingCopy(key, loaded, can_save=is_write)
+        self.check_model: Callable[[WorkingCopy, object], None] | None = None
         self._is_write = is_write
         self._is_renewing = False
 
@@ -183,9 +186,14 @@ def set_state(value: object) -> None:
         value: An instance of a pydantic model or of a dataclass.
 
     Raises:
-        UserError: The calling code has no state, or the object or the existing state does not fit the class.
+        UserError: The calling code has no state, or the object or the existing state does not fit the class. Or the
+            object seems to be a resource below the key, such as a project at `/teams/1/projects/2` with the key
+            `/teams/1`. `key=` on the route then decides.
     """
-    _current_state().copy.replace(value)
+    current = _current_state()
+    if current.check_model is not None:
+        current.check_model(current.copy, value)
+    current.copy.replace(value)
 
 
 @released_in("synod.framework.keys.state._key_state")
