@@ -163,7 +163,7 @@ def test_the_calls_can_be_mocked_with_their_signatures(twin):
     items.assert_called_once_with(system, "sku/")
 
 
-async def test_a_subclass_is_warned_once_that_its_own_methods_are_not_called(twin, local_hosts, unique, caplog):
+async def test_a_bulk_call_does_not_bypass_the_methods_of_a_subclass(twin, local_hosts, unique):
     class Encrypting(twin):
         read = write = None
 
@@ -177,14 +177,14 @@ async def test_a_subclass_is_warned_once_that_its_own_methods_are_not_called(twi
         def items(self):
             return super().items()
 
-    for kind in (twin, Complete, Encrypting, Encrypting):
-        async with opened(kind, local_hosts, namespace=unique) as system:
-            await system.write_many({"a": 1})
+    async with opened(Encrypting, local_hosts, namespace=unique) as system:
+        with pytest.raises(synod.UserError, match="Encrypting overrides write, which write_many would bypass"):
+            await system.write_many({"plaintext": 1})
+        with pytest.raises(synod.UserError, match="Encrypting overrides read, which items would bypass"):
             await system.items()
-    assert [message.partition(".")[0] for message in caplog.messages if "overrides" in message] == [
-        "Encrypting overrides write, which write_many does not call",
-        "Encrypting overrides read, which items does not call",
-    ]
+    async with opened(Complete, local_hosts, namespace=unique) as system:
+        await system.write_many({"a": 1})
+        assert await system.items() == [("a", 1)]
 
 
 @pytest.mark.slow
