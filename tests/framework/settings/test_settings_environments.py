@@ -55,9 +55,7 @@ def test_a_change_for_the_wrong_environment_gets_a_warning(
 @pytest.mark.parametrize(
     ("model", "name", "cure"),
     [
-        (Reports, "REPORTS_SMTP__PORT", "REPORTS_SMTP"),
         (Reports, "REPORTS_SMTP_PORT", "REPORTS_SMTP"),
-        (Reports, "REPORTS_DATABASE__PASSWORD", "REPORTS_DATABASE"),
         (Reports, "REPORTS_SMTP_HOST", ""),
         (Reports, "REPORTS_SMTP_SERVICE_HOST", ""),
         (SelfReading, "REPORTS_SMTP__PORT", ""),
@@ -71,9 +69,21 @@ async def test_a_variable_for_a_value_inside_a_group_gets_a_warning(
     name: str,
     cure: str,
 ) -> None:
-    """Users of pydantic-settings expect it to work. The warning omits the value, which may be a secret."""
+    """The name may be another program's. The warning omits the value, which may be a secret."""
     monkeypatch.setenv(name, "2525")
     async with synod.Settings(model, "/settings/reports", cell=hosts):
         warnings = [line for line in caplog.messages if "has no effect" in line]
     assert len(warnings) == bool(cure)
     assert all(name in line and f"set {cure} to" in line and "2525" not in line for line in warnings)
+
+
+@pytest.mark.parametrize("name", ["REPORTS_SMTP__PORT", "REPORTS_DATABASE__PASSWORD"])
+async def test_a_nested_variable_is_refused_instead_of_ignored(
+    hosts: str, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    """Users of pydantic-settings expect it to work, and would run with the default. The error omits the value."""
+    monkeypatch.setenv(name, "2525")
+    with pytest.raises(synod.UserError, match=f"{name} .* set {name.partition('__')[0]} to a JSON object") as refusal:
+        async with synod.Settings(Reports, "/settings/reports", cell=hosts):
+            pass
+    assert "2525" not in str(refusal.value)
