@@ -10,7 +10,8 @@ import pytest
 from _cells import synod
 from _waiting import wait_for
 from machine.machine_processes import PATIENCE_S, Machines, machines  # noqa: F401 -- a fixture
-from synod.certs import Secret
+from synod.certs import Keyring, Secret
+from synod.machine import Machine, _machine
 
 pytestmark = pytest.mark.slow
 
@@ -59,3 +60,23 @@ def test_a_minority_is_replaced_and_a_majority_is_recovered(machines: Machines, 
         machines.says(int(number), "creates no new cell")
     recover(machines, "012")
     assert machines.command("get", "/kept") == "later\n"
+
+
+def test_a_stopping_machine_lets_its_replica_save_the_last_copy(machines: Machines, monkeypatch) -> None:  # noqa: F811
+    """The replica needs longer to save than the machine waits for a replica that has its directory."""
+    monkeypatch.setattr(_machine, "STOP_S", 0.0)
+    data = machines.path / "data-0"
+    machine = Machine(machines.list("0"), Keyring((machines.secret,)), data_dir=data)
+    machine.start()
+    try:
+        assert machine.wait_ready(PATIENCE_S)
+        created = ("create", "/kept", "value", "--cell", machines.entries[0].address("client"))
+        assert (
+            synod(*created, "--timeout", "60", environment={"SYNOD_SECRET": machines.secret.reveal()}).returncode == 0
+        )
+        data.rename(machines.path / "moved")  # a deletion could race with the files that the machine still writes
+    finally:
+        machine.hurry()
+        machine.stop()
+    (rescued,) = data.rglob("rescued-*.synod")
+    assert synod("verify", str(rescued)).returncode == 0

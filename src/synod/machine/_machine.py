@@ -70,6 +70,8 @@ ELECTION_S: Final = 2.0
 """Longest wait at shutdown for a leader. A cell that has none by then loses nothing when this replica stops."""
 STOP_S: Final = 10.0
 """Time after which a replica that does not exit is killed."""
+RESCUE_S: Final = 600.0
+"""The same for a replica whose directory is lost. It saves its data from memory before it exits, which may be the last copy."""
 
 
 class Machine:
@@ -506,7 +508,7 @@ class Machine:
 
     def _stop_replica(self) -> None:
         if self._replica is not None:
-            stop_all([self._replica], STOP_S)
+            stop_all([self._replica], RESCUE_S if self._directory.is_data_gone() else STOP_S)
             self._replica, self._is_loaded = None, False
 
     def _wait_until_stoppable(self) -> None:
