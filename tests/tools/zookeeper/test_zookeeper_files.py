@@ -323,6 +323,15 @@ def test_a_forgotten_log_directory_is_refused(files: Files, capsys) -> None:
     assert "all writes after that snapshot are missing" in capsys.readouterr().err
 
 
+def test_logs_that_end_before_the_snapshot_are_refused(files: Files) -> None:
+    """ZooKeeper leaves such logs in its dataDir when it is given a dataLogDir."""
+    files.keep_snapshots(4)
+    for log in files.logs[1:]:
+        log.unlink()
+    assert re.search("no transaction log reaches .* --without-log", files.refused(UserError))
+    assert b"/second" not in files.imported("--without-log").nodes
+
+
 @pytest.mark.parametrize(
     ("name", "data", "said"),
     [

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     about="replace an identity in all ACLs, such as sasl:app by digest:app:HASH; can be repeated",
 )
 @option("--exclude", multiple=True, metavar="PATH", about="leave out this znode and its descendants; can be repeated")
-@flag("--without-log", about="accept a snapshot without any transaction log; later writes are lost")
+@flag("--without-log", about="accept a snapshot that no transaction log reaches; later writes are lost")
 @flag("--ignore-digest", about="accept data that does not match the digest that ZooKeeper logged")
 @flag("--force", about="replace an existing FILE once the new backup is complete")
 @json_option

@@ -84,7 +84,7 @@ def read_directory(
     Args:
         data_dir: ZooKeeper's `dataDir`, or the `version-2` in it.
         log_dir: its `dataLogDir`, if it has one.
-        without_log: accept that there is no transaction log.
+        without_log: accept that no transaction log reaches the snapshot.
         check_digest: refuse a state that differs from ZooKeeper's digest.
 
     Raises:
@@ -106,7 +106,7 @@ def read_directory(
             )
         _refuse_open_logs([path for _, path in logs])
         try:
-            return _recover(start, logs, _epoch_in(directories[0]), check_digest=check_digest)
+            return _recover(start, logs, _epoch_in(directories[0]), without_log=without_log, check_digest=check_digest)
         finally:  # a running server also explains an error
             if _files_in(directories) != before:
                 raise UserError(f"the files in {data_dir} changed during the import. Stop ZooKeeper first.")
@@ -185,7 +185,9 @@ def _open_files(process: Path) -> list[tuple[Path, str]]:
     return found
 
 
-def _recover(newest: tuple[int, Path], logs: list[tuple[int, Path]], epoch: int, *, check_digest: bool) -> Recovered:
+def _recover(
+    newest: tuple[int, Path], logs: list[tuple[int, Path]], epoch: int, *, without_log: bool, check_digest: bool
+) -> Recovered:
     start, path = newest
     try:
         snapshot = empty_snapshot() if _LOG.fullmatch(path.name) else read_snapshot(path)
@@ -227,6 +229,12 @@ def _recover(newest: tuple[int, Path], logs: list[tuple[int, Path]], epoch: int,
             "a record, and so does an incomplete copy of the file."
         )
     if logged < start and start % (1 << COUNTER_BITS):
+        if not without_log:
+            raise UserError(
+                f"no transaction log reaches {path}, so the writes after that snapshot may be missing. Pass the current "
+                "dataLogDir of zoo.cfg as --log-dir. If there were no such writes, or only the snapshot is left, pass "
+                "--without-log."
+            )
         warnings.append(f"no transaction log reaches {path}, so all writes after that snapshot are missing, if any.")
     return Recovered(database, path, replayed, zxid, max(epoch, zxid >> COUNTER_BITS), is_checked, warnings)
 
