@@ -49,6 +49,15 @@ _version = option(
 
 _SET_KEY = """--set '{"value": JSON}'"""
 
+_SHARED_DATA = {
+    "/jobs": "the job records of all applications, so every migration would run again",
+    "/state": "the records of all services and systems",
+    "/settings": "the settings of all applications",
+    "/shards": "the key owners of all services",
+    "/locks": "the locks of all applications, which their holders would lose",
+}
+"""What a recursive deletion of each top-level znode would destroy."""
+
 _KEY_CHARACTERS_MAX = 100
 """An error does not repeat a longer key."""
 
@@ -267,9 +276,10 @@ def list_(path: str, cell: str, as_json: bool, timeout: float) -> None:
 @click.command("rm", cls=Command)
 @_path
 @flag("-r", "--recursive", about="also delete all of its descendants")
+@flag("--force", about="let -r delete a top-level znode that holds synod's data, such as /jobs or /state")
 @_version
 @cell_options()
-def remove(path: str, recursive: bool, version: int, cell: str, as_json: bool, timeout: float) -> None:
+def remove(path: str, recursive: bool, force: bool, version: int, cell: str, as_json: bool, timeout: float) -> None:
     """Delete a znode.
 
     Example: synod rm -r /orders
@@ -277,6 +287,11 @@ def remove(path: str, recursive: bool, version: int, cell: str, as_json: bool, t
     _check_path(path, "--delete")
     if path == "/":
         raise UserError("the root znode cannot be deleted. Nothing was changed.")
+    if recursive and path in _SHARED_DATA and not force:
+        raise UserError(
+            f"rm -r {path} would delete {_SHARED_DATA[path]}. Nothing was changed. Name one of its children, which "
+            f"`synod ls {path}` lists, or pass --force."
+        )
     try:
         with_cell(cell, timeout, lambda c: c.delete(path, version=version, recursive=recursive))
     except NotEmpty:
