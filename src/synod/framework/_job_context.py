@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable
+import secrets
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from typing import Final
 
@@ -53,3 +54,30 @@ def current_job() -> JobContext | None:
     """Return the run that this code belongs to, unless it has ended."""
     job = _current.get()
     return None if job is None or job.is_over else job
+
+
+class StartTimer:
+    """Keeps `once` jobs and `migrate_once` from counting toward `synod run --start`, which would kill a migration halfway.
+
+    Attributes:
+        tell: sends an event to the supervisor. Only an instance of `synod run` sets it.
+    """
+
+    def __init__(self) -> None:
+        self.tell: Callable[..., object] | None = None
+
+    @contextlib.contextmanager
+    def paused(self, limit_s: float | None) -> Iterator[None]:
+        """Stop the timer during the block, for at most `limit_s`."""
+        if (tell := self.tell) is None:
+            yield
+            return
+        pause = secrets.token_hex(8)
+        tell("pause start", id=pause, seconds=limit_s)
+        try:
+            yield
+        finally:
+            tell("resume start", id=pause)
+
+
+start_timer: Final = StartTimer()

@@ -51,6 +51,7 @@ class Scripted:
 
     pid = 7
     extra_start_s = 0.0
+    is_start_paused = False
 
     def __init__(self, beats: list[bytes], *, is_ready: bool = True, is_stopping: bool = False) -> None:
         reading, self._writing = open_channel()

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from synod.base import LockLost, NotApplied
 from synod.client import JobRecord, claims, clock_here, waiting
+from synod.framework._job_context import start_timer
 
 from ._decorators import Job
 from ._overdue import overdue
@@ -70,7 +71,10 @@ async def do_once(cell: Cell, path: str, job: Job, caller: JobExecutor, by: str)
             try:
                 async with run:
                     told = JobRun(job.name, run, start=run.start, fencing_token=run.fencing_token)
-                    with overdue(TELL_EVERY_S if job.mark.timeout is None else job.mark.timeout + STOP_S, report):
+                    with (
+                        start_timer.paused(job.mark.timeout),
+                        overdue(TELL_EVERY_S if job.mark.timeout is None else job.mark.timeout + STOP_S, report),
+                    ):
                         await caller.call(job, told)
             except LockLost as error:
                 if run.is_valid:
@@ -93,8 +97,9 @@ async def wait_done(cell: Cell, path: str, name: str, revision: str) -> bool:
         return True  # another process may do the work for a newer one
     gone = asyncio.ensure_future(waiting.wait_gone(cell, f"{path}/{claims.RUN}"))
     try:
-        while not (await asyncio.wait({gone}, timeout=TELL_EVERY_S))[0]:
-            _log.warning("job %s: waiting for another process to finish revision %s", name, revision)
+        with start_timer.paused(None):
+            while not (await asyncio.wait({gone}, timeout=TELL_EVERY_S))[0]:
+                _log.warning("job %s: waiting for another process to finish revision %s", name, revision)
         gone.result()
     finally:
         gone.cancel()

@@ -33,6 +33,7 @@ from typing import Any, Final
 import uvicorn
 
 from synod.client._internal import allow_pauses, offer_replacement
+from synod.framework._job_context import start_timer
 from synod.framework.service import Service, supervisor, with_true_end
 from synod.framework.service._internal import (
     SUPERVISOR_CELL,
@@ -359,6 +360,7 @@ def run_instance(options: InstanceOptions, *, socket_fd: int) -> int:
     signal.signal(SIGHUP, signal.SIG_IGN)  # it is meant for the supervisor
     if supervisor.is_there and (signal_supervisor := parent_signaler()) is not None:
         supervisor.restart_instances = partial(_ask_for_restart, signal_supervisor)
+    start_timer.tell = supervisor.tell
     offer_replacement(server_cell)  # before the import, which may connect a client of `local`
     if os.environ.get(DEVELOPMENT):
         allow_pauses(os.environ[SUPERVISOR_CELL])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import math
 import os
 import signal
 import socket
@@ -70,6 +71,7 @@ class InstanceProcess:
         """The name of its service, once it has loaded the application. Versions up to 0.7.0 do not tell."""
         self.is_ready = False
         self.extra_start_s = 0.0  # the wait for its views, which does not count toward --start
+        self._start_pauses: dict[str, float] = {}  # for each `once` job that it runs or awaits, the latest end
         self.load: Load | None = None
         """Its progress while it loads its copy of the tables. That can last beyond `is_ready`."""
         self.is_stopping = False
@@ -93,6 +95,11 @@ class InstanceProcess:
         """The process id."""
         assert self._process is not None
         return self._process.pid
+
+    @property
+    def is_start_paused(self) -> bool:
+        """Whether it runs a `once` job that is within its timeout, or waits for another process's run."""
+        return any(time.monotonic() < end for end in self._start_pauses.values())
 
     @property
     def exit_cause(self) -> str:
@@ -148,6 +155,10 @@ class InstanceProcess:
                     self.settled.set()
                 elif event["event"] == "extend start":
                     self.extra_start_s += event["seconds"]
+                elif event["event"] == "pause start":
+                    self._start_pauses[event["id"]] = time.monotonic() + (event["seconds"] or math.inf)
+                elif event["event"] == "resume start":
+                    self._start_pauses.pop(event["id"], None)
                 elif event["event"] == "loading":
                     self.load = Load.of(event)
                 elif event["event"] == "loaded":

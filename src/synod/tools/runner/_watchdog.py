@@ -24,7 +24,7 @@ class Watchdog:
     """Watches the heartbeats of instances.
 
     Args:
-        start_s: maximum time for the start of an instance, including the application's lifespan.
+        start_s: maximum time for the start of an instance, including the application's lifespan, but not its `once` jobs.
         hang_s: maximum time for which an event loop may be blocked; 0 for no limit.
     """
 
@@ -52,8 +52,9 @@ class Watchdog:
                 return
             if not process.is_ready and starting_s >= self._start_s + process.extra_start_s:
                 log.error(
-                    "instance %d was not ready after %g s, and is killed; its stack follows. If it runs a migration or "
-                    "loads a model, allow more time with --start, and check whether the migration was left half done",
+                    "instance %d was not ready after %g s, and is killed; its stack follows. If it runs a migration, "
+                    "check whether that was left half done, and use `migrate_once` or a `once` job. If it loads a model, "
+                    "allow more time with --start",
                     process.pid,
                     self._start_s,
                 )
@@ -82,7 +83,7 @@ class Watchdog:
             elif is_reported and not is_blocked:
                 log.info("instance %d is responding again", process.pid)
             is_reported = is_blocked
-            if not pulse.is_debugged:
+            if not pulse.is_debugged and not process.is_start_paused:
                 starting_s += BEAT_S
             await asyncio.sleep(BEAT_S)
 
