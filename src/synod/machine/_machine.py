@@ -70,8 +70,9 @@ ELECTION_S: Final = 2.0
 """Longest wait at shutdown for a leader. A cell that has none by then loses nothing when this replica stops."""
 STOP_S: Final = 10.0
 """Time after which a replica that does not exit is killed."""
-RESCUE_S: Final = 600.0
-"""The same for a replica whose directory is lost. It saves its data from memory before it exits, which may be the last copy."""
+RESCUE_S: Final = 300.0
+"""The same for a replica whose directory is lost. It saves its data from memory before it exits, which may be the last copy.
+The systemd unit allows 330 s."""
 
 
 class Machine:
