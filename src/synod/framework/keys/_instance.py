@@ -21,7 +21,7 @@ from .transactions import Borrower, HeldKeys, Hold, lend, lend_to_peer
 class KeyedInstance:
     """The `InstanceKeys`, which describes its methods."""
 
-    def __init__(self, instance: LocalInstance, specs: Sequence[ViewSpec] = ()) -> None:
+    def __init__(self, instance: LocalInstance, specs: Sequence[ViewSpec]) -> None:
         self._instance, self._specs = instance, specs
 
     @cached_property

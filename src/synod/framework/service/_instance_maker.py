@@ -112,7 +112,7 @@ class InstanceMaker:
             views=self._state.specs,
             key_table=table,
             deliver=partial(deliver, calls.serve),
-            keys=lambda instance: load_keys().KeyedInstance(instance),
+            keys=lambda instance: load_keys().KeyedInstance(instance, self._state.specs),
             has_own_keys=self._keys.has_own_keys,
             catalog=calls.catalog,
         )
