@@ -12,12 +12,15 @@ from ._fields import NUMBER_MAX, TEXT_CHARS_MAX, compact_json, list_of, number_o
 from ._origin import Origin
 from ._quota import limits_in
 from ._readable_names import readable_lock_path, readable_state_name, stored_lock_path, stored_name
+from ._sql_tables import FENCED_TABLES, STATE_TABLES, is_synod_table, needs_protection, protect
 from ._times import UnclearTime, is_date_alone, parse_time
 from ._wrong_clock import WRONG_CLOCK_PREFIX, WrongClock
 
 __all__ = [
     "FAILING_LOOP_PREFIX",
+    "FENCED_TABLES",
     "NUMBER_MAX",
+    "STATE_TABLES",
     "TEXT_CHARS_MAX",
     "WRONG_CLOCK_PREFIX",
     "FailingLoop",
@@ -26,11 +29,14 @@ __all__ = [
     "WrongClock",
     "compact_json",
     "is_date_alone",
+    "is_synod_table",
     "limits_in",
     "list_of",
+    "needs_protection",
     "number_of",
     "objects_of",
     "parse_time",
+    "protect",
     "read_object",
     "readable_lock_path",
     "readable_state_name",

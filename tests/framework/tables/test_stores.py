@@ -83,7 +83,10 @@ async def test_a_role_that_cannot_create_tables_is_told_the_cure(synod_cell, url
     async with Library(state=url).app:
         pass
     grant = "GRANT ALL ON ALL TABLES IN SCHEMA public TO plain"
-    sql(url, f"DROP TABLE synod_state_guards; CREATE ROLE plain LOGIN; GRANT USAGE ON SCHEMA public TO plain; {grant}")
+    sql(
+        url,
+        f"DROP TABLE synod_state_guards CASCADE; CREATE ROLE plain LOGIN; GRANT USAGE ON SCHEMA public TO plain; {grant}",
+    )
     plain = {"state": url.replace("user=postgres", "user=plain")}
     with pytest.raises(synod.UserError, match="Have an administrator run") as refusal:
         await Library(**plain).app.start()

@@ -137,7 +137,10 @@ async def test_a_role_that_cannot_create_the_table_starts_and_is_told_the_cure(s
     async with World(state=url).running():
         pass
     grant = "GRANT ALL ON ALL TABLES IN SCHEMA public TO plain"
-    sql(url, f"DROP TABLE synod_state_calls; CREATE ROLE plain LOGIN; GRANT USAGE ON SCHEMA public TO plain; {grant}")
+    sql(
+        url,
+        f"DROP TABLE synod_state_calls CASCADE; CREATE ROLE plain LOGIN; GRANT USAGE ON SCHEMA public TO plain; {grant}",
+    )
     world = World(state=url.replace("user=postgres", "user=plain"))
     async with world.running() as client:
         await world.count("b")

@@ -108,7 +108,7 @@ async def test_a_key_that_was_written_after_the_check_is_kept_even_without_guard
     library, operator, before_writes, url, command, change
 ):
     await library.put(Member(name="ann"))
-    sql(url, "DROP TABLE synod_state_guards")
+    sql(url, "DROP TABLE synod_state_guards CASCADE")
     before_writes.append(lambda: asyncio.to_thread(sql, url, f"UPDATE synod_state SET {change}"))
     with pytest.raises(synod.BadVersion):
         await operator.write(command, row("ann", credit=5))

@@ -139,12 +139,12 @@ class Durability:
 
 
 def _risk_of(commit: str, *, waits: bool, has_standby: bool) -> str:
-    """`commit` is the setting `synchronous_commit`, and `waits` whether the server names any synchronous standby."""
+    """`commit` is `synchronous_commit`, which only the URL can weaken, and `waits` whether the server names any synchronous standby."""
     if commit == "off" or (commit in ("local", "remote_write") and waits):
         event = {"off": "a crash", "local": "a failover"}.get(commit, "a failover after a power failure")
         return (
-            f"has synchronous_commit={commit}, so {event} can lose acknowledged writes. Add "
-            "?synchronous_commit=on to the URL."
+            f"has synchronous_commit={commit}, so {event} can lose acknowledged writes. Remove that "
+            "parameter from the URL."
         )
     if has_standby and not waits:
         return (

@@ -25,7 +25,14 @@ from synod.client import Unavailable
 from ._postgres_connections import Connections, NearlyFull, is_full, reason_of
 from ._postgres_hosts import Hosts, ReadOnly, accepts_writes
 from ._postgres_plans import PLANNER_SETTINGS
-from ._postgres_pooler import IS_WRITABLE, WRONG_PREPARED_STATEMENT, begin_script, is_direct, is_pooler_error
+from ._postgres_pooler import (
+    IS_WRITABLE,
+    WRONG_PREPARED_STATEMENT,
+    begin_script,
+    durable_commits,
+    is_direct,
+    is_pooler_error,
+)
 from ._postgres_prepared import PreparedQueries, QueryText
 from ._postgres_url import Address, DatabaseUrl
 
@@ -321,6 +328,8 @@ class Database:
                     self._connections.spare_s = _SPARE_S
                 elif count >= _CONNECTIONS_ASSURED and await connection.execute(_IS_NEARLY_FULL) == "SELECT 1":
                     raise NearlyFull("few of its connections are free")
+                else:
+                    await connection.execute(f"SELECT {durable_commits(self._settings, is_local=False)}")
         except BaseException as error:
             if connection is not None:
                 connection.terminate()

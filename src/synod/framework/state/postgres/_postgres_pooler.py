@@ -26,6 +26,17 @@ IS_WRITABLE: Final = "SELECT 1"
 """The status of `begin_script` on a primary."""
 
 
+def durable_commits(settings: Mapping[str, str], *, is_local: bool) -> str:
+    """Return the expression that makes commits wait for the disk and for synchronous standbys, unless the URL decides.
+
+    `remote_apply` is stronger than `on`, and stays. Setting even the same value keeps a reload of the server's configuration from
+    weakening an open connection.
+    """
+    level = "CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END"
+    is_chosen = "synchronous_commit" in map(str.lower, settings)
+    return "NULL" if is_chosen else f"set_config('synchronous_commit', {level}, {is_local})"
+
+
 def is_pooler_error(error: Exception) -> bool:
     """Return whether a connection has failed because it treated a pooler as a server."""
     return "startup parameter" in str(error) or getattr(error, "sqlstate", None) in WRONG_PREPARED_STATEMENT
@@ -42,7 +53,8 @@ def begin_script(settings: Mapping[str, str]) -> str:
     local = {**settings, "idle_in_transaction_session_timeout": settings["statement_timeout"]}
     calls = ", ".join(f"set_config({literal(name)}, {literal(value)}, true)" for name, value in local.items())
     return (
-        f"BEGIN ISOLATION LEVEL READ COMMITTED; SELECT {calls}; SELECT 1 WHERE "
+        f"BEGIN ISOLATION LEVEL READ COMMITTED; SELECT {calls}, {durable_commits(settings, is_local=True)}; "
+        "SELECT 1 WHERE "
         "'on' NOT IN (current_setting('transaction_read_only'), current_setting('default_transaction_read_only'))"
     )
 

@@ -23,6 +23,7 @@ from ._postgres_batches import ReadBatches
 from ._postgres_calls import PostgresCalls
 from ._postgres_durability import Durability
 from ._postgres_plans import rows_among
+from ._postgres_protection import protect_tables
 from ._postgres_tables import IS_LIVE, PostgresRows, id_of
 from ._view_postgres_indexes import drop_unused
 
@@ -85,6 +86,8 @@ class PostgresStore:
         await self.durability.check()
         with contextlib.suppress(UserError):  # the first send tries again, and reports the cause
             await self.calls.prepare()
+        if not self.durability.stall:
+            await protect_tables(self.rows.database)
         self._tasks = [
             start_loop(self.cell, f"the cleanup of {self.layout.name}", self._clean_up),
             start_loop(self.cell, f"the check of the database of {self.layout.name}", self.durability.watch),
@@ -107,6 +110,7 @@ class PostgresStore:
                 _log.warning("the expired records of %s could not be deleted yet: %s", self.layout.name, error)
             if number % _CLEANUPS_PER_INDEX_CHECK == 0:  # here, because a release may have removed its last view
                 await drop_unused(self.rows.database, self.rows.name)
+                await protect_tables(self.rows.database)  # those that were created after the start
 
     async def read(self, key: str) -> bytes:
         """Return the current state of a key. Waiting for a batch would slow down a single reader, so only further ones do."""
