@@ -15,7 +15,6 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, rela
 import synod
 from framework.stores.kinds import Kind, Store, each
 from synod.base import LocalProtocolError
-from synod.framework.stores import _log
 
 
 class Base(DeclarativeBase):
@@ -193,11 +192,8 @@ async def test_a_test_suite_without_savepoints_is_told_the_option(store: Store, 
 
 
 @each(Kind("pysqlite-session"))
-async def test_a_session_with_binds_is_fenced_in_one_database(
-    store: Store, engine: sa.Engine, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """That is its only engine, or its default bind. A write through another engine is reported."""
-    monkeypatch.setattr(_log, "_QUIET_S", 0)
+async def test_a_session_with_binds_is_fenced_in_one_database(store: Store, engine: sa.Engine) -> None:
+    """That is its only engine, or its default bind. A write through another engine is refused, and a read is allowed."""
 
     class ModelSession(Session):
         """Like SQLModel's session, which deprecates `execute`."""
@@ -206,12 +202,19 @@ async def test_a_session_with_binds_is_fenced_in_one_database(
 
     with ModelSession(binds={Item: engine, User: engine}) as session, synod.fenced(session, key="a", token=1):
         session.add(Item(name="b", stock=7))
-    assert (await store.look("SELECT max(stock) FROM items"), caplog.messages) == (7, [])
+    assert await store.look("SELECT max(stock) FROM items") == 7
     other = sa.create_engine("sqlite://")
     Base.metadata.create_all(other)
     with Session(binds={Item: other, User: engine}) as session, pytest.raises(synod.UserError, match="bind=ENGINE"):
         synod.fenced(session, key="a", token=1)
-    with Session(engine, binds={Item: other}) as session, synod.fenced(session, key="a", token=1):
-        session.add(Item(name="c", stock=1))
+    with Session(engine, binds={Item: other}) as session:
+        with (
+            pytest.raises(synod.UserError, match="Item through another engine"),
+            synod.fenced(session, key="a", token=1),
+        ):
+            session.add(Item(name="c", stock=1))
+        with pytest.raises(synod.UserError, match="through another engine"), synod.fenced(session, key="a", token=1):
+            session.execute(sa.insert(Item).values(name="c", stock=1))
+        with synod.fenced(session, key="a", token=1):
+            assert session.scalars(sa.select(Item)).all() == []
     other.dispose()
-    assert "Item through another engine" in caplog.text

@@ -16,14 +16,12 @@ import synod
 from framework.stores.kinds import POSTGRES, SQLITE, Kind, Store, each
 from synod.base import LocalProtocolError
 from synod.framework.shards import Run
-from synod.framework.stores import _log
 
 ONE_OF_EACH = (Kind("sqlite3"), Kind("psycopg"))
 
 
 @pytest.fixture
-def connection(sqlite: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[sqlite3.Connection]:
-    monkeypatch.setattr(_log, "_QUIET_S", 0)
+def connection(sqlite: str) -> Iterator[sqlite3.Connection]:
     with contextlib.closing(sqlite3.connect(sqlite)) as connection:
         yield connection
 
@@ -91,20 +89,6 @@ def test_a_failed_step_keeps_its_number(connection: sqlite3.Connection) -> None:
     assert add(connection, 0) == 1
 
 
-def test_an_unnamed_step_in_a_loop_is_reported_before_any_retry(connection: sqlite3.Connection, caplog) -> None:
-    """A retry with other items would lose their writes."""
-    with attempt():
-        for item in range(3):
-            with synod.fenced(connection, step=f"item-{item}"):
-                add(connection, 1)
-        assert not caplog.records
-        for _ in range(3):
-            with synod.fenced(connection, final=False):
-                add(connection, 1)
-    [warning] = caplog.messages
-    assert "Name each pass" in warning
-
-
 def test_a_retry_may_skip_a_conditional_step(connection: sqlite3.Connection) -> None:
     """The step after it must not be taken for the one that the first attempt has committed."""
     for fails in (True, False):
@@ -168,40 +152,14 @@ def test_a_step_is_not_stored_as_the_answer_of_its_request(connection: sqlite3.C
     assert connection.execute(query).fetchall() == [('"done"',)]
 
 
-@each(*ONE_OF_EACH)
-@pytest.mark.parametrize(("final", "remedy"), [(True, "return write.answer"), (False, "write.was_applied")])
-async def test_a_handler_that_ignores_the_earlier_attempt_is_reported(
-    store: Store, final: bool, remedy: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """It may use values from writes that were rolled back. Handlers that read the answer, or only read rows, are correct."""
-    monkeypatch.setattr(_log, "_QUIET_S", 0)
-
-    async def warnings(*, writes: bool, reads_answer: bool) -> list[str]:
-        caplog.clear()
-        with attempt():
-            async with store.connect() as connection, store.kind.fenced(connection, final=final) as write:
-                await (store.set_stock(connection, 1) if writes else store.stock(connection))
-        assert not reads_answer or write.answer is None
-        del write
-        return caplog.messages
-
-    assert await warnings(writes=True, reads_answer=False) == []  # the first attempt
-    assert await warnings(writes=True, reads_answer=True) == []
-    assert await warnings(writes=False, reads_answer=False) == []
-    [warning] = await warnings(writes=True, reads_answer=False)
-    assert remedy in warning
-    assert "kinds.py:" in warning
-
-
 @pytest.mark.parametrize("is_new_release", [False, True])
 def test_a_step_is_not_taken_for_its_namesake(
     connection: sqlite3.Connection,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-    caplog: pytest.LogCaptureFixture,
     is_new_release: bool,
 ) -> None:
-    """In a new release, the class may only have been renamed, so the step is skipped with a warning."""
+    """In a new release, the class may only have been renamed, but skipping the step could drop a write."""
 
     def release(*classes: str) -> Any:
         method = " def create():\n  with synod.fenced(db, final=False): add(db, 1)\n"
@@ -217,8 +175,8 @@ def test_a_step_is_not_taken_for_its_namesake(
         first.Reservations.create()
     with attempt():
         if is_new_release:
-            release("Holds").Holds.create()
-            assert "checkout.Reservations.create" in caplog.text
+            with pytest.raises(LocalProtocolError, match=r"Holds\.create.*Reservations\.create.*step="):
+                release("Holds").Holds.create()
         else:
             with pytest.raises(LocalProtocolError, match=r"Payments\.create.*Reservations\.create.*step="):
                 first.Payments.create()

@@ -10,6 +10,8 @@ from typing import Final
 
 from synod.framework.shards import AUTOMATIC_KEY_PREFIX, Run, is_creation_key
 
+from ._step_code import BlockCode
+
 _SEPARATOR: Final = "\x1f"
 """Separates an idempotency key from a step in `synod_answers.id`. HTTP does not allow this character in a header."""
 
@@ -42,6 +44,12 @@ class Block:
     """The function that contains the block."""
     line: int
     module: str
+    is_numbered: bool
+    """Whether the block is recorded under its position: it is an unnamed step, or one of possibly several final blocks."""
+    step_code: BlockCode | None
+    """The `with` statement of a step or a numbered block, if its source is available."""
+    inputs: dict[str, str] | None
+    """The digests of the variables that a numbered block reads, if its source is available."""
 
     @property
     def site(self) -> str:
@@ -67,7 +75,9 @@ class Block:
         return f"{self.id}{_SEPARATOR}{name}"
 
     def site_id(self, step_id: str) -> str:
-        """Return the id under which the site of an unnamed step is recorded."""
+        """Return the id under which the site of a numbered block is recorded."""
+        if self.is_final:
+            return f"{self.id}{_SEPARATOR}@"
         return step_id.replace(f"{self.id}{_SEPARATOR}#", f"{self.id}{_SEPARATOR}@", 1)
 
     def note_of(self, step_id: str) -> str:

@@ -7,7 +7,7 @@ Two tables live in the application's own database, next to the data that they pr
 
 A step, which is a block with `final=False`, also has a row in `synod_answers`. Its id is the idempotency key with a suffix
 (`Block.step_id`), and its answer is `[token, answer]`. Versions that do not record steps never look these rows up, and
-delete them when they expire. That also holds for the second row of an unnamed step, which has its site (`_step_site`).
+delete them when they expire. That also holds for the second row of a numbered block, which has its site (`_step_site`).
 
 UNIQUE is there for its index, which finds the oldest answers. CREATE INDEX would wait for all writers to the table, even
 if the index exists.
@@ -26,8 +26,12 @@ database. Requests with `@synod.creates()` leave no row in `synod_fences`. Each 
 
 from __future__ import annotations
 
+import functools
+import re
 from dataclasses import dataclass
 from typing import Final
+
+from synod.formats import FENCED_TABLES, needs_protection, protect
 
 ANSWER_KEPT_S: Final = 24 * 3600
 """Seconds for which an answer is kept. A request that is repeated later than that is applied again."""
@@ -53,6 +57,9 @@ COUNT_STEPS: Final = """
     """
 """Return how many numbered steps of a request were passed with one token."""
 
+PROTECT: Final = protect(FENCED_TABLES)
+"""Make PostgreSQL refuse to drop the tables, also if an older version or an administrator has created them."""
+
 FORGET_KEY: Final = "DELETE FROM synod_fences WHERE resource = :resource"
 """Delete the row of a key that no other request will use. Its lock lasts until the end of the transaction."""
 
@@ -68,8 +75,8 @@ class Sql:
     take: tuple[str, ...]
     """Store the token unless a higher one is there. The first one returns the id of the transaction, if there are ids."""
     look: str
-    """Return the highest token, the id of the transaction, and of an earlier answer: its presence, whether it answers
-    the same request, and the answer itself."""
+    """Return the highest token, the id of the transaction, whether `PROTECT` must run, and of an earlier answer: its
+    presence, whether it answers the same request, and the answer itself."""
     trap: str | None
     """Make a COMMIT fail until `confirm` has run. Without a trap, `UNFINISHED` is stored before the body instead."""
     changes: str
@@ -82,6 +89,12 @@ class Sql:
     """Whether transactions have ids, which reveal a connection that commits each statement."""
     outlives_errors: bool
     """Whether a transaction can continue after a failed statement, so that it can create the tables itself."""
+
+    @functools.cached_property
+    def store_with_site(self) -> str:
+        """Store the answer, and the row with the block's site, in one round trip."""
+        [row] = re.findall(r"VALUES (.*)", self.store)
+        return self.store.replace(row, f"{row}, {row.replace(':id', ':site_id').replace(':answer', ':site')}")
 
 
 SQLITE: Final = Sql(
@@ -114,7 +127,7 @@ SQLITE: Final = Sql(
         "SAVEPOINT synod_fence",
     ),
     look="""
-        SELECT f.token, 0, a.id IS NOT NULL, a.fingerprint IS NULL OR :fingerprint IS NULL OR a.fingerprint = :fingerprint, a.answer
+        SELECT f.token, 0, 0, a.id IS NOT NULL, a.fingerprint IS NULL OR :fingerprint IS NULL OR a.fingerprint = :fingerprint, a.answer
         FROM synod_fences f LEFT JOIN synod_answers a ON a.resource = f.resource AND a.id = :id
             AND a.stored_at > CAST(strftime('%s', 'now') AS INTEGER) - :kept_s
         WHERE f.resource = :resource
@@ -161,13 +174,13 @@ POSTGRES: Final = Sql(
         RETURNING txid_current(), set_config('idle_in_transaction_session_timeout', :idle_max, true)
         """,
     ),
-    look="""
-        SELECT f.token, txid_current(), a.id IS NOT NULL,
+    look=f"""
+        SELECT f.token, txid_current(), {needs_protection(FENCED_TABLES)}, a.id IS NOT NULL,
             a.fingerprint IS NULL OR CAST(:fingerprint AS TEXT) IS NULL OR a.fingerprint = :fingerprint, a.answer
         FROM synod_fences f LEFT JOIN synod_answers a ON a.resource = f.resource AND a.id = :id
             AND a.stored_at > CAST(extract(epoch FROM now()) AS BIGINT) - :kept_s
         WHERE f.resource = :resource
-        """,
+        """,  # noqa: S608 -- a constant
     # PostgreSQL runs the query of a cursor WITH HOLD when the transaction commits, and rolls back if the query fails.
     trap=f"DECLARE synod_fence CURSOR WITH HOLD FOR SELECT current_setting('{COMMIT_TRAP}')",
     changes="SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'transactionid'",

@@ -26,7 +26,6 @@ from typing import Any, Final, TypeVar
 from synod.base import UserError
 
 from ._driver import NAME, Commit, Driver, Found, Rows, Values, at_once, sql_of
-from ._log import warn_of_other_database
 from ._sql import SQLITE
 
 T = TypeVar("T")
@@ -148,17 +147,32 @@ class Session(Connection):
 
     @contextlib.contextmanager
     def guard(self) -> Iterator[None]:
-        def check_binds(session: Any, *_: object) -> None:
-            for model in {type(one) for one in itertools.chain(session.new, session.dirty, session.deleted)}:
-                if session.get_bind(self._library.inspect(model)).engine is not self._bind.engine:
-                    warn_of_other_database(model)
+        def check_flush(session: Any, *_: object) -> None:
+            changed = itertools.chain(session.new, filter(session.is_modified, session.dirty), session.deleted)
+            for model in {type(one) for one in changed}:
+                self._check_bind(session.get_bind(self._library.inspect(model)), model.__qualname__)
 
-        self._library.event.listen(self.connection, "before_flush", check_binds)
+        def check_statement(state: Any) -> None:
+            if state.is_insert or state.is_update or state.is_delete:
+                self._check_bind(state.session.get_bind(**state.bind_arguments), "a table")
+
+        listeners = {"before_flush": check_flush, "do_orm_execute": check_statement}
+        for name, listener in listeners.items():
+            self._library.event.listen(self.connection, name, listener)
         try:
             with super().guard():
                 yield
         finally:
-            self._library.event.remove(self.connection, "before_flush", check_binds)
+            for name, listener in listeners.items():
+                self._library.event.remove(self.connection, name, listener)
+
+    def _check_bind(self, bind: Any, what: str) -> None:
+        """Two engines commit separately. If only the checked one succeeded, a retry would report success without the other."""
+        if bind.engine is not self._bind.engine:
+            raise UserError(
+                f"This synod.fenced block writes {what} through another engine than the session's default bind, where "
+                "no token was checked. That write was not made. Use a separate session and block for each database."
+            )
 
 
 def _bind_of(session: Any) -> Any:

@@ -1,8 +1,9 @@
-"""Tells apart unnamed steps that have the same id, such as those in `Reservations.create` and `Payments.create`.
+"""Decides whether a retry may skip a numbered block, such as an unnamed step: it must be the same block, and work on the same item.
 
-The id of a step must survive a release, so it has only the function's bare name and the block's position. The exact site
-is recorded beside it, as `[module, qualified name, line, digest of the module's file]`. If a retry finds the record of
-another site, and that site's file is unchanged, the two are different steps. Otherwise a release may have moved the step.
+The id of a step must survive a release, so it has only the function's bare name and the block's position. So the steps in
+`Reservations.create` and `Payments.create` have the same id. The exact site is recorded beside it, as `[module, qualified name,
+line, digest of the module's file, inputs]`. A record of another function is never accepted. Another line of the same function
+is accepted if the file has changed, because a release may have moved the step.
 
 A file is read when it is first needed. If a deployment has replaced it by then, the retry of a moved step is refused.
 """
@@ -18,12 +19,11 @@ from pathlib import Path
 from synod.base import LocalProtocolError
 
 from ._block import Block
-from ._log import logger
 
 
 def site_record(block: Block) -> str:
     """Return the record of a block's site, as JSON."""
-    return json.dumps([block.module, block.code.co_qualname, block.line, _digest_of_module(block.module)])
+    return json.dumps([block.module, block.code.co_qualname, block.line, _digest_of_module(block.module), block.inputs])
 
 
 def check_site(block: Block, record: str) -> None:
@@ -34,22 +34,32 @@ def check_site(block: Block, record: str) -> None:
     """
     module, function, line, digest = json.loads(record)[:4]
     is_same_function = (module, function) == (block.module, block.code.co_qualname)
-    if is_same_function and (line == block.line or not digest):
-        return
-    earlier = f"{module}.{function}, line {line}"
-    if digest == _digest_of_module(module):
+    if not is_same_function or (line != block.line and digest and digest == _digest_of_module(module)):
         raise LocalProtocolError(
-            f"The unnamed step in {block.code.co_qualname}, line {block.line}, has the same id as the step in "
-            f"{earlier}, which an earlier attempt of this request has committed. This block has written nothing. "
-            "Give each step its own name with step=."
+            f"The unnamed block in {block.code.co_qualname}, line {block.line}, has the same id as the block in "
+            f"{module}.{function}, line {line}, which an earlier attempt of this request has committed. This block has "
+            "written nothing. Give each block its own name with step=."
         )
-    if not is_same_function:
-        logger.warning(
-            "the unnamed step at %s is skipped, because an earlier attempt committed a step with its id in %s. Unless "
-            "a release has moved that step, a write is missing. Give each step its own name with step=.",
-            block.site,
-            earlier,
-        )
+
+
+def difference_from(block: Block, record: str) -> str:
+    """Return why the recorded step may have worked on another item than this block does, or "" if it is the same."""
+    if not (recorded := json.loads(record)[4:]):  # versions before 0.12.0 record no inputs
+        return ""
+    earlier = recorded[0]
+    if earlier is None or block.inputs is None:
+        return "the source of its `with` statement is not available"
+    changed = sorted(name for name, digest in block.inputs.items() if earlier.get(name, digest) != digest)
+    return f"its variable {changed[0]} has another value now" if changed else ""
+
+
+def other_item(block: Block, difference: str) -> LocalProtocolError:
+    """Return the error for a step that must not be skipped."""
+    return LocalProtocolError(
+        f"An earlier attempt of this request has committed the unnamed block at {block.site}, but {difference}. Skipping "
+        "the block could drop a write, so it has written nothing. Name the block after its item, as in "
+        "step=f'invoice-{invoice.id}'. If it creates a value such as an ID, pass that on in write.answer."
+    )
 
 
 def _digest_of_module(name: str) -> str:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Generic
 
+from synod.framework.shards import BlockStatus
+
 from ._block import Block
-from ._log import warn_of_discarded_writes
 
 if TYPE_CHECKING:
     from typing import TypeVar
@@ -48,7 +49,7 @@ class Write(Generic[Answer]):
 
         If so, `answer` is the stored result of that request, and the block's writes are discarded.
         """
-        self._outcome.is_noticed |= self._outcome.is_repeat
+        self._outcome.status.is_noticed |= self._outcome.is_repeat
         return self._outcome.is_repeat
 
     @property
@@ -62,10 +63,10 @@ class Write(Generic[Answer]):
 
         An unnamed step is identified by its function's name, its position among that function's blocks, and how many
         times the attempt has passed it. A retry can therefore skip a conditional step safely. In a loop, it skips as
-        many iterations as were committed, even for different items, so a service logs a warning if a request passes an
-        unnamed step twice.
+        many iterations as were committed. If a variable that such an iteration reads has another value in the retry, the
+        block raises `LocalProtocolError`: name it with `step=`.
         """
-        self._outcome.is_noticed = True
+        self._outcome.status.is_noticed = True
         return self._outcome.was_applied
 
     @property
@@ -83,33 +84,28 @@ class Write(Generic[Answer]):
         Without `returns`, you can assign JSON types, pydantic models, dataclasses, dates and times, `UUID`, enums and
         `Decimal`, which becomes a string. Assign `None` if the handler has no result. A result that cannot be stored,
         or is larger than 1 MiB of JSON, rolls the write back.
+
+        If a retry writes again, and neither reads the stored result nor assigns an equal one, its response could name rows
+        that were never stored. The caller then gets 409, unless the response is empty or a literal of the block's function.
         """
-        self._outcome.is_noticed = True
+        self._outcome.status.is_noticed |= not self._outcome.is_assigned
         answer: Answer = self._outcome.answer
         return answer
 
     @answer.setter
     def answer(self, answer: Answer) -> None:
-        self._outcome.is_noticed |= answer is None  # the handler states that it has no result
-        self._outcome.answer = answer
+        self._outcome.answer, self._outcome.is_assigned = answer, True
 
 
 class Outcome:
     """The state that a block's `Write` and its transaction share."""
 
-    __slots__ = ("_site", "answer", "has_discarded", "is_noticed", "is_repeat", "was_applied")
+    __slots__ = ("answer", "is_assigned", "is_repeat", "status", "was_applied")
 
-    def __init__(self, claim: Block, *, is_repeat: bool, was_applied: bool, answer: object) -> None:
-        self._site = claim.site
+    def __init__(self, status: BlockStatus, *, is_repeat: bool, was_applied: bool, answer: object) -> None:
+        self.status = status
         self.is_repeat = is_repeat
         self.was_applied = was_applied
         self.answer: Any = answer
-        self.has_discarded = False
-        """Whether the body wrote something that was rolled back because the block had been applied before."""
-        self.is_noticed = False
-        """Whether the handler has read anything that tells it about the earlier attempt."""
-
-    def __del__(self) -> None:
-        # Handlers read the answer after the block, so only now is it certain that this one never did.
-        if self.has_discarded and not self.is_noticed:
-            warn_of_discarded_writes(self._site, is_repeat=self.is_repeat)
+        self.is_assigned = False
+        """Whether `answer` is what this attempt has assigned, instead of what is stored."""

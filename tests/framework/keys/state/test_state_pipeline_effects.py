@@ -148,7 +148,7 @@ async def test_a_blocking_fenced_block_on_the_event_loop_fails_without_load():
 async def test_teardown_holds_the_key_but_does_not_delay_the_response(world):
     async def dependency():
         yield
-        await wait_until(lambda: synod.current_run().has_responded)
+        await wait_until(lambda: synod.current_run().turn.is_answered)
         world.log.append("teardown")
 
     @world.api.post("/items/{sku}/go", dependencies=[Depends(dependency)])

@@ -21,6 +21,7 @@ from ._bypasses import bypasses_of
 from ._causes import CAUSE_IN_SCOPE, name_of_cause, note_cause
 from ._effects import Effects, separate_commit
 from ._fencing_token import PAUSE_S, TOKEN_HEADER, run_with_token
+from ._held_success import HeldSuccess, ignored_retry, run_holding_success
 from ._idempotency_header import RESERVED_PREFIX, idempotency_key_of, rename_reserved_keys
 from ._layers import (
     OWN_KEYS,
@@ -71,6 +72,7 @@ __all__ = [
     "App",
     "BodyRejected",
     "Effects",
+    "HeldSuccess",
     "Message",
     "Problem",
     "Receive",
@@ -85,6 +87,7 @@ __all__ = [
     "finish_django",
     "finish_within",
     "idempotency_key_of",
+    "ignored_retry",
     "is_django",
     "is_wsgi",
     "layer_with",
@@ -96,6 +99,7 @@ __all__ = [
     "note_cause",
     "rename_reserved_keys",
     "root_of",
+    "run_holding_success",
     "run_with_token",
     "separate_commit",
     "with_disk_check",

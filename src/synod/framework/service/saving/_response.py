@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from synod.base import OutcomeUnknown, QuotaExceeded, SynodError
-from synod.framework.http.asgi import App, Effects, Message, Send, layer_with
+from synod.framework.http.asgi import App, Effects, Message, Send, ignored_retry, layer_with
 from synod.framework.service.hosting import on_loop
 from synod.framework.service.retries import (
     BODY_BYTES_MAX,
@@ -322,7 +322,16 @@ class SavingResponse:
             self.saves.failure = obstacle  # the save raises it
         if not is_stored:
             self._fingerprint = None  # the end of a stream stores nothing either
-        record = self._record_of(whole) if self._fingerprint else None
+        stored = whole
+        if whole is not None and self.run is not None and (blocks := self.run.unsettled_blocks):
+            if (refusal := ignored_retry(whole, blocks)) is not None:
+                self.saves.failure = refusal
+                raise refusal
+            if any(
+                block.is_open for block in blocks
+            ):  # its commit may fail, and then a retry must not get this success
+                stored = None
+        record = self._record_of(stored) if self._fingerprint else None
         try:
             await self.saves.save(record, is_forced=attempt is not None and attempt.must_commit)
         except Taken as taken:

@@ -21,6 +21,7 @@ from synod.framework.http.asgi import (
     DONE,
     PAUSE_S,
     TOKEN_HEADER,
+    HeldSuccess,
     Message,
     Problem,
     Scope,
@@ -40,10 +41,12 @@ _TOKEN_NAME: Final = TOKEN_HEADER.encode()
 
 
 class ResponseGuard:
-    """Puts the fencing token into a write's scope, wraps the server's `send`, and holds back two kinds of messages.
+    """Puts the fencing token into a write's scope, wraps the server's `send`, and holds back three kinds of messages.
 
     A response with status 500 is held, because the exception behind it may call for a different response. Starlette
     sends the 500 first, and raises the application's exception afterwards.
+
+    A success is held until the request's blocks of `synod.fenced` have committed: see `HeldSuccess`.
 
     The last message of a stream is dropped if its run was cancelled, because the caller would take a partial body for a
     complete one. Some middleware and libraries end a stream cleanly even though the application stopped midway. Without
@@ -60,6 +63,7 @@ class ResponseGuard:
         "_run",
         "_scope",
         "_send",
+        "_success",
         "_turn",
         "is_over",
         "outer_state",
@@ -82,13 +86,21 @@ class ResponseGuard:
         self._is_begun = False
         self._is_stream = False
         self._held: list[Message] | None = None
+        self._success: HeldSuccess | None = None
 
-    async def send(self, message: Message) -> None:
+    async def send(self, message: Message, *, is_settled: bool = False) -> None:
         """The application's `send`. It strips `synod-applied` (see `without_applied_header`).
+
+        Only this class passes `is_settled`, for a message that `HeldSuccess` has released.
 
         Raises:
             ConnectionError: the client has stopped reading, and must not hold the key any longer.
+            Problem: the response would report success for a write that is not stored.
         """
+        if (self._success or self._run.unsettled_blocks) and not is_settled and (success := self._success_for(message)):
+            for released in success.take(message):
+                await self.send(released, is_settled=True)
+            return
         kind = message["type"]
         if kind == "http.response.start":
             self.outer_state.update(self.state)
@@ -104,8 +116,6 @@ class ResponseGuard:
             self._is_stream = not has_length and status != 500 and not self._turn.why
             if has_length or status in (204, 304):  # the caller does not wait for the last message
                 self._turn.is_answered = True
-            if status < 400 and (has_length or status == 204):
-                self._run.note_responded()
             if status == 500 and not self._is_begun:
                 note_cause(self._scope, sys.exception())  # an error handler may be sending this response
                 self._held = self._held or []
@@ -126,6 +136,11 @@ class ResponseGuard:
                 await finish_within(PAUSE_S, steps, waits_for)
             except TimeoutError:
                 raise ConnectionError(f"the client read nothing of its response for {PAUSE_S:g} s") from None
+
+    def _success_for(self, message: Message) -> HeldSuccess | None:
+        if self._success is None and not self.is_over and message.get("status", self.status or 400) < 400:
+            self._success = HeldSuccess(self._scope, self._run.unsettled_blocks, is_begun=self._is_begun)
+        return self._success
 
     @property
     def is_unchecked(self) -> bool:
@@ -149,6 +164,13 @@ class ResponseGuard:
         """
         if error is not None and not isinstance(error, Exception):
             raise error
+        if (success := self._success) is not None:
+            for released in success.finish():
+                await self.send(released, is_settled=True)
+            if success.failure is not None and self._turn.cancelled is not None:
+                error = self._turn.cancelled
+            else:
+                error = success.error_after(error)
         is_begun = self._is_begun
         if not is_begun:  # some frameworks turn an exception into a 500 and swallow it
             cause = error or self._turn.cancelled or (self._run.refusal if self._held else None)

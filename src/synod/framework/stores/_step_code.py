@@ -1,0 +1,142 @@
+"""Reads from a block's source code which variables go into the block, and which come out.
+
+A retry discards the writes of a step that is already recorded. That is right only if the step would repeat the same work, and if
+nothing that it has computed is used afterward. The statements cannot show either: a step that checks `was_applied` runs none, and
+sqlite3 reports them only to a callback that deadlocks if threads share the connection.
+"""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import functools
+import linecache
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from types import CodeType, FrameType
+from typing import Final
+
+_FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Module)
+_LOOPS: Final = (ast.For, ast.AsyncFor, ast.While)
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class BlockCode:
+    """The facts about one `with` statement."""
+
+    inputs: frozenset[str]
+    """The variables that the body reads, except for those that only the body assigns."""
+    attributes: frozenset[str]
+    """The attributes that the body reads, of any object."""
+    output: str
+    """A value that the body computes and that is used after it, as words for a message; or empty."""
+    reads_write: bool
+    """Whether the function reads the variable after `as`."""
+    is_in_loop: bool
+    is_wrapper: bool
+    """Whether the body yields, as that of a context manager around `synod.fenced` does."""
+    constants: tuple[object, ...]
+    """The literals in the function's `return` statements."""
+
+
+def callers(frame: FrameType | None) -> Iterator[tuple[FrameType, BlockCode]]:
+    """Yield the frame that enters a block, and then those that enter it through `contextlib`'s decorators."""
+    while frame is not None and (code := code_at(frame.f_code, frame.f_lineno)) is not None:
+        yield frame, code
+        frame = frame.f_back
+        if not code.is_wrapper or not _is_contextlib(frame):
+            return
+        while frame is not None and _is_contextlib(frame):
+            frame = frame.f_back
+
+
+def _is_contextlib(frame: FrameType | None) -> bool:
+    return frame is not None and frame.f_globals is vars(contextlib)
+
+
+@functools.lru_cache(maxsize=1024)
+def code_at(function: CodeType, line: int) -> BlockCode | None:
+    """Return the facts about the `with` statement at a line, or None if there is none or the source is not available."""
+    try:
+        path = _path_to(ast.parse("".join(linecache.getlines(function.co_filename))), line)
+    except SyntaxError:  # a deployment has replaced the file
+        return None
+    if not path or not isinstance(block := path[-1], ast.With | ast.AsyncWith):
+        return None
+    start = max(index for index, node in enumerate(path) if isinstance(node, _FUNCTIONS))
+    inside, everything = _nodes(block.body), _nodes([path[start]])
+    outside = [*{*everything} - {*inside}]
+    assigned_outside = _names(outside, ast.Store) | {node.arg for node in outside if isinstance(node, ast.arg)}
+    return BlockCode(
+        inputs=frozenset(_names(inside, ast.Load) - (_names(inside, ast.Store) - assigned_outside)),
+        attributes=frozenset(node.attr for node in _attributes(inside, ast.Load)),
+        output=_output(block, inside, outside),
+        reads_write=_reads_write(block, line, everything),
+        is_in_loop=any(isinstance(node, _LOOPS) for node in path[start:]),
+        is_wrapper=any(isinstance(node, ast.Yield) for node in inside),
+        constants=tuple(_constants(_returned(everything))),
+    )
+
+
+def _path_to(node: ast.AST, line: int) -> list[ast.AST]:
+    """Return the nodes from this one down to the `with` statement whose head has the line, or none."""
+    if isinstance(node, ast.With | ast.AsyncWith) and node.lineno <= line <= _last_line(node.items[-1].context_expr):
+        return [node]
+    for child in ast.iter_child_nodes(node):
+        if not isinstance(child, ast.expr) and (path := _path_to(child, line)):
+            return [node, *path]
+    return []
+
+
+def _last_line(node: ast.expr | ast.stmt) -> int:
+    return node.end_lineno or node.lineno
+
+
+def _nodes(roots: Iterable[ast.AST]) -> list[ast.AST]:
+    return [node for root in roots for node in ast.walk(root)]
+
+
+def _names(nodes: list[ast.AST], use: type[ast.expr_context]) -> set[str]:
+    return {node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, use)}
+
+
+def _attributes(nodes: list[ast.AST], use: type[ast.expr_context]) -> list[ast.Attribute]:
+    return [node for node in nodes if isinstance(node, ast.Attribute) and isinstance(node.ctx, use)]
+
+
+def _returned(nodes: list[ast.AST]) -> list[ast.AST]:
+    return [node.value for node in nodes if isinstance(node, ast.Return) and node.value is not None]
+
+
+def _output(block: ast.With | ast.AsyncWith, inside: list[ast.AST], outside: list[ast.AST]) -> str:
+    if _names(_nodes(_returned(inside)), ast.Load):
+        return "the value that it returns"
+    later = [node for node in outside if isinstance(node, ast.Name) and node.lineno > _last_line(block)]
+    counted = {node.target for node in inside if isinstance(node, ast.AugAssign)}
+    assigned = _names([node for node in inside if node not in counted], ast.Store)
+    for node in sorted(later, key=lambda name: (name.lineno, not isinstance(name.ctx, ast.Load), name.col_offset)):
+        if node.id in assigned and isinstance(node.ctx, ast.Load):
+            return f"the variable {node.id}"
+        assigned.discard(node.id)
+    return ""
+
+
+def _reads_write(block: ast.With | ast.AsyncWith, line: int, everything: list[ast.AST]) -> bool:
+    """Of several context managers in one line, the block is the one that names `fenced`, or else any of them."""
+    items = [item for item in block.items if item.context_expr.lineno <= line <= _last_line(item.context_expr)]
+    items = [item for item in items if "fenced(" in ast.unparse(item.context_expr)] or items
+    targets = _names(_nodes(item.optional_vars for item in items if item.optional_vars), ast.Store)
+    only_assigned_to = {node.value for node in _attributes(everything, ast.Store)}
+    return bool(targets & _names([node for node in everything if node not in only_assigned_to], ast.Load))
+
+
+def _constants(nodes: Iterable[ast.AST]) -> Iterator[object]:
+    """Yield the expressions that are literals, and the literal arguments of a call such as `jsonify({"ok": True})`."""
+    for node in nodes:
+        if isinstance(node, ast.Call):
+            yield from _constants(node.args)
+        elif isinstance(node, ast.Tuple):
+            yield from _constants(node.elts[:1])  # Flask's body and status
+        elif isinstance(node, ast.expr):
+            with contextlib.suppress(ValueError, TypeError):
+                yield ast.literal_eval(node)
