@@ -162,7 +162,6 @@ print(accounts.first().balance, flush=True)
 while sys.stdin.readline():
     print(flush=True)
     deposit("ann")
-accounts.get("ann").balance = 0
 """
 
 
@@ -181,8 +180,7 @@ def test_a_script_forks_and_ends(synod_cell, ending):
             script.send_signal(signal.SIGINT)
             assert script.stderr.read().endswith("KeyboardInterrupt\n")
         else:
-            [warning] = script.communicate()[1].splitlines()
-            assert "that change was not saved" in warning
+            assert (script.communicate()[1], script.returncode) == ("", 0)
             assert cell.children("/state/bank/clients") == []
 
 

@@ -17,6 +17,7 @@ from _waiting import wait_until
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options, zookeeper
 from framework.tables.library_world import Loan, Member, in_both, in_cell, library, rival
+from synod.framework._work import CURRENT_WORK
 from synod.framework.tables import _unsaved
 from synod.service import BadQuery
 
@@ -213,20 +214,6 @@ async def test_a_get_sees_the_transaction_that_it_calls_and_may_decorate_a_recor
 
 
 @in_cell
-async def test_an_attribute_that_resembles_a_field_is_reported(library, caplog):
-    await library.put(Loan("ann", 1))
-
-    async def handler():
-        loan = await library.loans.get("ann", 1)
-        loan.member_name, loan.shelff = "Ann", "b"
-
-    assert (await library.request(handler)).status_code == 200
-    assert [message for message in caplog.messages if "not a field" in message] == [
-        "Loan.shelff is not a field, so it is not saved. If you mean shelf, correct the name."
-    ]
-
-
-@in_cell
 async def test_only_a_transaction_can_add_delete_and_send(library):
     for change in (library.members.add(Member(name="ann")), library.members.delete("ann")):
         with pytest.raises(synod.UserError, match=r"outside a transaction.*@app.transaction"):
@@ -244,6 +231,7 @@ async def test_only_a_transaction_can_add_delete_and_send(library):
 @pytest.mark.parametrize("is_late", [False, True], ids=["at once", "much later"])
 async def test_a_change_that_nothing_saves_is_logged(library, monkeypatch, caplog, source, is_late):
     monkeypatch.setattr(_unsaved, "CHECK_S", 0.01)
+    CURRENT_WORK.set(None)  # as in a background task, which has no result that could fail
     engine, kept = library.app._instance.tables.engine, []
     await library.put(Member(name="ann"))
 

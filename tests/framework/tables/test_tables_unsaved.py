@@ -1,10 +1,13 @@
-"""A change that nothing saves gets a warning, however late it is, and a change that is saved gets none."""
+"""A task, a job or a script that ends with a change that nothing saves fails, however late the change is."""
 
 # ruff: noqa: F401 -- pytest collects the imported fixtures
 
 import asyncio
+import contextlib
 import gc
 import itertools
+import subprocess
+import sys
 import weakref
 from dataclasses import dataclass, field
 
@@ -92,9 +95,26 @@ class Desk:
         unsaved = self.app._instance.tables.engine.unsaved
         await wait_until(lambda: not unsaved._recent and not unsaved._due)
 
+    async def set_aside(self, function, *args):
+        """Send a call, and return the message with which it is set aside."""
+        await self.transact(lambda: function.send(*args))
+        await wait_until(lambda: "was set aside" in self._caplog.text)
+        return next(message for message in self._caplog.messages if "was set aside" in message)
+
     @property
     def warnings(self):
         return [message for message in self._caplog.messages if "was not saved" in message]
+
+
+def loses_a_change():
+    return pytest.raises(synod.UserError, match=r"changed a record of .* was not saved")
+
+
+@contextlib.asynccontextmanager
+async def losing_script(app):
+    with loses_a_change():
+        async with app:
+            yield
 
 
 @pytest.fixture
@@ -105,8 +125,11 @@ def desk(synod_cell, caplog, monkeypatch):
 
 @pytest.mark.parametrize("kind", ["transaction", "task", "keyed"])
 @pytest.mark.parametrize("is_async", [True, False], ids=["async", "def"])
-async def test_a_change_to_a_sent_record_is_logged(desk, kind, is_async):
+async def test_a_call_that_changes_a_sent_record_is_set_aside_at_once(desk, kind, is_async):
+    runs = []
+
     def escalate(queue: str, batches: list[Batch]):
+        runs.append(queue)
         batches[0].by_queue[queue][1].events.append("escalated")
 
     async def escalate_async(queue: str, batches: list[Batch]):
@@ -115,10 +138,10 @@ async def test_a_change_to_a_sent_record_is_logged(desk, kind, is_async):
     declare = desk.app.writes(key="/queues/{queue}") if kind == "keyed" else getattr(desk.app, kind)
     function = declare(escalate_async if is_async else escalate)
     async with desk.app:
-        await desk.run(function, "new", [Batch(by_queue={"new": [Ticket(id=1), Ticket(id=2)]})])
-        [warning] = desk.warnings
-        assert "a record of /tickets/{id} was changed by escalate" in warning
-        assert "Send the record's ID" in warning
+        await desk.put(desk.tickets, Ticket(id=2))
+        message = await desk.set_aside(function, "new", [Batch(by_queue={"new": [Ticket(id=1), Ticket(id=2)]})])
+    assert ("changed a record of /tickets/{id}" if kind == "task" else "changed Ticket.events") in message
+    assert runs == ["new"]
 
 
 @pytest.mark.parametrize("kind", ["transaction", "task"])
@@ -175,14 +198,112 @@ async def test_a_task_is_judged_when_it_returns(desk, model, is_saved):
 
     async with desk.app:
         await desk.put(table, model(id=1))
+        if is_saved:
+            await desk.run(notify)
+            assert (await table.get(1)).events == ["mailed", "saved"]
+        else:
+            assert "notify changed a record" in await desk.set_aside(notify)
+        assert len(kept) == 1
+
+
+@pytest.mark.parametrize("way", ["copy", "same change", "send", "delete"])
+async def test_a_task_may_save_its_change_in_another_way(desk, way):
+    @desk.app.transaction
+    async def save(ticket: Ticket):
+        await desk.tickets.put(ticket)
+
+    @desk.app.transaction
+    async def repeat():
+        ticket = await desk.tickets.get(1)
+        ticket.events, ticket.author = ["mailed"], Person(name="ann")
+
+    @desk.app.transaction
+    async def delete():
+        await desk.tickets.delete(1)
+
+    @desk.app.task
+    async def notify():
+        ticket = await desk.tickets.get(1)
+        ticket.events.append("mailed")
+        if way == "send":
+            save.send(ticket)
+        elif way == "copy":
+            await save(ticket.model_copy(deep=True))
+        else:
+            await (delete if way == "delete" else repeat)()
+
+    async with desk.app:
+        await save(Ticket(id=1))
         await desk.run(notify)
-        assert ["outside its transaction, in notify" in text for text in desk.warnings] == ([] if is_saved else [True])
+        assert [ticket.events for ticket in await desk.tickets.find()] == ([] if way == "delete" else [["mailed"]])
+    assert desk.warnings == []
+
+
+@pytest.mark.parametrize("is_async", [True, False], ids=["async", "def"])
+async def test_a_run_of_a_job_fails(desk, is_async):
+    def close():
+        desk.tickets.blocking.get(1).events.append("closed")
+
+    async def close_async():
+        (await desk.tickets.get(1)).events.append("closed")
+
+    async with desk.app.connect():
+        await desk.put(desk.tickets, Ticket(id=1))
+    with loses_a_change():
+        async with synod.Jobs("desk", synod.once(revision="1", name="close")(close_async if is_async else close)):
+            pass
+
+
+async def test_a_connected_script_fails_at_the_end_of_its_outermost_block(desk):
+    async def script(*, is_saved):
+        async with desk.app.connect():
+            await desk.put(desk.tickets, Ticket(id=1))
+            async with desk.app.connect():
+                ticket = await desk.tickets.get(1)
+                ticket.events.append("mailed")
+            if is_saved:
+                await desk.put(desk.tickets, ticket)
+
+    await script(is_saved=True)
+    with loses_a_change():
+        await script(is_saved=False)
+
+
+BLOCKING_SCRIPT = """
+import dataclasses, sys, synod
+
+@dataclasses.dataclass
+class Account:
+    name: str
+    balance: int = 0
+
+app = synod.Service("bank")
+accounts = app.table("/accounts/{name}", Account).blocking
+save = app.transaction(lambda account: accounts.put(account))
+save(Account("ann"))
+report = open(sys.argv[1], "w")
+report.write("done")
+ann = accounts.get("ann")
+ann.balance = 5
+if sys.argv[2] == "True":
+    save(ann)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("synod_cell")
+@pytest.mark.parametrize("is_saved", [False, True], ids=["lost", "saved"])
+def test_a_blocking_script_exits_with_an_error_and_keeps_its_output(tmp_path, is_saved):
+    command = [sys.executable, "-W", "ignore", "-c", BLOCKING_SCRIPT, tmp_path / "report", str(is_saved)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (done.returncode, "this script changed a record" in done.stderr) == ((0, False) if is_saved else (120, True))
+    assert (tmp_path / "report").read_text() == "done"
 
 
 @pytest.mark.parametrize("is_replaced", [False, True], ids=["loaded list", "assigned list"])
-async def test_a_late_change_in_place_is_logged_when_the_record_is_dropped(desk, is_replaced):
+async def test_a_late_change_in_place_is_found_when_the_record_is_dropped(desk, is_replaced):
     """Jobs, WebSockets, background tasks and scripts all depend on this."""
-    async with desk.app:
+    async with losing_script(desk.app):
         await desk.put(desk.tickets, Ticket(id=1))
         ticket = await desk.tickets.get(1)
         await desk.age_records()
@@ -197,9 +318,9 @@ async def test_a_late_change_in_place_is_logged_when_the_record_is_dropped(desk,
 
 
 @pytest.mark.parametrize("model", [Ticket, Slotted])
-async def test_a_late_change_to_a_cached_record_is_logged_at_the_end(desk, model):
+async def test_a_late_change_to_a_cached_record_is_found_at_the_end(desk, model):
     table = desk.tickets if model is Ticket else desk.slotted
-    async with desk.app:
+    async with losing_script(desk.app):
         await desk.put(table, model(id=1))
         ticket = await table.get(1)
         await desk.age_records()
@@ -223,8 +344,8 @@ async def test_a_task_that_pages_through_a_table_keeps_no_old_pages(desk):
 
     async with desk.app:
         await desk.put(desk.tickets, *(Ticket(id=number) for number in range(30)))
-        await desk.run(export)
-        assert (len(references), len(alive), len(desk.warnings)) == (30, 10, 1)
+        assert "export changed a record" in await desk.set_aside(export)
+        assert (len(references), len(alive)) == (30, 10)
 
 
 async def test_records_that_their_copies_keep_alive_are_bounded(desk, monkeypatch):

@@ -24,6 +24,7 @@ from wsgiref.types import WSGIApplication
 from synod.base import UserError
 from synod.client import Cell, arguments
 from synod.framework._log_escaping import escape_logged_errors
+from synod.framework._work import Work, checked_script, checked_work
 from synod.framework.http.asgi import (
     OWN_KEYS,
     App,
@@ -259,6 +260,7 @@ class Service:
         self._lifecycle = InstanceLifecycle(name, self._make_instance, drain_s=DRAIN_S)
         self._websocket_start = WebSocketStart(self._lifecycle, has_state=self._state.has_state)
         self._access = ServiceAccess(name, self._app, self._lifecycle, self._make_provisional)
+        self._blocks: list[contextlib.AbstractContextManager[None]] = []
         self._lifespan = ServiceLifespan(name, self._lifecycle, self._access, self._serves_jobs)
         max_body_bytes = checked_limit(max_body_bytes)
         self._reads = StateReads(name, self._keys, self._access, lambda: self._state.options)
@@ -844,7 +846,8 @@ class Service:
             The service.
 
         Raises:
-            UserError: No cell is configured, or the keys are invalid.
+            UserError: No cell is configured, or the keys are invalid. Or the block ends with a change to a loaded record
+                that it has not saved.
             SynodError: The cell cannot be reached, or the service belongs to another environment.
         """
         async with self._access.connect():
@@ -853,12 +856,18 @@ class Service:
     async def __aenter__(self) -> Self:
         with self._lifespan.skipped(self._app):
             await self.start()
+        self._blocks.append(block := checked_script("the block of `async with app`"))
+        block.__enter__()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self.close()
+        try:
+            await self.close()
+        finally:
+            if self._blocks:
+                self._blocks.pop().__exit__(kind, error, trace)
 
     async def start(self, state: dict[str, Any] | None = None) -> None:
         """Connect to the cell and join the other instances of the service.
@@ -995,7 +1004,7 @@ class Service:
                 watches = RequestWatches()
                 try:
                     outside = contextlib.nullcontext() if self._tables is None else self._tables.catalog.entered(None)
-                    with without_saves(), outside:
+                    with without_saves(), outside, checked_work(Work("a WebSocket")):
                         await run_without_key(self._app, scope, receive, send)
                 finally:
                     watches.end()

@@ -12,7 +12,8 @@
     their arguments, and what a rollback returns to          `_given_records`, `snapshots`
     the commit of a write that holds a key                   `_entry`
     changes that are applied only at the commit              `_deferred`
-    records that nothing will save                           `_read_session`, `_unsaved`
+    records that nothing will save                           `_read_session`, `_unsaved`, `_watch`
+    those that a write finds in a cache                      `_cached_records`
     those of a task or another sent call                     `_sent_records`
     records that are older than their `unique=` or `ttl_s=`  `_duplicates`, `_lifetime_changes`
     changing all records                                     `_migration`
@@ -27,6 +28,7 @@ knows nothing of HTTP: `Service` decides which requests are transactions. Start 
 from __future__ import annotations
 
 from ._blocking import BlockingTable
+from ._cached_records import CachedRecords
 from ._catalog import Catalog
 from ._deferred import DeferredChange, DeferredChanges
 from ._duplicates import report_duplicates
@@ -34,11 +36,12 @@ from ._edits import commit_edit, edited_record
 from ._engine import CommitContext, Engine
 from ._entry import RequestTransaction, RequestTransactions
 from ._functions import forced_restarts, run_transaction, run_transaction_blocking
+from ._given_records import DoubtfulChange
 from ._lifetime_changes import record_new_lifetimes, report_lifetimes
 from ._phase import Phase
 from ._read_session import ReadSession
 from ._schema import Fields, Schema
-from ._sent_records import watching_sent_call
+from ._sent_records import hand_over, watching_sent_call
 from ._table import RecordPage, Table
 from ._test_clock import fixture_lifetimes
 from ._transaction import ENDINGS, Nesting, Restart, Transaction
@@ -47,10 +50,12 @@ from ._unique import Taken
 __all__ = [
     "ENDINGS",
     "BlockingTable",
+    "CachedRecords",
     "Catalog",
     "CommitContext",
     "DeferredChange",
     "DeferredChanges",
+    "DoubtfulChange",
     "Engine",
     "Fields",
     "Nesting",
@@ -68,6 +73,7 @@ __all__ = [
     "edited_record",
     "fixture_lifetimes",
     "forced_restarts",
+    "hand_over",
     "record_new_lifetimes",
     "report_duplicates",
     "report_lifetimes",

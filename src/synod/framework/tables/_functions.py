@@ -82,7 +82,12 @@ class _NewTransaction:
         context = await self._engine.context()
         self._contention = self._contention or Contention(context.popularity)
         await self._contention.before_attempt()
-        self._transaction = Transaction(self._engine, context, self._contention)
+        earlier, self._transaction = (
+            self._transaction,
+            Transaction(self._engine, context, self._contention, self._engine.unsaved.work),
+        )
+        if earlier is not None:  # it may have changed them
+            self._transaction.cached = earlier.cached
         if records := self._arguments.records:
             self._transaction.give(self._arguments.function, records, loaded=self._note_loaded(records))
         return self._transaction.root
@@ -125,6 +130,8 @@ class _NewTransaction:
             # A list or a dict in a loaded record has changed, and other code may have done that. The next attempt gets a private
             # copy. If that changes too, the function has changed a record that it cannot save, and the caller gets the error.
             if self._has_retried_doubtful_change or self._arguments.is_read_once:
+                for record in self._arguments.records:
+                    self._engine.catalog.watches.accept(self._arguments.original(record))
                 raise
             self._has_retried_doubtful_change = True
         self._restore_arguments(transaction)

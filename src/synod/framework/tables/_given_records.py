@@ -11,23 +11,23 @@ Saving a loaded argument is not an option: it was read before the transaction, s
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Collection, Iterable, Iterator
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
-from synod.base import UserError
-from synod.framework.conversion import Mismatch, attribute_names, dump, is_model
+from synod.framework._work import UnsavedChange
+from synod.framework.conversion import attribute_names, is_model
 from synod.framework.state import unsaved
 from synod.framework.state.models import EMPTY
 
+from ._watch import has_same_field
 from .snapshots import Change, Snapshot
 
 if TYPE_CHECKING:
     from ._transaction import Transaction
 
 
-class DoubtfulChange(UserError):
+class DoubtfulChange(UnsavedChange):
     """A list or a dict in a loaded argument has changed, perhaps through other code."""
 
 
@@ -64,6 +64,11 @@ class GivenRecords:
     def _form_of(self, record: object) -> object:
         return next((one.fingerprint(record) for one in self._catalog.schemas if one.model is type(record)), None)
 
+    @property
+    def ids(self) -> Collection[int]:
+        """Those of the arguments and their parts."""
+        return self._ids
+
     def is_settled(self, record: object) -> bool:
         """Return whether a record is a loaded argument that has no change to save."""
         return id(record) in self._loaded and self._settled[id(record)] == self._form_of(record)
@@ -72,6 +77,7 @@ class GivenRecords:
         """Let the commit ignore the changes so far. The program has passed them to `put`, or has caught their function's error."""
         if id(record) in self._loaded:
             self._settled[id(record)] = self._form_of(record)
+            self._catalog.watches.accept(record)
 
     def note_put(self, record: object) -> None:
         """Note that an argument has become a record of the attempt, which may replace or delete it like any other."""
@@ -109,8 +115,10 @@ class GivenRecords:
                 collections = {number for number, change in changes.items() if not is_model(type(change.value))}
                 is_doubtful = changes.keys() & Snapshot([record], with_others=True).objects.keys() <= collections
                 self.restore(doubtful=collections)
+                if not is_doubtful:  # the caller gets this error
+                    self._catalog.watches.accept(record)
                 raise unsaved(
-                    DoubtfulChange if is_doubtful else UserError,
+                    DoubtfulChange if is_doubtful else UnsavedChange,
                     f"{function} changed {type(record).__name__}.{names[0]} in an argument, which its transaction has "
                     "not loaded and so would not save",
                     "Pass the record's ID, and load the record inside the function. To build a result, change a deep copy.",
@@ -133,13 +141,13 @@ class GivenRecords:
                 if current is given or record.versioned.state == EMPTY:
                     return False
                 is_stored, before = True, schema.load(key, record.versioned.state)
-                differing = [name for name in names if not _agree(current, given, name)]
+                differing = [name for name in names if not has_same_field(current, given, name)]
                 was_current = (
-                    [name for name in change.fields() if _agree(SimpleNamespace(**earlier), before, name)]
+                    [name for name in change.fields() if has_same_field(SimpleNamespace(**earlier), before, name)]
                     if change
                     else []
                 )
-                if not any(name in was_current or _agree(current, before, name) for name in differing):
+                if not any(name in was_current or has_same_field(current, before, name) for name in differing):
                     return False
         return is_stored
 
@@ -149,12 +157,6 @@ class GivenRecords:
             (attempts := self._catalog.given.get(number, set())).discard(self)
             if not attempts:
                 self._catalog.given.pop(number, None)
-
-
-def _agree(one: object, other: object, name: str) -> bool:
-    with contextlib.suppress(Mismatch):
-        return bool(dump(getattr(one, name, None)) == dump(getattr(other, name, None)))
-    return False
 
 
 def _changed_fields(record: Any, changes: dict[int, Change]) -> list[str]:  # noqa: ANN401 -- an object of a model

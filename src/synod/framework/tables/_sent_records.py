@@ -1,61 +1,52 @@
-"""Compares the records of a sent call when it returns: the copies among its arguments, and those that it has loaded."""
+"""Compares the records of a sent call when it returns: the copies among its arguments, those that it has loaded, and cached ones."""
 
 from __future__ import annotations
 
 import contextlib
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 
+from synod.framework._work import Work, checked_work
 from synod.framework.conversion import class_fields, is_model
 
+from ._cached_records import CachedRecords
 from ._catalog import Catalog
 from ._schema import Schema
-from ._unsaved import CURRENT_CALL, SentCall, Watch
+from ._watch import Watch
 
 
-@contextlib.contextmanager
-def watching_sent_call(
-    catalog: Catalog, name: str, arguments: Iterable[object], *, is_transaction: bool
-) -> Iterator[None]:
-    """Warn if the body changes a record that nothing saves. An exception discards changes anyway, so it gets no warning.
-
-    With `is_transaction`, the commit is refused too, because it would save a half.
-    """
-    schemas = {schema.model: schema for schema in reversed(catalog.schemas)}
+@contextlib.asynccontextmanager
+async def watching_sent_call(catalog: Catalog, name: str, arguments: Iterable[object]) -> AsyncIterator[None]:
+    """Raise `UnsavedChange` if the body changes a record that nothing saves. In a transaction, the commit raises it instead."""
+    schemas = _schemas_of(catalog)
     received = [Watch(schemas[type(record)], record) for record in _records_in(arguments, schemas)]
+    work, cached = Work(name, is_bounded=True), None
     for watch in received:
         catalog.watches.add(watch)
-    if is_transaction and received and (transaction := catalog.transaction()) is not None:
-        records = [watch.record for watch in received]
-        transaction.give(name, records, loaded=records)
-    call, has_returned = SentCall(name), False
-    before = CURRENT_CALL.set(call)
-    try:
-        yield
-        has_returned = True
-    finally:
-        call.is_running = False
-        with contextlib.suppress(ValueError):  # the garbage collector closes a coroutine in any context
-            CURRENT_CALL.reset(before)
+    if (transaction := catalog.transaction()) is None:
+        cached = CachedRecords(catalog.watches, work)
         for watch in received:
-            watch.compare()
-            if watch.take_change() and has_returned:
-                what = (
-                    f"was changed by {name}, which was sent a copy of it, so that change was not saved. Send the "
-                    "record's ID, and load and change the record in a function with @app.transaction. To build a "
-                    "result, change another copy."
-                )
-                catalog.watches.warn(watch.schema, what, call.loop.time())
+            watch.join(work)
+    elif records := [watch.record for watch in received]:
+        transaction.give(name, records, loaded=records)
+    try:
+        with checked_work(work):
+            yield
+            if cached is not None and (error := await cached.check(lambda _, change: work.has_stored(change))):
+                raise error
+    finally:
+        for watch in received:
             catalog.watches.remove(watch)
-        while call.loaded:
-            watch = call.loaded.pop()
-            assert watch.owner is not None
-            watch.compare()
-            if has_returned:
-                watch.owner.report(watch)
-            else:
-                watch.take_change()
-            watch.call = None
+
+
+def hand_over(catalog: Catalog, arguments: Iterable[object]) -> None:
+    """Note that a function which can save records gets these arguments, with their changes so far."""
+    for record in _records_in(arguments, _schemas_of(catalog)):
+        catalog.watches.accept(record)
+
+
+def _schemas_of(catalog: Catalog) -> dict[type, Schema]:
+    return {schema.model: schema for schema in reversed(catalog.schemas)}
 
 
 def _records_in(arguments: Iterable[object], schemas: Mapping[type, Schema]) -> Iterator[object]:

@@ -1,37 +1,36 @@
-"""Warns about a change to a record that nothing will save.
+"""Finds a change to a record that nothing will save, and tells the `Work` that has the record. That work then fails at its end.
 
 A script or a WebSocket may load records for hours, so they cannot all be kept until its end. A record is kept only for its first
 seconds. If the program still has it then, a shallow copy takes its place: the copy shares the record's lists, dicts and nested
-models, and so shows their changes even after the program has dropped the record.
+models, and so shows their changes even after the program has dropped the record. A record is compared:
 
-    a record is compared                      and a change is reported
-    ----------------------------------------  -------------------------------------------------------------------
-    shortly after it was handed out           now, unless the sent call that has loaded it still runs and has it
-    shortly after an assignment to a field    likewise
-    when the program drops it                 now
-    when the sent call that has it returns    now
-    when the instance or client closes        now
+- shortly after it was handed out, and shortly after an assignment to a field
+- when the program drops it
+- when its work ends, or the instance or client closes
+- before and after a write, if it is cached (`_cached_records`)
 
-Until a change is reported, `put` can still save it without a warning.
+Some code has no result that could fail, such as a background task after the response, or a job that never ends. So a change is
+also logged, unless a task has the record.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import copy
 import logging
+import time
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable
-from contextvars import Context, ContextVar
+from contextvars import Context
 from itertools import islice
 from typing import Final
 
 from synod.framework._pace import TURN_BYTES
-from synod.framework.state.models import watch_assignments
+from synod.framework._work import Work, current_work
 
 from ._schema import Schema
+from ._watch import WATCH_BYTES, Watch, key_of
 
 _log = logging.getLogger("synod.state")
 
@@ -42,115 +41,29 @@ KEPT_BYTES_MAX: Final = 4 << 20
 """The JSON size of the older records for which something is kept. That needs a bound, because a class with slots has no weak
 references, and a copy keeps its record alive if a nested model refers back to the record."""
 
-_WATCH_BYTES: Final = 200
-"""Counts for each record on top of its size."""
+CACHED_BYTES_MAX: Final = 256 << 10
+"""The size of the cached records that a write compares, which takes a few milliseconds."""
+
+_COMPARED_BYTES_PER_S: Final = 2 << 20
+_COMPARED_BYTES_MAX: Final = 32 << 20
+"""The rate and the burst of those comparisons. They keep a busy process with a large cache from spending its time on them."""
 
 _WARNING_PAUSE_S: Final = 60.0
 
 
-class SentCall:
-    """One attempt of a task or of another sent function.
-
-    Attributes:
-        loaded: the records that it has loaded, for as long as they are watched.
-    """
-
-    def __init__(self, name: str) -> None:
-        self.name, self.loop, self.is_running = name, asyncio.get_running_loop(), True
-        self.loaded: set[Watch] = set()
-
-
-CURRENT_CALL: Final[ContextVar[SentCall | None]] = ContextVar("synod_sent_call", default=None)
-
-
-class Watch:
-    """One object of a table's model, and what it contained when it was handed out.
-
-    Attributes:
-        owner: what compares it. None for an argument of a sent call, which that call compares.
-        kept: the record, or its shallow copy, or None.
-        reference: the record, once it has outlived its first comparison.
-        is_over: whether a transaction has taken the record, or nothing more can be learned about it.
-    """
-
-    __slots__ = (
-        "__weakref__",
-        "_before",
-        "_latest",
-        "call",
-        "id",
-        "is_over",
-        "kept",
-        "owner",
-        "reference",
-        "schema",
-    )
-
-    def __init__(
-        self, schema: Schema, value: object, owner: UnsavedRecords | None = None, fingerprint: object = None
-    ) -> None:
-        self.schema, self.id, self.owner, self.is_over = schema, id(value), owner, False
-        self.kept: object = value
-        self.reference: weakref.ref[object] | None = None
-        self.call: SentCall | None = None
-        self._before = self._latest = fingerprint or schema.fingerprint(value)
-
-    @property
-    def record(self) -> object:
-        """The record, or None if it is gone."""
-        return self.kept if self.reference is None else self.reference()
-
-    @property
-    def size(self) -> int:
-        """What the record counts toward `KEPT_BYTES_MAX`."""
-        return _WATCH_BYTES + (len(self._latest) if isinstance(self._latest, str | bytes) else 0)
-
-    def compare(self) -> None:
-        """Look at the record, or at what is left of it."""
-        record = self.record
-        if (value := self.kept if record is None else record) is not None:
-            latest = self.schema.fingerprint(value)
-            self._latest = self._before if latest == self._before else latest
-
-    def take_change(self) -> bool:
-        """Return whether the latest comparison has found a change that is neither reported nor saved."""
-        before, self._before = self._before, self._latest
-        return before is not self._latest and not self.is_over
-
-    def weaken(self) -> None:
-        """Stop keeping the record alive. A class with slots has no weak references, so its records stay."""
-        if self.reference is None and type(self.kept).__weakrefoffset__:
-            self.reference = weakref.ref(self.kept)
-            self.kept = None
-
-    def follow(self, record: object) -> None:
-        """Learn of the later changes of the record, which the program still has."""
-        watch_assignments(record, self)
-        if self.reference is not None:
-            self.reference, self.kept = weakref.ref(record, self._note_dropped), None
-            with contextlib.suppress(
-                Exception
-            ):  # a class may refuse copies, and is then compared only while it is alive
-                self.kept = copy.copy(record)
-
-    def note(self, target: object, _name: str) -> None:
-        """Note an assignment, in any thread."""
-        if self.owner is not None and target is self.record:
-            self.owner.call_soon(self.owner.look_soon, self, target)
-
-    def _note_dropped(self, _reference: object) -> None:
-        if self.owner is not None:
-            self.owner.call_soon(self.owner.compare_last, self)
-
-
 class Watches:
-    """The watched records of one service. A process may have two engines, and one may save what the other has loaded."""
+    """The watched records of one service. A process may have two engines, and one may save what the other has loaded.
 
-    def __init__(self, service: str) -> None:
-        self._service = service
+    `follow_assignments` is called once the program has kept a record.
+    """
+
+    def __init__(self, service: str, follow_assignments: Callable[[], None]) -> None:
+        self._service, self.follow_assignments = service, follow_assignments
+        self._offered: dict[Watch, None] = {}
+        self._budget_bytes, self._budget_at = float(_COMPARED_BYTES_MAX), 0.0
         self._by_id: dict[int, Watch] = {}
         self._unwatched: weakref.WeakValueDictionary[int, object] = weakref.WeakValueDictionary()
-        self._quiet_until: dict[tuple[Schema, str], float] = {}
+        self._quiet_until: dict[Schema, float] = {}
 
     def add(self, watch: Watch) -> None:
         """Let `find` return a watch."""
@@ -170,24 +83,77 @@ class Watches:
         """Return whether a table has handed out an object, or a sent call has received it."""
         return self.find(value) is not None or id(value) in self._unwatched
 
+    def accept(self, value: object) -> None:
+        """Let no work fail for the changes to an object so far. It has passed them on, or has got an error for them."""
+        if (watch := self.find(value)) is not None:
+            watch.accept()
+
     def remove(self, watch: Watch) -> None:
         """End a watch."""
+        watch.leave_all()
         watch.is_over = True
+        self._offered.pop(watch, None)
         if self._by_id.get(watch.id) is watch:
             self._by_id.pop(watch.id, None)
 
-    def warn(self, schema: Schema, what: str, now: float) -> None:
-        """Log what has happened to a record, unless that was logged recently. Its key may be a secret, such as a token."""
-        if self._quiet_until.get((schema, what), now) <= now:
-            self._quiet_until[schema, what] = now + _WARNING_PAUSE_S
-            _log.warning("%s: a record of %s %s", self._service, schema.template, what)
+    def offer(self, watch: Watch) -> None:
+        """Let `cached` consider a record, unless it belongs to a running task or job, which may yet `put` it."""
+        if not watch.works or watch.works[0].is_script:
+            self._offered[watch] = None
+
+    def cached(self) -> list[Watch]:
+        """Compare and return the records that the program has kept. Under load, a large cache is returned only now and then."""
+        if not self._offered or not self._has_budget():
+            return []
+        cached = self.drop_uncached()
+        for watch in cached:
+            watch.compare()
+            self._budget_bytes -= 2 * watch.size  # the write compares it again
+        if cached:
+            self.follow_assignments()
+        return cached
+
+    def _has_budget(self) -> bool:
+        now = time.monotonic()
+        earned, self._budget_at = (now - self._budget_at) * _COMPARED_BYTES_PER_S, now
+        self._budget_bytes = min(self._budget_bytes + earned, _COMPARED_BYTES_MAX)
+        return self._budget_bytes > 0
+
+    def drop_uncached(self) -> list[Watch]:
+        """Return the oldest offered records that the program still has, and forget the other offers."""
+        cached, size = [], 0
+        for watch in [*self._offered]:
+            if size < CACHED_BYTES_MAX and watch.is_held:
+                cached.append(watch)
+                size += watch.size
+            elif watch.owner is None:
+                watch.compare()
+                self.remove(watch)
+            else:
+                self._offered.pop(watch, None)
+        return cached
+
+    def warn(self, schema: Schema, now: float) -> None:
+        """Log a change to a record, unless that was logged recently. Its key may be a secret, such as a token."""
+        if self._quiet_until.get(schema, now) <= now:
+            self._quiet_until[schema] = now + _WARNING_PAUSE_S
+            _log.warning(
+                "%s: a record of %s was changed outside its transaction, so that change was not saved. Load and change "
+                "it in one write request, or in one function with @app.transaction. To build a result, change a copy.",
+                *(self._service, schema.template),
+            )
 
 
 class UnsavedRecords:
-    """The records that one engine has handed out, and that are outside a transaction. Use it on the engine's event loop."""
+    """The records that one engine has handed out, and that are outside a transaction. Use it on the engine's event loop.
+
+    Attributes:
+        script: has the records that no other work has loaded, if this is the engine of a script's blocking tables.
+    """
 
     def __init__(self, watches: Watches) -> None:
-        self._loop, self._watches = asyncio.get_running_loop(), watches
+        self._loop, self.watches = asyncio.get_running_loop(), watches
+        self.script: Work | None = None
         self._recent: dict[Watch, object] = {}
         self._due: dict[Watch, object] = {}
         self._older: set[Watch] = set()
@@ -195,22 +161,33 @@ class UnsavedRecords:
         self._kept_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
 
+    @property
+    def work(self) -> Work | None:
+        """That of the calling code."""
+        return current_work() or self.script
+
     def add(self, schema: Schema, value: object, fingerprint: object = None) -> None:
-        """Warn if a record changes from now on."""
+        """Notice if a record changes from now on."""
         self.forget(value)
         watch = Watch(schema, value, self, fingerprint)
-        if (call := CURRENT_CALL.get()) is not None and call.is_running and call.loop is self._loop:
-            watch.call = call
-            call.loaded.add(watch)
-        self._watches.add(watch)
+        if (work := self.work) is not None:
+            watch.join(work)
+            work.note_stored((schema, key_of(schema, value)), watch.base)
+        self.watches.add(watch)
+        self.watches.offer(watch)
         self.look_soon(watch, value)
+
+    def references_for(self, watch: Watch) -> int:
+        """Return how many references to a record wait for its next comparisons."""
+        return (watch in self._recent) + (watch in self._due)
 
     def forget(self, value: object) -> None:
         """Note that a transaction saves this object."""
-        if (watch := self._watches.find(value)) is None:
+        if (watch := self.watches.find(value)) is None:
             return
-        self._watches.remove(watch)
-        self._watches.note_loaded(value)  # the attempt may lose
+        watch.is_over = True
+        self.watches.remove(watch)
+        self.watches.note_loaded(value)  # the attempt may lose
         if watch.owner is self:
             self._end(watch)
         elif watch.owner is not None:
@@ -235,21 +212,18 @@ class UnsavedRecords:
         self._end(watch)
 
     def report(self, watch: Watch) -> None:
-        """Warn if the latest comparison of a record has found a change."""
-        if watch.take_change():
-            place = "" if watch.call is None else f", in {watch.call.name}"
-            self._watches.warn(
-                watch.schema,
-                f"was changed outside its transaction{place}, so that change was not saved. Load and change it in one "
-                "write request, or in one function with @app.transaction. To build a result, change a copy.",
-                self._loop.time(),
-            )
+        """Warn if the latest comparison of a record has found a new change."""
+        if watch.latest is watch.base or watch.latest == watch.logged or any(work.is_bounded for work in watch.works):
+            return
+        change, watch.logged = watch.difference(watch.base), watch.latest
+        if change is not None and not any(work.has_stored(change) for work in watch.works):
+            self.watches.warn(watch.schema, self._loop.time())
 
     def _look(self, recent_before: int | None = None) -> None:
         """Compare the due records, over several turns of the event loop. Each turn keeps up with what was handed out since the last."""
         at_least = 0 if recent_before is None else len(self._recent) - recent_before
         spent = 0
-        for count, watch in enumerate([*islice(self._due, max(at_least, TURN_BYTES // _WATCH_BYTES))]):
+        for count, watch in enumerate([*islice(self._due, max(at_least, TURN_BYTES // WATCH_BYTES))]):
             if spent >= TURN_BYTES and count >= at_least:
                 break
             watch.compare()
@@ -270,9 +244,9 @@ class UnsavedRecords:
             self.report(watch)
             self._end(watch)
             return
-        if watch.call is None:
-            self.report(watch)
+        self.report(watch)
         watch.follow(value)
+        self.watches.follow_assignments()
         self._older.add(watch)
         self._kept_bytes += watch.size - self._kept_sizes.pop(watch, 0)
         self._kept_sizes[watch] = watch.size
@@ -289,19 +263,26 @@ class UnsavedRecords:
         self._kept_bytes -= self._kept_sizes.pop(watch, 0)
 
     def _end(self, watch: Watch) -> None:
-        self._watches.remove(watch)
+        self.watches.remove(watch)
         self._release(watch)
         self._recent.pop(watch, None)
         self._due.pop(watch, None)
         self._older.discard(watch)
         watch.reference = None
-        if watch.call is not None:
-            watch.call.loaded.discard(watch)
 
     def close(self) -> None:
-        """Compare all records a last time."""
+        """Compare all records a last time. A cache outlives the client of a lifespan, so writes go on comparing it."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+        cached = set(self.watches.drop_uncached())
         for watch in {*self._due, *self._recent, *self._older}:
-            self.compare_last(watch)
+            if watch in cached and (value := watch.record) is not None:
+                watch.compare()
+                self.report(watch)
+                watch.weaken()
+                watch.owner = None
+                watch.follow(value)
+            else:
+                self.compare_last(watch)
+        self._due, self._recent, self._older, self._kept_sizes = {}, {}, set(), OrderedDict()

@@ -6,6 +6,7 @@ import asyncio
 from typing import Final
 
 from synod.base import SynodError, UserError
+from synod.framework._work import CURRENT_WORK
 from synod.framework.http.asgi import Send
 from synod.framework.service.hosting import close_streams, on_loop
 from synod.framework.service.kinds import Handler, Write
@@ -84,9 +85,11 @@ class Storage:
         assert self.catalog is not None
         transaction = None if response.attempt is None else response.attempt.transaction
         before = self.catalog.current.set(None if transaction is None else transaction.root)
+        outer_work = CURRENT_WORK.set(None)
         try:
             await self.call(handler, response)
         finally:
+            CURRENT_WORK.reset(outer_work)
             before.var.reset(before)
 
     async def call(self, handler: Handler, response: SavingResponse) -> None:

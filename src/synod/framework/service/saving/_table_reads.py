@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 
+from synod.framework._work import CURRENT_WORK
 from synod.framework.http.asgi import App, Effects, Message, Problem, Receive, Scope, Send, note_cause
 from synod.framework.tables import Engine, ReadSession
 
@@ -26,8 +27,9 @@ async def read_tables(engine: Engine, app: App, scope: Scope, receive: Receive, 
         elif message.get("more_body"):  # the stream may have no end
             raise ConnectionError("the response was replaced by an error")
 
-    before = engine.catalog.current.set(session)
+    before, outer_work = engine.catalog.current.set(session), CURRENT_WORK.set(None)
     try:
         await app(scope, receive, send_if_unchanged)
     finally:
+        CURRENT_WORK.reset(outer_work)
         before.var.reset(before)

@@ -34,11 +34,13 @@ from typing import Final
 from synod.base import LockLost, NotApplied, OutcomeUnknown, QuotaExceeded, SynodError, UserError
 from synod.client import Cell, clock_here
 from synod.formats.state import UNFINISHED_ERROR, AttemptCounts, StoredCall
+from synod.framework._work import UnsavedChange
 from synod.framework.http.asgi import Message, Problem, Send
 from synod.framework.service.kinds import Handler, Write
 from synod.framework.service.transactions import Attempt, AttemptHandler, OwnKey
 from synod.framework.shards import KeyTooLong, Run, RunCancelled, Stalls, call_after, current_run
 from synod.framework.state.commit import CallTable
+from synod.framework.tables import DoubtfulChange
 
 from ._failure_log import for_log
 from ._limits import CONCURRENCY, CallLimits, Slots
@@ -64,6 +66,8 @@ _HEALTHY_CHECKS: Final = 3
 """After this many checks, the next suspect may start. Unlike elapsed time, they do not add up while the process is blocked."""
 
 _OUTAGE_STATUSES: Final = (421, 423, 502, 503, 507)
+
+_FINAL_CAUSES: Final = (UnsavedChange.__name__, DoubtfulChange.__name__)
 
 
 class _NoSlot(Problem):
@@ -172,7 +176,7 @@ class DeliveryAttempt:
             if failure:
                 await self._record_failure(failure[0]["status"], "the function has failed")
         except Problem as problem:
-            await self._record_failure(problem.status, problem.detail)
+            await self._record_failure(problem.status, problem.detail, problem.cause)
             raise
         except asyncio.CancelledError:
             await self._record_failure(503, "the instance has stopped")
@@ -290,14 +294,16 @@ class DeliveryAttempt:
             self._has_slot = False
             _after_threads(run, self._slots.release)
 
-    async def _record_failure(self, status: int, detail: str) -> None:
+    async def _record_failure(self, status: int, detail: str, cause: str | None = None) -> None:
         shared, error, started_at = self._shared, self._error, self._started_at
+        # The function has run to its end, so each further attempt would repeat its mails and payments, and fail again.
+        is_final = isinstance(error, UnsavedChange) or cause in _FINAL_CAUSES
         has_blocked = uses_attempt = False
         if started_at is not None:
             is_lost = self._has_lost_key or (error is None and status in (502, 503))
             has_blocked = is_lost and Stalls.of(shared.cell).has_paused_since(started_at)
             is_outage = status != 504 and (_is_outage(error) if error else status in _OUTAGE_STATUSES)
-            uses_attempt = self._attempts_max is not None and not is_outage
+            uses_attempt = is_final or (self._attempts_max is not None and not is_outage)
         if not (self._suspect or has_blocked or uses_attempt):
             return
         try:
@@ -305,7 +311,7 @@ class DeliveryAttempt:
                 for call in await shared.calls.read([self._name]):
                     used, unfinished = call.counts()
                     counts = AttemptCounts(used + uses_attempt, max(unfinished, 1) if has_blocked else 0)
-                    if uses_attempt and counts.used >= (self._attempts_max or 0):
+                    if uses_attempt and (is_final or counts.used >= (self._attempts_max or 0)):
                         text = f"{type(error).__name__}: {error}" if error else detail
                         await shared.set_aside(call.failed(text).with_failures(counts.used, text), text)
                     else:
