@@ -84,6 +84,12 @@ def test_a_default_that_cannot_be_saved_is_only_reported(define, caplog):
     assert ".padding was not saved" in caplog.text
 
 
+def test_an_assigned_default_that_cannot_be_saved_fails_its_request(define):
+    model = define(padding=(str, lambda: "x" * 270_000), active=(bool, True))
+    with pytest.raises(synod.UserError, match="bytes"), Key(count=1).request(model) as value:
+        value.active = True
+
+
 def test_defaults_do_not_fail_a_read(define):
     state = saves_of("/k", b'{"count":1}')
     state.state.copy.model(define(id=(UUID, uuid4), active=(bool, True))).active = True
@@ -146,16 +152,22 @@ def test_a_status_that_is_set_twice_is_saved_with_a_warning(define, caplog):
 
 
 @pytest.mark.parametrize("stored", [{}, {"status": "open"}])
-def test_an_assignment_that_the_dict_overrides_is_reported(define, caplog, stored):
+def test_an_assignment_that_the_dict_overrides_is_refused(define, caplog, stored):
     model = define(status=(str, "open"))
     with Key(**stored).request(model) as order:
         order.status = "open"
         synod.state()["status"] = "paid"
     assert not caplog.text
-    with Key(**stored).request(model) as order:
-        synod.state()["status"] = "paid"
-        order.status = "open"
-    assert ".status was not saved" in caplog.text
+
+    def change_twice():
+        with key.request(model) as order:
+            synod.state()["status"] = "paid"
+            order.status = "open"
+
+    key = Key(**stored)
+    with pytest.raises(synod.UserError, match="status: this request also changed the field"):
+        change_twice()
+    assert key.saves == 0
 
 
 def test_a_renamed_field_is_reported_once(define, caplog):

@@ -347,7 +347,7 @@ class Record:
             mark, contents = self._as_loaded  # an exception may carry that object to the caller
             contents.restore()
         self._exists, self._is_put, self.value = exists, mark.is_put, mark.value
-        self._view = None if mark.view is None else mark.view.fork()
+        self._view = None if mark.view is None else mark.view.restored()
         return mark.fingerprint is None or mark.fingerprint == self.schema.fingerprint(self.value)
 
 

@@ -6,6 +6,7 @@ which values are valid, and their bytes   `_encoding`
 a request's dict and its models           `_working_copy`
 loading a model, and saving its changes   `_typed`, `_unknown_fields`
 a model's fields that are not stored yet  `_defaults`, `_assignments`
+an assignment that erases a hidden value  `_erasures`
 the fast path for pydantic models         `_native_view`
 warnings about a class                    `_warnings`
 """

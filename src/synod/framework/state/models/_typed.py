@@ -26,6 +26,7 @@ from synod.framework.state import StateMismatch, unsaved
 
 from ._defaults import Defaults, fields_of, warn_of_renames
 from ._encoding import STATE_BYTES_MAX, check_size, encode_and_copy
+from ._erasures import Erasures
 from ._unknown_fields import stored_names, with_unknown_fields
 from ._untouched import Origin, with_untouched
 from ._warnings import warn_once
@@ -92,6 +93,8 @@ class ModelView:
         self._seen = self._copy(data)  # the dict, as far as the model reflects it
         self._form = self._dump()  # the model, as far as the dict reflects it
         self._defaults = self._find_defaults()
+        self._erasures = Erasures(self._form if can_save else None, self._seen)  # shared with the forks
+        self._erased_at_fork = self._erasures.assigned
         self._is_assigned = False
         warn_of_renames(self._form, self._seen)
 
@@ -110,7 +113,13 @@ class ModelView:
         """Return a view of the same object with a dict of its own. What either view writes later does not affect the other."""
         other = copy.copy(self)
         other._data = dict(self._data)  # noqa: SLF001 -- the same class. A write replaces members, and changes none in place
+        other._erased_at_fork = self._erasures.assigned  # noqa: SLF001
         return other
+
+    def restored(self) -> ModelView:
+        """Return a fork of this fork to continue with, once the object is as it was when this fork was made."""
+        self._erasures.assigned = self._erased_at_fork
+        return self.fork()
 
     def to_save(self) -> bytes:
         """Return the state to store, for a view that is alone with its dict. Raise `UserError` if the model is invalid."""
@@ -145,8 +154,12 @@ class ModelView:
     @property
     def is_changed(self) -> bool:
         """Whether the model has changes that the dict lacks."""
+        if self.is_deleted:
+            return False
+        if self._erasures.applied(self._form, self._seen) is not self._seen:
+            return True
         try:
-            return not self.is_deleted and json.dumps(dump(self.value)) != json.dumps(self._form)
+            return json.dumps(dump(self.value)) != json.dumps(self._form)
         except Mismatch:
             return True
 
@@ -169,6 +182,7 @@ class ModelView:
             self.value.model_extra.update(fresh.model_extra)
         self._seen, self._form = self._copy(self._data), self._dump()
         self._defaults = self._find_defaults()
+        self._erasures = Erasures(self._form if self._can_save else None, self._seen)
 
     def flush(self) -> None:
         """Write the model's changes to the dict.
@@ -186,9 +200,7 @@ class ModelView:
         if assigned and isinstance(self._form, DumpedModel):
             for names in self._form.spellings.values():
                 if names[-1] in assigned and self._differs(names):  # the model was assigned the value that it still had
-                    warn_once(
-                        f"an assignment to {type(self.value).__name__}.{names[-1]} was not saved: {_CHANGED_TWICE}."
-                    )
+                    raise self._invalid(Mismatch((names[-1],), _CHANGED_TWICE))
         assigned.clear()
 
     def _differs(self, names: tuple[str, ...]) -> bool:
@@ -196,12 +208,14 @@ class ModelView:
         return any(self._data.get(name, ...) != self._seen.get(name, ...) for name in names)
 
     def save_defaults(self) -> None:
-        """Write assigned and generated defaults to the dict. An unchanged model never fails its request."""
+        """Write assigned and generated defaults to the dict. Only an assignment that cannot be saved fails the request."""
         if self.has_unsaved_defaults:
             try:
                 self._write(self._form)
             except UserError:
-                names = ", ".join(sorted(self._defaults.generated | self._defaults.assignments.names))
+                if self._defaults.assignments.names:
+                    raise
+                names = ", ".join(sorted(self._defaults.generated))
                 self._defaults = Defaults(self.value)
                 warn_once(
                     f"the default of {names} was not saved, because this {type(self.value).__name__} is invalid or "
@@ -231,7 +245,7 @@ class ModelView:
             raise
 
     def _write(self, unchanged: dict[str, Any], *, keeps_spellings: bool = True) -> None:
-        form, seen, model = self._dump(), self._seen, type(self.value)
+        form, seen, model = self._dump(), self._erasures.applied(self._form, self._seen), type(self.value)
         # The checks below cost a hundred times as much as this. The stored form may be somewhat shorter, as without defaults.
         if (size := len(json.dumps(form, ensure_ascii=False, separators=(",", ":")))) > 2 * STATE_BYTES_MAX:
             check_size(self._key, size)
