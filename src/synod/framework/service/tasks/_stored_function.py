@@ -66,6 +66,10 @@ class Targets(Protocol):
         """Return whether `choose` could have returned a target."""
         ...
 
+    def admit(self, arguments: Mapping[str, object], /) -> None:
+        """Raise `UserError` if a call with these arguments must not use the key that it holds."""
+        ...
+
 
 class RandomTargets:
     """The targets of a task or a transaction function. They spread its calls over the instances."""
@@ -80,6 +84,9 @@ class RandomTargets:
     def fits(self, target: str, _texts: Mapping[str, str]) -> bool:
         """Return whether a target is one segment of a path."""
         return bool(target) and "/" not in target
+
+    def admit(self, _arguments: Mapping[str, object]) -> None:
+        """Admit every call, because each has a key of its own."""
 
 
 class EncodedCall(NamedTuple):
@@ -167,6 +174,7 @@ class StoredFunction:
 
     async def run(self, arguments: dict[str, Any], *, is_sent: bool = False) -> Any:  # noqa: ANN401 -- its result
         """Run the function itself, with the arguments that a call has sent by name."""
+        self._targets.admit(arguments)
         # `*rest` and `**more` are one argument each
         bound = inspect.BoundArguments(self._signature, OrderedDict(self.codec.decode_arguments(arguments)))
         if is_sent and (catalog := self._host.catalog) is not None and catalog.schemas:
