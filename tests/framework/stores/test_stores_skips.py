@@ -227,3 +227,16 @@ def test_a_step_that_hands_its_id_on_in_the_answer_is_retried(db):
         first = create()
     with attempt():
         assert create() == first
+
+
+def test_one_name_for_all_passes_of_a_loop_drops_no_item(db):
+    """Under a lock, the second pass looks like a retry."""
+
+    def add(items):
+        for item in items:
+            with synod.fenced(db, key="a", token=1, idempotency_key="1", step="add"):
+                insert(db, item)
+
+    with pytest.raises(LocalProtocolError, match="variable item"):
+        add("xy")
+    assert names(db) == "x"

@@ -45,7 +45,8 @@ class Block:
     line: int
     module: str
     is_numbered: bool
-    """Whether the block is recorded under its position: it is an unnamed step, or one of possibly several final blocks."""
+    """Whether the block's id does not name its item: it is an unnamed step, a step with a literal name in a loop, or one of
+    possibly several final blocks."""
     step_code: BlockCode | None
     """The `with` statement of a step or a numbered block, if its source is available."""
     inputs: dict[str, str] | None
@@ -78,6 +79,8 @@ class Block:
         """Return the id under which the site of a numbered block is recorded."""
         if self.is_final:
             return f"{self.id}{_SEPARATOR}@"
+        if self.step is not None:
+            return f"{self.id}{_SEPARATOR}@={self.step}"
         return step_id.replace(f"{self.id}{_SEPARATOR}#", f"{self.id}{_SEPARATOR}@", 1)
 
     def note_of(self, step_id: str) -> str:

@@ -32,6 +32,8 @@ def check_site(block: Block, record: str) -> None:
     Raises:
         LocalProtocolError: it is another step.
     """
+    if block.step is not None:  # alternative steps share a name
+        return
     module, function, line, digest = json.loads(record)[:4]
     is_same_function = (module, function) == (block.module, block.code.co_qualname)
     if not is_same_function or (line != block.line and digest and digest == _digest_of_module(module)):
@@ -56,7 +58,7 @@ def difference_from(block: Block, record: str) -> str:
 def other_item(block: Block, difference: str) -> LocalProtocolError:
     """Return the error for a step that must not be skipped."""
     return LocalProtocolError(
-        f"An earlier attempt of this request has committed the unnamed block at {block.site}, but {difference}. Skipping "
+        f"An earlier attempt of this request has committed the block at {block.site}, but {difference}. Skipping "
         "the block could drop a write, so it has written nothing. Name the block after its item, as in "
         "step=f'invoice-{invoice.id}'. If it creates a value such as an ID, pass that on in write.answer."
     )

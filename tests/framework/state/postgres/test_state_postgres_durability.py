@@ -130,3 +130,30 @@ async def test_a_role_that_cannot_see_the_standbys_is_told_so(primary, opened, c
     primary.sql("REVOKE SELECT ON pg_stat_activity FROM PUBLIC")
     await put(await opened(), "k", ONE)
     assert "is not checked for unsafe standbys" in caplog.text
+
+
+async def test_a_crash_loses_no_write_although_the_server_commits_asynchronously(primary, opened):
+    await primary.set("wal_writer_delay", "10s")
+    await primary.set("synchronous_commit", "off")
+    store = await opened()
+    await put(store, "k", ONE)
+    primary.run("pg_ctl", "restart", "-m", "immediate", "-l", "log")
+    assert (await store.read("k"), store.store.durability.warning) == (ONE, "")
+
+
+@pytest.mark.parametrize(("before", "used"), [("on", "on"), ("local", "on"), ("remote_apply", "remote_apply")])
+async def test_a_connection_is_never_weaker_than_on_or_than_the_server(primary, url, before, used):
+    await primary.set("synchronous_commit", before)
+    with contextlib.closing(_postgres_pool.Database(url)) as database:
+        assert await database.read("SELECT current_setting($1)", "synchronous_commit") == [(used,)]
+        await primary.set("synchronous_commit", "off")
+        assert await database.read("SELECT current_setting($1)", "synchronous_commit") == [(used,)]
+
+
+async def test_a_new_database_refuses_to_drop_the_tables(primary, opened):
+    await opened(has_tables=True)
+    tables = primary.sql("SELECT tablename FROM pg_tables WHERE tablename ^@ 'synod_'")
+    assert ("synod_state",) in tables
+    for (table,) in tables:
+        with pytest.raises(psycopg.errors.DependentObjectsStillExist):
+            primary.sql(f"DROP TABLE {table}")

@@ -106,3 +106,15 @@ async def test_idle_instances_do_not_exhaust_the_default_pool(url):
 async def test_a_direct_connection_keeps_its_prepared_statements(server):
     with contextlib.closing(Database(f"postgresql://postgres@/postgres?host={server}")) as database:
         assert await database.read("SELECT count(*) > $1 FROM pg_prepared_statements", 0) == [(True,)]
+
+
+@pytest.mark.parametrize(("shared", "used"), [("off", "on"), ("remote_apply", "remote_apply")])
+async def test_commits_are_synchronous_whatever_another_client_has_set(server, shared, used):
+    with (
+        pgbouncer(server, pool_mode="transaction", default_pool_size=1) as port,
+        contextlib.closing(Database(url := f"postgresql://postgres@127.0.0.1:{port}/postgres")) as database,
+    ):
+        await database.read("SELECT 1")
+        sql(url, f"SET synchronous_commit = {shared}")  # on the pooler's only server connection
+        assert await database.write("SELECT current_setting($1)", "synchronous_commit") == [(used,)]
+        assert sql(url, "SHOW synchronous_commit") == [(shared,)]

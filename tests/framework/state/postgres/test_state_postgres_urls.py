@@ -94,6 +94,12 @@ async def test_an_untrusted_server_is_rejected(show, server, monkeypatch, query)
         await show(HOSTED + query)
 
 
+async def test_a_root_certificate_is_checked_without_an_sslmode(show):
+    assert await show(HOSTED + "sslrootcert={server}/root.pem") == "3s"
+    with pytest.raises(synod.NotApplied, match="certificate verify failed"):
+        await show(HOSTED + "sslrootcert={server}/other.pem")
+
+
 @pytest.mark.parametrize(
     ("url", "why"),
     [
@@ -119,7 +125,7 @@ async def test_an_error_has_the_reason_and_no_password(show, url, why):
 async def test_a_protection_that_is_replaced_or_has_no_effect_is_logged(show, monkeypatch, caplog):
     monkeypatch.setenv("PGGSSENCMODE", "require")
     await show(HOSTED + "channel_binding=require")
-    await show(HOSTED + "sslrootcert={server}/root.pem")
+    await show(HOSTED + "sslmode=prefer&sslrootcert={server}/root.pem")
     for text in ("PGGSSENCMODE", "channel_binding=require", "no effect in this sslmode"):
         assert text in caplog.text
 

@@ -189,6 +189,8 @@ class DatabaseUrl:
             )
         if _effective(given, "sslrootcert") == "system":
             _verify_server(given, "sslrootcert=system")
+        if "sslrootcert" in given and not _effective(_service(given.get("service", "")) | given, "sslmode"):
+            given["sslmode"] = "verify-ca"  # the default mode would accept any server, and also plaintext
         if given.keys() & {"sslrootcert", "sslcrl"} and not _requires_tls(given):
             self.warnings.append("sslrootcert and sslcrl have no effect in this sslmode. Set sslmode=verify-full.")
 
