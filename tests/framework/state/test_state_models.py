@@ -12,7 +12,7 @@ from uuid import UUID, uuid4
 
 import pydantic
 import pytest
-from fastapi import Depends, FastAPI, HTTPException
+from fastapi import BackgroundTasks, Depends, FastAPI, HTTPException
 from fastapi.testclient import TestClient
 from pydantic import BaseModel, Field, SecretStr
 
@@ -306,9 +306,8 @@ def test_a_service_saves_and_reads_models():
 
 @pytest.mark.usefixtures("synod_cell")
 def test_each_route_that_changes_its_state_too_late_is_logged_once(caplog):
-    async def late():
-        yield
-        add()
+    async def late(tasks: BackgroundTasks):
+        tasks.add_task(add)
 
     api = FastAPI(dependencies=[Depends(late)])
     api.post("/items/{sku}/first")(lambda: 1)

@@ -1,4 +1,4 @@
-"""A read that is not awaited, or that lacks the calling write's own change, is reported."""
+"""A read that is not awaited, or that would lack the calling write's own change, is refused."""
 
 from dataclasses import dataclass
 
@@ -44,32 +44,29 @@ class Shop:
         self.restock, self.visit = restock, visit
 
     def post(self, path, handler):
-        """Run a handler twice, so that a repeated warning would show."""
         self._handler = handler
         with TestClient(self.app) as client:
-            for _ in range(2):
-                client.post(path).raise_for_status()
+            client.post(path).raise_for_status()
 
     async def states(self):
         return [key async for key, _ in self.app.states("/items/")]
 
 
 READS = {
-    "find": (lambda shop: shop.items.find(), "view /items/{sku}", "app.table"),
-    "count": (lambda shop: shop.items.count(), "view /items/{sku}", "app.table"),
-    "states": (Shop.states, "result of states", "app.table"),
-    "state_of": (lambda shop: shop.app.state_of("/items/a", hold=False), "result of state_of", "omit hold=False"),
+    "find": lambda shop: shop.items.find(),
+    "count": lambda shop: shop.items.count(),
+    "states": Shop.states,
 }
-each_read = pytest.mark.parametrize(("read", "subject", "cure"), READS.values(), ids=READS)
+each_read = pytest.mark.parametrize("read", READS.values(), ids=READS)
 
 
-def warnings_in(caplog):
-    return [message for message in caplog.messages if "lacks this write's change" in message]
+def refused():
+    return pytest.raises(synod.UserError, match="would lack this write's change to the key '/items/a'")
 
 
 @each_read
 @pytest.mark.parametrize("change", ["function", "own model", "own dict", "own dict without atomic"])
-def test_a_read_that_lacks_a_change_warns_once(caplog, change, read, subject, cure):
+def test_a_list_that_would_lack_a_change_is_refused(change, read):
     shop = Shop(atomic="without atomic" not in change)
 
     async def handler():
@@ -79,30 +76,43 @@ def test_a_read_that_lacks_a_change_warns_once(caplog, change, read, subject, cu
             synod.state(Item).stock += 1
         else:
             synod.state()["stock"] = synod.state().get("stock", 0) + 1
-        await read(shop)
+        with refused():
+            await read(shop)
+        await synod.current_run().save()
+        assert await read(shop)
 
     shop.post("/users/ann" if change == "function" else "/items/a", handler)
-    [warning] = warnings_in(caplog)
-    assert all(part in warning for part in (subject, "'/items/a'", cure))
 
 
-def test_a_list_in_a_function_warns_about_the_change_of_its_caller(caplog):
+@pytest.mark.parametrize("atomic", [True, False])
+def test_state_of_includes_the_change_of_the_own_key(atomic):
+    shop = Shop(atomic=atomic)
+
+    async def handler():
+        synod.state(Item).stock = 5
+        assert await shop.app.state_of("/items/a", Item) == Item(5)
+        assert await shop.app.state_of("/items/a", hold=False) == {}
+
+    shop.post("/items/a", handler)
+
+
+def test_a_list_in_a_function_is_refused_for_the_change_of_its_caller():
     shop = Shop()
 
     async def handler():
         synod.state(Item).stock += 1
-        await shop.visit("ann")
+        with refused():
+            await shop.visit("ann")
 
     shop.post("/items/a", handler)
-    assert len(warnings_in(caplog)) == 1
 
 
 @pytest.mark.parametrize("atomic", [True, False])
-def test_a_read_that_lacks_nothing_does_not_warn(caplog, atomic):
+def test_a_read_that_lacks_nothing_is_allowed(atomic):
     shop = Shop(atomic=atomic)
 
     async def read_all():
-        for read, _, _ in READS.values():
+        for read in READS.values():
             await read(shop)
 
     async def handler():
@@ -121,7 +131,6 @@ def test_a_read_that_lacks_nothing_does_not_warn(caplog, atomic):
         await read_all()
 
     shop.post("/items/a", handler)
-    assert not warnings_in(caplog)
 
 
 def test_the_truth_of_a_call_without_await_is_an_error_that_names_the_function():

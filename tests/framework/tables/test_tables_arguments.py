@@ -300,6 +300,8 @@ async def test_a_function_that_deals_with_its_loaded_argument_commits(synod_cell
         await bank.transact(function, ann)
         others = {"delete": [], "taken": [[]], "caught": [[]], "elsewhere": [[]]}.get(how, [[-5]])
         assert await bank.entries() == [*others, [5]]
+        if how == "elsewhere":
+            await bank.transact(bank.accounts.put, ann)
 
 
 @pytest.mark.parametrize("is_restarted", [False, True])
@@ -315,6 +317,7 @@ async def test_other_code_may_change_a_list_in_a_record_that_a_function_only_rea
     async with bank.running() as ann:
         await bank.transact(read, ann)
         assert (len(ann.entries), await bank.entries()) == (len(appended), [[], [3]])
+        await bank.transact(bank.accounts.put, ann)
 
 
 async def test_a_change_inside_a_record_that_is_not_saved_is_made_once(synod_cell):

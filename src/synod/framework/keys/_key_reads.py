@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncIterator
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from synod.base import UserError
 from synod.framework.service._internal import SLASH_HINT, StateReads
@@ -16,25 +16,21 @@ from synod.framework.service.hosting import on_loop
 from synod.framework.service.instance import LocalInstance
 from synod.framework.state.models import as_model
 from synod.framework.state.queries import ViewSpec
+from synod.framework.state.saves import Copy, saves_of_write, state_of_write
 
-from ._unsaved_changes import UnsavedChangeWarning
+from ._unsaved_changes import refuse_outdated_list
 from ._view import View
 from .transactions import current_savepoint
 
 R = TypeVar("R")
-
-_LIST_ADVICE: Final = "Keep the records in a table (app.table), whose queries include the transaction's changes."
-_STATE_OF_ADVICE: Final = "Read the write's own key with synod.state(). With atomic=True, omit hold=False."
 
 
 class KeyReads:
     """The methods of `Service` with the same names describe the results and the errors."""
 
     def __init__(self, reads: StateReads) -> None:
-        name = self.name = reads.name
+        self.name = reads.name
         self._reads = reads
-        self._state_of_warning = UnsavedChangeWarning(name, result="the result of state_of", advice=_STATE_OF_ADVICE)
-        self._states_warning = UnsavedChangeWarning(name, result="the result of states", advice=_LIST_ADVICE)
 
     async def state_of(self, key: str, model: type[R] | None, *, hold: bool) -> R | dict[str, Any]:
         """Read the state of a key."""
@@ -43,13 +39,13 @@ class KeyReads:
         await self._reads.confirm_own_key(canonical.__eq__)
         savepoint = current_savepoint(self.name) if hold else None
         joined = None if savepoint is None else await on_loop(savepoint.attempt.loop, savepoint.read(canonical))
-        if joined is None:
-            self._state_of_warning.check(canonical.__eq__)
+        if joined is None and hold and (own := state_of_write(self.name)) is not None and own.key == canonical:
+            joined = own.copy.encoded()
         encoded = await on_loop(loop, store.read(canonical)) if joined is None else joined
         state: dict[str, Any] = json.loads(encoded)
         value = state if model is None else as_model(canonical, state, model)
-        if savepoint is not None and joined is not None:
-            savepoint.attempt.note_copy(canonical, value)
+        if (saves := saves_of_write(self.name)) is not None:
+            saves.copies.append(Copy(canonical, value, encoded))
         return value
 
     async def states(self, prefix: str, model: type[R] | None) -> AsyncIterator[tuple[str, R | dict[str, Any]]]:
@@ -58,7 +54,7 @@ class KeyReads:
         if not isinstance(prefix, str):
             raise UserError(f"prefix must be a string such as '/items/', got {prefix!r}. Pass a class as model=.")
         await self._reads.confirm_own_key(lambda own: own.startswith(prefix))
-        self._states_warning.check(lambda key: key.startswith(prefix))
+        refuse_outdated_list(self.name, "the result of states", lambda key: key.startswith(prefix))
         pages, is_empty = store.pages(prefix), True
 
         async def next_page() -> list[tuple[str, bytes]] | None:
@@ -77,12 +73,9 @@ class KeyReads:
 
     def view(self, spec: ViewSpec, model: type[R]) -> View[R]:
         """Return the queries of a view that was declared."""
-        warning = UnsavedChangeWarning(
-            self.name, result=f"a list or count of the view {spec.template}", advice=_LIST_ADVICE
-        )
 
         async def instance() -> LocalInstance:
-            warning.check(spec.pattern.fullmatch)
+            refuse_outdated_list(self.name, f"a list or count of the view {spec.template}", spec.pattern.fullmatch)
             await self._reads.confirm_own_key(lambda own: bool(spec.pattern.fullmatch(own)))
             return await self._reads.with_state()
 

@@ -569,7 +569,7 @@ class Service:
         """Read the state of any key. The result includes every write that was acknowledged before this call.
 
         In a write with `atomic=True`, the key joins the transaction, and the result includes the transaction's changes.
-        Otherwise it lacks the unsaved changes of the calling write, and the first such read logs a warning.
+        In any write, the result for the write's own key includes its changes, unless you pass `hold=False`.
 
         Example:
             ```python
@@ -583,7 +583,8 @@ class Service:
                 False, you get the committed state, which may change before the transaction commits.
 
         Returns:
-            A copy of the state, which is `{}` if the key has none. Changing the copy has no effect.
+            A copy of the state, which is `{}` if the key has none. A change to the copy is never saved. A write fails
+            if it changes only the copy, or a number in it, unless it also calls a function that may save the change.
 
         Raises:
             UserError: The service has no state or has not started, none of its writes has such a key, or the state

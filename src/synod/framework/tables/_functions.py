@@ -130,8 +130,6 @@ class _NewTransaction:
             # A list or a dict in a loaded record has changed, and other code may have done that. The next attempt gets a private
             # copy. If that changes too, the function has changed a record that it cannot save, and the caller gets the error.
             if self._has_retried_doubtful_change or self._arguments.is_read_once:
-                for record in self._arguments.records:
-                    self._engine.catalog.watches.accept(self._arguments.original(record))
                 raise
             self._has_retried_doubtful_change = True
         self._restore_arguments(transaction)

@@ -115,8 +115,7 @@ class GivenRecords:
                 collections = {number for number, change in changes.items() if not is_model(type(change.value))}
                 is_doubtful = changes.keys() & Snapshot([record], with_others=True).objects.keys() <= collections
                 self.restore(doubtful=collections)
-                if not is_doubtful:  # the caller gets this error
-                    self._catalog.watches.accept(record)
+                self._catalog.watches.accept(record)  # this error reports the change
                 raise unsaved(
                     DoubtfulChange if is_doubtful else UnsavedChange,
                     f"{function} changed {type(record).__name__}.{names[0]} in an argument, which its transaction has "

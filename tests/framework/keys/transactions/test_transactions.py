@@ -348,16 +348,6 @@ async def test_a_read_of_a_busy_key_names_the_cure(monkeypatch):
     assert "hold=False" in response.text
 
 
-async def test_changing_a_copy_is_reported(caplog):
-    async def handler(node):
-        await node.app.state_of("/k/b")
-        (await node.app.state_of("/k/c"))["n"] = 1
-
-    async with running() as world:
-        await world.post("a", handler)
-    assert "state_of('/k/c'). That is a copy" in caplog.text
-
-
 async def with_late_commit(world, monkeypatch, handler, meanwhile):
     """Hold a commit back, break the link to the lender, and let the lender continue before the commit arrives."""
     held, resume = asyncio.Event(), asyncio.Event()

@@ -26,7 +26,6 @@ from synod.framework.state.saves import KeyState
 from synod.framework.tables import Phase, RequestTransaction, Transaction, forced_restarts
 
 from ._borrowing import Borrower
-from ._copies import Copy
 from ._held_keys import HeldKeys, MustNotWait
 from ._savepoint import CURRENT, Savepoint
 
@@ -79,7 +78,6 @@ class KeyedAttempt:
     _root: Savepoint | None = None
     _keys: HeldKeys | None = None
     _refusal: NotApplied | None = None
-    _copies: tuple[Copy, ...] = ()
     _has_looked = False
     _function_errors: tuple[Exception, ...] = ()
     _is_over_limit = False
@@ -152,10 +150,6 @@ class KeyedAttempt:
 
     def _new_keys(self, known: dict[str, Keyed]) -> HeldKeys:
         return HeldKeys(self._borrower, self._key, self._write.chain, self._keyed.run_s, known)
-
-    def note_copy(self, key: str, value: object) -> None:
-        """Remember a result of `state_of`, to warn if the handler changes it."""
-        self._copies += (Copy(key, value),)
 
     def note_read(self) -> None:
         self._has_looked = True
@@ -269,8 +263,6 @@ class KeyedAttempt:
         if forced_restarts:
             self._restart_for_test()
         self.progress.seal()
-        for copy in self._copies:
-            copy.warn_if_changed(self.run.service)
 
     async def before_partial_save(self) -> None:
         if self.is_joined and self.progress.phase is not Phase.OPEN:

@@ -3,7 +3,8 @@
     need        what its patches do
     ----------  -------------------------------------------------------------------------------------------------
     keys        refuse a view that middleware has reached without its key, and clean up after an exit or a restart
-    state       note that a view has raised, so that nothing is saved (`_watch`); some patches for keys do that too
+    state       note that a view has raised, so that nothing is saved (`_watch`); some patches for keys do that too.
+                They also end dependencies before the save (`_fastapi`)
     deferring   hold background tasks back until the write is saved, and skip those of a write that is not (`_background`)
     atomic      clean up after a restart, where that needs a patch of its own
     orm         hold the writes of Django's ORM back until the outcome of their attempt is known (`_django_orm`)
@@ -21,14 +22,21 @@ from __future__ import annotations
 import sys
 from typing import Final
 
-from synod.framework.service.adapters import _django, _django_orm, _flask, _litestar, _starlette
+from synod.framework.service.adapters import _django, _django_orm, _fastapi, _flask, _litestar, _starlette
 
 from ._bypass import APP_IN_SCOPE, BYPASSING, table_services
 from ._patch import NEEDED, Need, apply
 
 __all__ = ["APP_IN_SCOPE", "BYPASSING", "PATCHES", "adapt", "table_services"]
 
-PATCHES: Final = (*_django.PATCHES, *_django_orm.PATCHES, *_flask.PATCHES, *_litestar.PATCHES, *_starlette.PATCHES)
+PATCHES: Final = (
+    *_django.PATCHES,
+    *_django_orm.PATCHES,
+    *_fastapi.PATCHES,
+    *_flask.PATCHES,
+    *_litestar.PATCHES,
+    *_starlette.PATCHES,
+)
 
 
 def adapt(*needs: Need) -> None:

@@ -93,7 +93,7 @@ def _note_early(run: Any) -> Any:
     return noting
 
 
-def _has_own_views() -> bool:
+def has_own_views() -> bool:
     """Return whether FastAPI runs its views itself. Before version 0.118, it leaves that to Starlette."""
     return bool(part_of("fastapi.routing:request_response").__module__ != "starlette.routing")
 
@@ -153,7 +153,7 @@ PATCHES: Final = (
     Patch("state", "starlette.routing:wrap_app_handling_exceptions", _watch_function),
     Patch("state", "starlette.routing:Mount.handle", _watch_mount),
     Patch("state", "starlette.endpoints:HTTPEndpoint.dispatch", _watch_class),
-    Patch("state", "fastapi.routing:wrap_app_handling_exceptions", _watch_function, _has_own_views),
+    Patch("state", "fastapi.routing:wrap_app_handling_exceptions", _watch_function, has_own_views),
     Patch("state", "fastapi.routing:solve_dependencies", _note_early),
     Patch("state", "fastapi.routing:run_endpoint_function", _note_early),
     Patch("deferring", "starlette.background:BackgroundTask.__call__", gate_task),

@@ -17,7 +17,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Final, Protocol
 
-from synod.base import OutcomeUnknown, QuotaExceeded, SynodError
+from synod.base import OutcomeUnknown, QuotaExceeded, SynodError, UserError
 from synod.framework.http.asgi import App, Effects, Message, Send, ignored_retry, layer_with
 from synod.framework.service.hosting import on_loop
 from synod.framework.service.retries import (
@@ -31,7 +31,7 @@ from synod.framework.service.retries import (
 from synod.framework.service.transactions import Attempt, Restart
 from synod.framework.shards import Run, run_if_any
 from synod.framework.state import StateMismatch
-from synod.framework.state.saves import Saves
+from synod.framework.state.saves import KeyState, Saves
 from synod.framework.tables import Taken, Transaction
 from synod.framework.tables.orm import HeldSql
 
@@ -278,6 +278,8 @@ class SavingResponse:
             self.view_failure = self.view_failure or ViewFailure.overtaken(route)
         if status < 400 and attempt is not None and self.view_failure is None:
             await attempt.seal()
+        if status < 400 and self.saves.copies and self.view_failure is None:
+            self._check_copies()
         if status < 400 and (failure := self.view_failure) is not None:
             self.status, self.hides_changes = failure.status, self.has_changes
             self.saves.freeze()
@@ -309,6 +311,20 @@ class SavingResponse:
         self.is_begun = True
         for message in held:
             await self._send(message)
+
+    def _check_copies(self) -> None:
+        """Fail a write that has changed a result of `state_of` in place of the state."""
+        saves, attempt, run = self.saves, self.attempt, self.run
+        assert run is not None
+        has_sql = self.has_orm_write or (self.sql is not None and self.sql.is_pending)
+        has_effects = has_sql or self.has_applied or bool(saves.calls) or (attempt is not None and attempt.has_changes)
+        own = saves.state.copy if isinstance(saves.state, KeyState) else None
+        try:
+            for copy in saves.copies:
+                copy.check(run.service, own, has_other_effects=has_effects)
+        except UserError as error:
+            saves.failure = error
+            raise
 
     def _defer(self, deferral: Deferral) -> None:
         """The key's next write must see what this one has written through Django's ORM."""

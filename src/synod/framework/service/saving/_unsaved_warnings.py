@@ -49,8 +49,9 @@ class UnsavedWarnings:
         ):
             _log.warning(
                 "%s: the state of %s was changed after the response to %s %s, so that change was not saved. Change "
-                "state in the handler, not in a background task or after the `yield` of a dependency. For a "
-                "model, use synod.state(Model). In FastAPI, Depends(..., scope='function') ends before the save.",
+                "state in the handler, not in a background task. For a model, use synod.state(Model). In FastAPI, a "
+                "dependency with `yield` outlasts the save if the route has a stream, a background task or a database "
+                "session: declare it with Depends(..., scope='function').",
                 *(self._service, write.key, write.method, write.path),
             )
 

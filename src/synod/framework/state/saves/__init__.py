@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from ._copies import Copy
 from ._key_state import KeyState, renew_state, saves_of, set_state, state, state_of_write
-from ._saves import CURRENT_SAVES, Destination, Saves, send_call, without_saves
+from ._saves import CURRENT_SAVES, Destination, Saves, saves_of_write, send_call, without_saves
 
 __all__ = [
     "CURRENT_SAVES",
+    "Copy",
     "Destination",
     "KeyState",
     "Saves",
     "renew_state",
     "saves_of",
+    "saves_of_write",
     "send_call",
     "set_state",
     "state",

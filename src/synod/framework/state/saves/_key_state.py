@@ -12,7 +12,7 @@ from synod.framework.state import unsaved
 from synod.framework.state.commit import Entry
 from synod.framework.state.models import EMPTY, WorkingCopy
 
-from ._saves import CURRENT_SAVES, Saves
+from ._saves import CURRENT_SAVES, Saves, saves_of_write
 
 T = TypeVar("T")
 
@@ -97,8 +97,8 @@ def state(model: type[T] | None = None) -> T | dict[str, Any]:
     and changing it is an error. The same applies to a write with `busy="share"`.
 
     A raised redirect saves the changes. After another exception, those of your exception handler are discarded too. A
-    stream saves before its first and its last byte. Changes in a background task, or after a dependency's `yield`, are
-    discarded with a warning.
+    stream saves before its first and its last byte. A dependency with `yield` ends before the save, unless a stream
+    or a background task needs it. Changes after the response are discarded with a warning.
 
     The state is loaded before your handler starts, so this works in `async def` and `def` handlers alike.
 
@@ -222,10 +222,8 @@ def renew_state() -> None:
 
 def state_of_write(service: str) -> KeyState | None:
     """Return the state of the calling code, if that is a write of this service that can still save."""
-    saves, run = CURRENT_SAVES.get()
-    if saves is None or run is None or run is not run_if_any() or run.service != service:
-        return None
-    return saves.state if isinstance(saves.state, KeyState) and saves.can_send and not saves.is_over else None
+    saves = saves_of_write(service)
+    return saves.state if saves is not None and isinstance(saves.state, KeyState) else None
 
 
 def _current_state() -> KeyState:

@@ -17,6 +17,8 @@ from synod.formats.state import StoredCall
 from synod.framework.shards import Run, run_if_any
 from synod.framework.state.commit import CALL_BYTES_MAX, CALLS_MAX, CallSender
 
+from ._copies import Copy
+
 CURRENT_SAVES: Final[ContextVar[tuple[Saves | None, Run | None]]] = ContextVar("synod_state", default=(None, None))
 """Those of the current request, with the run in which they were set. A function of another service may run in this context."""
 
@@ -59,6 +61,7 @@ class Saves:
 
     Attributes:
         calls: those that were sent and are not saved yet.
+        copies: the results of `state_of` that the write has got.
         can_send: whether the last save has not begun.
         is_delivery: whether the write is a stored call that has not been saved.
         is_saved: whether this request has stored anything.
@@ -73,6 +76,7 @@ class Saves:
         "_waiting",
         "calls",
         "can_send",
+        "copies",
         "failure",
         "is_delivery",
         "is_over",
@@ -93,6 +97,7 @@ class Saves:
         self.key = key
         self.state = state
         self.calls: list[StoredCall] = []
+        self.copies: list[Copy] = []
         self.can_send = destination is not None
         self.is_saved = False
         self.is_over = False
@@ -209,6 +214,14 @@ class _NoSaves:
 def without_saves() -> _NoSaves:
     """Let the body of a `with` save nothing: a server may start a request in the context of an earlier request."""
     return _NoSaves()
+
+
+def saves_of_write(service: str) -> Saves | None:
+    """Return the saves of the calling code, if that is a write of this service that can still save."""
+    saves, run = CURRENT_SAVES.get()
+    if saves is None or run is None or run is not run_if_any() or run.service != service:
+        return None
+    return saves if saves.can_send and not saves.is_over else None
 
 
 def send_call(service: str, delay_s: float, to: str, arguments: dict[str, Any]) -> None:
