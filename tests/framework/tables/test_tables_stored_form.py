@@ -1,6 +1,6 @@
 """A save stores the form that the next load gives, so queries and unique values agree with what a handler sees."""
 
-# ruff: noqa: F401, F811 -- pytest collects the imported fixtures
+# ruff: noqa: F401 -- pytest collects the imported fixtures
 
 import base64
 import uuid
@@ -242,9 +242,3 @@ def test_deleting_a_record_that_shows_another_id_deletes_that_record(synod_cell)
     tags, transact = release(LowercaseTag)
     assert transact(lambda: tags.delete(tags.first(email="Old")))
     assert before.find() == [Tag(id="old", email="old")]
-
-
-@in_both
-async def test_saving_an_integer_that_queries_misjudge_is_logged(library, caplog):
-    await library.put(Person(name="ann", credit=2**63))
-    assert "Member.credit" in caplog.text

@@ -17,7 +17,7 @@ from synod.framework.service.hosting import on_loop
 from synod.framework.service.instance import LocalInstance
 from synod.framework.state import StateMismatch
 from synod.framework.state.models import as_model
-from synod.framework.state.queries import Query, ViewSpec, cursor_of
+from synod.framework.state.queries import Query, ViewSpec, is_long
 from synod.runtime.must_await import must_await
 
 T = TypeVar("T")
@@ -67,9 +67,8 @@ class View(Generic[T]):
     time with nine decimals, or `"yes"` for a boolean. A default that differs between starts of the same code, such as
     `datetime.now()`, gets a warning, and comparisons keep its second value.
 
-    Text sorts by the code points of its first 100 characters. Datetimes compare as instants, and naive ones as UTC.
-    Integers have 64 bits, and ranges and order compare 15 digits of a `Decimal`. A value beyond these limits gets a
-    warning. `None` and values of the wrong type sort first, and match no range.
+    Text sorts by its code points. Datetimes compare as instants, and naive ones as UTC. `None` and values of the wrong
+    type sort first, and match no range.
 
     Example:
         ```python
@@ -105,9 +104,9 @@ class View(Generic[T]):
             UserError: The service has not started.
             NotApplied: The store did not respond, or the view is still loading.
         """
-        rows, query = await self._fetch(filters, lambda query: query.page(order_by, limit, after))
+        rows, query = await self._rows(filters, order_by, limit, after)
         has_more = len(rows) > query.limit
-        page: Page[T] = Page([], cursor_of(order_by, rows[query.limit - 1][2:]) if has_more else None, [])
+        page: Page[T] = Page([], query.cursor(order_by, rows[query.limit - 1]) if has_more else None, [])
         parsed = 0
         for row in rows[: query.limit]:
             key, state = unquote(row[0], errors="surrogatepass"), row[1]
@@ -127,6 +126,22 @@ class View(Generic[T]):
                 parsed = 0
                 await asyncio.sleep(0)
         return page
+
+    async def _rows(
+        self, filters: dict[str, object], order_by: str, limit: int | str, after: str | None
+    ) -> tuple[list[Any], Query]:
+        """Return the rows of a page and one more. If one has a long value, the order of the index is not enough."""
+        rows, query = await self._fetch(filters, lambda query: query.page(order_by, limit, after))
+        if not any(is_long(value) for row in rows for value in row[2:]):
+            return rows, query
+        if len(rows) > query.limit:
+            last = rows[-1][2]
+            rows, query = await self._fetch(
+                filters, lambda query: query.page(order_by, limit, after, is_exact=True, last=last)
+            )
+            if len(rows) > query.limit:  # otherwise, keys have gone in between
+                return rows, query
+        return await self._fetch(filters, lambda query: query.page(order_by, limit, after, is_exact=True))
 
     def _check_item(self, key: str, item: T, state: str) -> None:
         for name in self._spec.changed_by_loading(json.loads(state), item):
@@ -162,9 +177,9 @@ class View(Generic[T]):
 
         async def fetch() -> tuple[list[Any], Query]:
             engine = instance.views().engine
-            if (dialect := engine.dialects.get(self._spec)) is None:
+            if (dialect := engine.dialects.get(spec := self._spec.queried)) is None:
                 raise UserError("this view was declared after the first list. Declare all views at module level.")
-            query = Query(self._spec, dialect, filters)
+            query = Query(spec, dialect, filters)
             sql = sql_of(query)
             if query.missing_index and query.missing_index not in self._missing_indexes:
                 self._missing_indexes.add(query.missing_index)

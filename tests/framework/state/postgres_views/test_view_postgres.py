@@ -24,7 +24,7 @@ from synod.framework.state.postgres import Database, _postgres_store
 from synod.framework.state.postgres._view_postgres_indexes import drop_unused
 from synod.framework.state.postgres_views import _view_postgres_schema, _view_postgres_upkeep
 from synod.framework.state.postgres_views._view_postgres import PostgresViews
-from synod.framework.state.postgres_views._view_postgres_sql import CREATE_FUNCTIONS, as_v1, expression_of, indexes_of
+from synod.framework.state.postgres_views._view_postgres_sql import CREATE_FUNCTIONS, expression_of, indexes_of
 from synod.framework.state.queries._columns import NONE, Column
 from synod.framework.state.queries._view_query import Query, ViewSpec
 from synod.stores import include_name
@@ -104,19 +104,11 @@ def test_the_stored_functions_and_index_names_never_change():
     assert [hashlib.sha256(text.encode()).hexdigest()[:16] for text in texts] == [
         "6edeaa1533f09a7c",
         "8261effbbe686ca1",
+        "3d56bd91436d3a0e",
     ]
-    assert hashlib.sha256(" ".join(indexes_of(spec_of(EVERYTHING), "shop")).encode()).hexdigest()[:8] == "273852ad"
-    assert list(indexes_of(spec_of(EVERYTHING), "shop", is_v1=True)) == [
-        f"synod_state_view_{digest}"
-        for digest in [
-            "77236bb9791b902c",
-            "8bd788f2457dab4c",
-            "1b53cb8a9a2ad204",
-            "7861c6bb93b5c1d1",
-            "4336d7123e617315",
-            "b41f6b57819403c9",
-        ]
-    ]
+    specs = spec_of(EVERYTHING).previous, spec_of(EVERYTHING)
+    names = [" ".join(indexes_of(spec, "shop")) for spec in specs]
+    assert [hashlib.sha256(text.encode()).hexdigest()[:8] for text in names] == ["273852ad", "eefa9586"]
 
 
 async def test_the_functions_agree_with_python_under_any_settings(start, url):
@@ -124,6 +116,8 @@ async def test_the_functions_agree_with_python_under_any_settings(start, url):
     values = [stored for pairs in VALID.values() for stored, _ in pairs] + [None, 7.0, "-0.0e-999", "1" * 400]
     values += [stored for odd in UNPARSABLE.values() for stored in odd]
     values += ["2030-01-01 10:00", "2030-01-01T10:00-00:30", "2030-01-01T23:59:60", "2030-01-01T10:00+24:00"]
+    values += ["-1.50E+41", "1e-41", "-12e-45", "0.00", "007", -(10**40), 10**39, "1e" + "9" * 19, "10:00", "24:00:00"]
+    values += ["00:00:00+23:59:59", "23:59:59.999999-23:59", "10:00:00Z", "10:00:00.000001", "10:00:00-00:30"]
     states = [{"f": value} for value in values] + [{"f": values}, {"\0": "\0"}]
     settings = "&options=-ctimezone%3DAsia/Tokyo%20-cdatestyle%3DGerman%20-cintervalstyle%3Dsql_standard"
     for kind in [*NONE, "list"]:
@@ -355,44 +349,3 @@ async def test_a_page_shows_no_part_of_a_transaction(synod_cell, url):
             seen.add(tuple(item.stock for _, item in (await view.find(order_by="stock")).items))
         task.cancel()
     assert (len(seen), set(map(sum, seen))) == (30, {2})
-
-
-async def as_after_0_5_0(views, url):
-    """Stop an instance, and leave only the functions and indexes of 0.5.0. Return the names of those indexes."""
-    await views.stop()
-    for [function] in sql(url, "SELECT oid::regprocedure::text FROM pg_proc WHERE proname ^@ 'synod_v2_'"):
-        sql(url, f"DROP FUNCTION {function} CASCADE")
-    old = indexes_of(views.spec, "shop", is_v1=True)
-    for name in old.keys() - indexes(url):
-        sql(url, old[name])
-    await put(views.store, "/items/usual", b'{"stock":1}')
-    await put(views.store, "/items/odd", b'{"stock":"+1"}')
-    return set(old)
-
-
-async def test_an_upgrade_uses_the_old_indexes_until_the_new_ones_are_built(start, url, monkeypatch):
-    old = await as_after_0_5_0(await start(), url)
-    may_build, build = asyncio.Event(), _view_postgres_schema.build
-
-    async def build_later(*arguments, **options):
-        await may_build.wait()
-        return await build(*arguments, **options)
-
-    monkeypatch.setattr(_view_postgres_schema, "build", build_later)
-    new = await start(waits=False, at=f"{url}&enable_seqscan=off")
-    assert await new.keys(stock=1) == ["/items/usual"]
-    query = Query(new.spec, new.engine.dialects[new.spec], {"stock": 1})
-    explain = f"EXPLAIN WITH here AS (SELECT 1 AS one) {as_v1(query.page('stock', 50, None))}"
-    [stock_index] = old - new.indexes
-    assert stock_index in str(await new.store.store.rows.database.read(explain, *query.values))
-    may_build.set()
-    await new.engine.is_loaded.wait()
-    assert await new.keys(stock=1) == ["/items/odd", "/items/usual"]
-    assert indexes(url) == old | new.indexes
-
-
-async def test_after_an_upgrade_a_role_without_rights_keeps_its_lists_and_is_told_the_cure(guest, start, url, caplog):
-    old = await as_after_0_5_0(await start(), url)
-    assert await (await start(at=guest)).keys(stock=1) == ["/items/usual"]
-    assert ("miss values" in caplog.text, "Grant this role CREATE" in caplog.text) == (True, True)
-    assert indexes(url) == old

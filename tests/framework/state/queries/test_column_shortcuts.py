@@ -6,7 +6,6 @@ import pytest
 
 from framework.state.queries.stored_spellings import SPELLINGS
 from framework.state.queries.view_values import UNPARSABLE, VALID
-from synod.framework.state.queries import _limits
 from synod.framework.state.queries._column_shortcuts import SHORTCUTS, column_values
 from synod.framework.state.queries._columns import Column
 
@@ -37,15 +36,3 @@ def test_a_shortcut_equals_the_general_function(kind, spelling):
     assert any(SHORTCUTS[kind, spelling](value) is not None for value in VALUES)
     for state, value in zip(stored, column_values(column, stored), strict=True):
         assert (type(value), value) == (type(column.of(state)), column.of(state)), state
-
-
-@pytest.mark.parametrize(
-    ("kind", "spelling"), [("int", "int"), ("int", ""), ("text", ""), ("text", "time"), ("float", "float")]
-)
-def test_every_value_beyond_a_limit_is_a_suspect(kind, spelling):
-    column, stored = Column(kind, ("field", "old"), None, spelling=spelling, is_precise=kind == "float"), states()
-
-    def beyond(some):
-        return [state for state in some if _limits.limit_of(column, column.form(state))]
-
-    assert beyond(_limits._suspects(column, stored)) == beyond(stored) != []

@@ -257,7 +257,9 @@ async def start_in_postgresql(start, url, specs, monkeypatch, plans="auto"):
     if not sql(url, "SELECT to_regproc('pg_stat_force_next_flush')")[0][0]:
         pytest.skip("needs PostgreSQL 15")
     monkeypatch.setattr("synod.framework.state.postgres._postgres_store.CLEANUP_S", 3600)
-    monkeypatch.setattr("synod.framework.state.postgres_views._view_postgres_sql._SAMPLE_ROWS", 0)
+    monkeypatch.setattr(
+        "synod.framework.state.postgres_views._view_postgres._SLOW_S", 3600
+    )  # a slow query reads a sample
     tables = await start(f"{url}&connection_limit=1&plan_cache_mode={plans}", *specs)
     sql(url, "ALTER TABLE synod_state SET (autovacuum_enabled = off)")
     return tables

@@ -21,7 +21,7 @@ import pytest
 
 from framework.state.queries import view_values
 from framework.state.queries.table_world import start, state
-from framework.state.queries.view_values import LISTS, TWINS, UNPARSABLE, Thing, plain
+from framework.state.queries.view_values import LISTS, UNPARSABLE, Thing, plain
 from framework.state.state_databases import server, url
 from synod.framework.state.queries import (
     Grouping,
@@ -74,7 +74,7 @@ NEEDLES = [
     "\n",
 ]
 CASES = ["ẞ", "ς", "Σ", "İ", "\u0131", "\u212a", "É", "a-z", "[^a]", "?", "a_b"]
-TEXTS = [pair for pair in view_values.VALID["title"] if pair[0] != TWINS[1]] + plain(*CASES)
+TEXTS = view_values.VALID["title"] + plain(*CASES)
 SITES = ["https://a.example/", "https://b.example/?q=A"]
 
 VALID = view_values.VALID | {
@@ -189,7 +189,8 @@ class World:
                 key: selection.position(key, form) for key, form in forms.items() if selection.matches(key, form)
             }
             assert sorted(matched, key=matched.get) == rest, context
-            assert await count(engine, selection, without) == len(rest), context
+            counted = selection.by_exact_values() if selection.starts_in_bucket else selection  # a count has no cursor
+            assert await count(engine, counted, without) == len(rest), context
             rows = await select(engine, selection, limit, without)
             assert [(key, json.loads(text)) for key, text in rows] == [(k, self.states[k]) for k in rest[:limit]], (
                 context
@@ -243,13 +244,13 @@ async def test_the_queries_of_a_table_agree_with_plain_python(start, state, seed
             await world.check_duplicates()
 
 
-async def test_a_decimal_beyond_the_range_of_a_float_is_none_in_a_list_of_values(start, state):
+async def test_a_decimal_beyond_the_range_of_a_float_is_not_none_in_a_list_of_values(start, state):
     spec = TableSpec("/orgs/{}/records/{}", ("org", "id"), Record, ())
     tables = await start(state, spec)
     prices = {f"/orgs/a/records/{number}": price for number, price in enumerate(("1e999", "1e-999", None, "0", "1"))}
     for key, price in prices.items():
         await tables.put(key, {"price": price})
     for given, expected in ([None], 3), ([None, "-0"], 4):
-        selection, keys = Selection(spec, {"price__in": given}), [*prices][:expected]
+        selection, keys = Selection(spec, {"price__in": given}), [*prices][2:expected]
         assert [key for key, _ in await select(tables.engine, selection, 10)] == keys
         assert [key for key in prices if selection.matches(key, spec.forms(key, {"price": prices[key]}))] == keys

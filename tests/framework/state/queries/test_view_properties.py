@@ -11,7 +11,7 @@ import random
 import pytest
 
 import synod
-from framework.state.queries.view_values import DEFAULTS, LISTS, TWINS, UNPARSABLE, VALID, Thing
+from framework.state.queries.view_values import DEFAULTS, LISTS, UNPARSABLE, VALID, Thing
 from framework.state.state_databases import server, url
 
 SCALARS = [name for name in DEFAULTS if name not in LISTS]
@@ -28,7 +28,6 @@ class World:
     def __init__(self, state, seed):
         self.random = random.Random(seed)
         self.meanings, self.well_formed = {}, set()
-        self.twins = TWINS
         self.app = synod.Service("things", state=state, atomic=False)
 
         async def store(fields):
@@ -45,13 +44,6 @@ class World:
 
         self.put, self.put_part = put, put_part
         self.view = self.app.view("/things/{name}", Thing, index=INDEX)
-
-    async def learn_order_of_twins(self):
-        for name, title in enumerate(TWINS):
-            await self.put(str(name), {"title": title})
-        self.twins = [thing.title for _, thing in (await self.view.find(order_by="title")).items]
-        for name in "01":
-            await self.put(name, {})
 
     def draw(self, field):
         if field not in LISTS:
@@ -84,8 +76,6 @@ class World:
         await self.put(name, stored)
 
     def comparable(self, value):
-        if value in TWINS:
-            return TWINS[self.twins.index(value)]
         return value.replace("\0", "\1") if isinstance(value, str) else value
 
     def passes(self, meaning, field, suffix, given):
@@ -157,7 +147,6 @@ async def test_a_view_agrees_with_plain_python(synod_cell, state, seed):
         state += "&jit=off"
     world = World(state, seed)
     async with world.app:
-        await world.learn_order_of_twins()
         for name in NAMES:
             await world.change(name)
         for _ in range(100):

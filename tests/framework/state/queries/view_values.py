@@ -11,7 +11,7 @@ import pydantic
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
 
 TWINS = ["茶" * 100 + "a", "茶" * 100 + "b"]
-"""Text sorts on its first 100 characters, so either may come first."""
+"""An index has only their common start, and a hash."""
 
 
 class Color(enum.Enum):
@@ -60,6 +60,8 @@ TEXTS = [
     *("茶" * 100, *TWINS, "😀" * 101, random.Random(0).randbytes(2000).hex(), DEFAULTS["status"], "anon"),
 ]  # fmt: skip
 
+LARGE = (2**63 - 1, 1 - 2**63, 2**63, -(2**63) - 1, 10**400, 10**400 + 1, 10**400 + 2)
+
 FLOATS = (0, -0.0, 0.1, 0.5, -1.5, 9, 10, 1e16, 1e-7, 1e300, -1.7976931348623157e308, 5e-324, 10**30, 0.1 + 0.2, 0.3)
 
 DECIMALS = ("9", "10", "10.00", "9.99", "-1", "1E+2", "0E-8", "-0", "1E-250", "123456789012.345", "123456789012.346")
@@ -69,7 +71,7 @@ VALID = {
     "is_new": plain(False, True),
     "owner": [(str(UUID(int=number)), UUID(int=number)) for number in (0, 10, 9 << 124, 2**128 - 1)],
     "color": plain("red", "Blue"),
-    **dict.fromkeys(("number", "made"), plain(0, -1, 5, 7, 9, 10, 2**53, 2**53 + 1, 2**63 - 1, 1 - 2**63)),
+    **dict.fromkeys(("number", "made"), plain(0, -1, 5, 7, 9, 10, 2**53, 2**53 + 1, *LARGE)),
     "weight": [(number, float(number)) for number in FLOATS],
     "price": [(text, Decimal(text)) for text in DECIMALS] + [(10, Decimal(10))],
     "at": instants(),
@@ -87,8 +89,6 @@ NO_NUMBERS = [
     "\u0661",
     "NaN",
     "Infinity",
-    "1e999",
-    "1e-999",
     "1e" + "9" * 30,
     "0x10",
     "\0",
@@ -106,8 +106,9 @@ NO_TIMES = [
 ]
 UNPARSABLE = {
     **dict.fromkeys(("title", "status", "nick", "is_new", "owner", "color"), NESTED),
-    **dict.fromkeys(("number", "made"), (*NO_NUMBERS, 1.5, 2**63, -(2**63) - 1, 10**400)),
-    **dict.fromkeys(("weight", "price"), NO_NUMBERS),
+    **dict.fromkeys(("number", "made"), (*NO_NUMBERS, 1.5, "1e-999")),
+    "weight": (*NO_NUMBERS, "1e999", "1e-999"),
+    "price": NO_NUMBERS,
     **dict.fromkeys(("at", "day"), NO_TIMES),
     **dict.fromkeys(LISTS, (5, "a", '["a"]', {"a": "a"}, [["a"], {"a": 1}, None])),
 }

@@ -11,22 +11,21 @@ an administrator's role. A script must not create anything that the service's ro
 - An index always belongs to the owner of its table, `synod_state`.
 - `synod_state_views` would belong to its creator. So a script first switches to the role that owns `synod_state`.
 
-## The upgrade from 0.5.0
+## The upgrade from 0.11.0
 
-There are two sets of functions. The *v1* functions (`synod_v1_*`) date from 0.5.0, and every query needs them. The *v2* functions
-(`synod_v2_*`) were added later, and normalize other spellings of a value, such as "+5" for 5 (`queries._spellings`). An index on
-a field with such spellings therefore has two definitions, with different names: the v1 index, and the current index, which also
-calls a v2 function. For all other indexes, both definitions are the same.
+The indexes of 0.11.0 have other columns for integers, Decimals and times of day (`queries._columns.PREVIOUS_KINDS`). The current
+columns need the functions `synod_v4_*`, and indexes with other names. Building those can take hours, or need an operator.
 
-A database that 0.5.0 has prepared has only the v1 functions and v1 indexes. Building the current indexes can take hours, or need
-an operator. Until they are complete, queries keep using v1, so that an upgrade makes no query slow.
+Without indexes, the queries of a large table would time out. So an instance keeps using the previous columns and their indexes
+until the new ones are complete, like the instances of 0.11.0 beside it. A small table needs no index. A script always uses the
+current columns, because a slow script is better than an inexact one.
 """
 
 from __future__ import annotations
 
 import asyncio
-import enum
-from collections.abc import Sequence
+import contextlib
+from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
 from synod.base import UserError
@@ -48,6 +47,9 @@ The definition of an index contains the defaults of its fields. For a default th
 agree on one value (`service.instance._varying_defaults`), but each run of a script has its own value. Without this limit, each run
 could add an index, and every index slows down all writes.
 """
+
+_SCANNED_BYTES_MAX: Final = 2 * 2**20
+"""Up to this size of `synod_state`, which holds some thousand records, queries are fast enough without indexes."""
 
 _INSTALL_LOCK_ID: Final = int.from_bytes(b"synod")
 """The advisory lock that lets only one transaction at a time create the functions or the table."""
@@ -76,15 +78,17 @@ class _Catalog(NamedTuple):
     major_version: int
     encoding: str
     has_views_table: bool
-    has_v1_functions: bool
-    has_v2_functions: bool
+    has_previous_functions: bool
+    has_functions: bool
+    table_bytes: int
     valid_index_names: list[str]  # an index is invalid while it is being built, and after a failed build
 
 
-# $1 and $2 are the names of the last v1 function and the last v2 function.
+# $1, $2 and $3 are the names of the last functions of v1, v2 and v4.
 _READ_CATALOG: Final = """
     SELECT current_setting('server_version_num')::int / 10000, current_setting('server_encoding'),
-        to_regclass('synod_state_views') IS NOT NULL, to_regproc($1) IS NOT NULL, to_regproc($2) IS NOT NULL,
+        to_regclass('synod_state_views') IS NOT NULL, to_regproc($1) IS NOT NULL AND to_regproc($2) IS NOT NULL,
+        to_regproc($3) IS NOT NULL, coalesce(pg_table_size(to_regclass('synod_state')), 0),
         ARRAY(SELECT relname::text FROM pg_index JOIN pg_class ON oid = indexrelid
             WHERE indrelid = to_regclass('synod_state') AND indisvalid)
 """
@@ -108,14 +112,6 @@ _READ_PRIVILEGES: Final = """
 """
 
 
-class _QueryMode(enum.Enum):
-    """Which functions and indexes the queries use."""
-
-    NOT_INSTALLED = enum.auto()  # `install` has not succeeded yet
-    V1 = enum.auto()  # the upgrade from 0.5.0 is unfinished
-    CURRENT = enum.auto()
-
-
 class QuerySchema:
     """The functions and indexes of one service's views, as this process has last seen them.
 
@@ -123,49 +119,50 @@ class QuerySchema:
 
     Attributes:
         name: the service's name in the database.
+        is_installed: whether queries work. They may still be slow, because indexes are missing.
+        is_upgrading: whether queries use the columns and indexes of 0.11.0.
         has_indexes: whether all current indexes are valid.
     """
 
-    def __init__(self, specs: Sequence[ViewSpec], rows: PostgresRows) -> None:
-        self._database = rows.database
+    def __init__(self, specs: Sequence[ViewSpec], rows: PostgresRows, *, is_script: bool) -> None:
+        self._database, self._specs, self._is_script = rows.database, specs, is_script
         self.name = rows.name
-        self._needs_v2_functions = any(column.spelling for spec in specs for column in spec.stored.values())
+        previous = [spec.previous for spec in specs]
+        self._needs_v4_functions = any(spec.columns != spec.previous.columns for spec in specs)
 
         # The indexes of all views: the name of each, with its CREATE INDEX statement.
-        self._current_indexes = _index_statements(specs, self.name, is_v1=False)
-        self._v1_indexes = _index_statements(specs, self.name, is_v1=True)
+        self._current_indexes = _index_statements(specs, self.name)
+        self._previous_indexes = _index_statements(previous, self.name)
         # For each view: the fields of each index, with its name.
-        self._current_index_names = {spec: _index_names(spec, self.name, is_v1=False) for spec in specs}
-        self._v1_index_names = {spec: _index_names(spec, self.name, is_v1=True) for spec in specs}
+        self._index_names = {spec: _index_names(spec, self.name) for spec in [*specs, *previous]}
 
-        self._mode = _QueryMode.NOT_INSTALLED
         self._valid_index_names: set[str] = set()
-        self.has_indexes = False
-
-    @property
-    def is_installed(self) -> bool:
-        """Whether queries work. They may still be slow, because indexes are missing."""
-        return self._mode is not _QueryMode.NOT_INSTALLED
-
-    @property
-    def reads_v1(self) -> bool:
-        """Whether queries must use the functions and indexes of 0.5.0."""
-        return self._mode is _QueryMode.V1
+        self.is_installed = self.is_upgrading = self.has_indexes = False
 
     def valid_indexes(self, spec: ViewSpec) -> list[Index]:
         """Return the indexes that the queries of a view can use."""
-        names = self._v1_index_names[spec] if self.reads_v1 else self._current_index_names[spec]
-        return [fields for fields, name in names.items() if name in self._valid_index_names]
+        return [fields for fields, name in self._index_names[spec].items() if name in self._valid_index_names]
+
+    def _set_upgrading(self, specs: Collection[ViewSpec]) -> None:
+        """Let the queries of these views use their previous columns, and those of all others their current ones."""
+        if not self._is_script:
+            self.is_upgrading = bool(specs)
+            for spec in self._specs:
+                spec.is_upgrading = spec in specs
+
+    def end_upgrade(self) -> None:
+        """Let all queries use the current columns."""
+        self._set_upgrading(())
 
     async def install(self, *, is_minimal: bool = False) -> UserError | None:
         """Create the functions and `synod_state_views` if they are missing, and note which indexes are valid.
 
         Args:
-            is_minimal: create only what a query cannot do without. That means no table, and nothing at all if the v1
+            is_minimal: create only what a query cannot do without. That means no table, and nothing at all if the
                 functions exist.
 
         Returns:
-            The error, if the v2 functions are needed but could not be created. Queries then work with v1. Otherwise None.
+            The error, if an instance cannot create the v4 functions. Its queries then use the previous columns. Otherwise None.
 
         Raises:
             UserError: queries cannot work with this database or this role.
@@ -174,30 +171,25 @@ class QuerySchema:
         catalog = _Catalog(*row)
         self._check_server(catalog)
 
-        lacks_v2_functions = self._needs_v2_functions and not catalog.has_v2_functions
-        if is_minimal:
-            lacks_essentials = not catalog.has_v1_functions
-            should_create = lacks_essentials
-        else:
-            lacks_essentials = not catalog.has_v1_functions or not catalog.has_views_table
-            should_create = lacks_essentials or lacks_v2_functions
-
+        lacks_v4_functions = self._needs_v4_functions and not catalog.has_functions
+        lacks_essentials = not catalog.has_previous_functions or not (is_minimal or catalog.has_views_table)
         creation_error = None
-        if should_create:
+        if lacks_essentials or lacks_v4_functions:
             creation_error = await self._try_to_create(
                 _INSTALL_FUNCTIONS if is_minimal else _INSTALL_FUNCTIONS_AND_TABLE
             )
-            if creation_error is None:
-                lacks_v2_functions = False  # both statements create all functions
-            elif lacks_essentials:
+            if creation_error is not None and (lacks_essentials or self._is_script):
                 raise creation_error
 
         self._valid_index_names = set(catalog.valid_index_names)
         self.has_indexes = self._valid_index_names.issuperset(self._current_indexes)
-        if lacks_v2_functions or self._is_index_upgrade_unfinished():
-            self._mode = _QueryMode.V1
+        if creation_error is not None:
+            self._set_upgrading(self._specs)
+        elif catalog.table_bytes > _SCANNED_BYTES_MAX:
+            self._set_upgrading([*filter(self._lacks_replacement, self._specs)])
         else:
-            self._mode = _QueryMode.CURRENT
+            self.end_upgrade()
+        self.is_installed = True
         return creation_error
 
     def _check_server(self, catalog: _Catalog) -> None:
@@ -223,46 +215,39 @@ class QuerySchema:
             )
         return None
 
-    def _is_index_upgrade_unfinished(self) -> bool:
-        """Return whether the database has outdated v1 indexes, and their replacements are not all valid yet."""
-        outdated = self._v1_indexes.keys() - self._current_indexes.keys()
-        replacements = self._current_indexes.keys() - self._v1_indexes.keys()
-        has_outdated_index = any(name in self._valid_index_names for name in outdated)
-        has_all_replacements = all(name in self._valid_index_names for name in replacements)
-        return has_outdated_index and not has_all_replacements
+    def _lacks_replacement(self, spec: ViewSpec) -> bool:
+        """Return whether a view has an index that is valid only with the previous columns."""
+        return not {*self.valid_indexes(spec.previous)} <= {*self.valid_indexes(spec)}
 
-    async def maintain(self, *, is_script: bool = False) -> None:
+    async def maintain(self) -> None:
         """Create the missing functions, table and indexes, and record that the indexes are in use.
-
-        Args:
-            is_script: whether this process is a script, which builds the indexes of a small table in another way (`build`).
 
         Raises:
             UserError: an operator must act.
         """
-        v2_error = await self.install()
-        if v2_error is not None:
-            # The current indexes need the v2 functions. Keep the queries fast with v1 indexes, and then report the error.
-            await self._build_indexes(self._v1_indexes, is_script=is_script)
-            raise v2_error
-        await self._build_indexes(self._current_indexes, is_script=is_script)
-        self._mode = _QueryMode.CURRENT
+        if (error := await self.install()) is not None:
+            # The current indexes need the v4 functions. Keep the queries fast with the previous ones, and then report the error.
+            with contextlib.suppress(UserError):
+                await self._build_indexes(self._previous_indexes)
+            raise error
+        await self._build_indexes(self._current_indexes)
+        self.end_upgrade()
         self.has_indexes = True
 
-    async def _build_indexes(self, indexes: dict[str, str], *, is_script: bool) -> None:
+    async def _build_indexes(self, indexes: dict[str, str]) -> None:
         """Build those of the indexes that are missing. Only one session may build at a time, so this may wait long."""
         while True:
             await self._record_use(indexes)  # in every attempt, so that no index is dropped as unused during the wait
-            is_complete = await build(self._database, indexes, is_script=is_script)
+            is_complete = await build(self._database, indexes, is_script=self._is_script)
             if is_complete:
                 break
             await asyncio.sleep(_BUILD_RETRY_S)
         self._valid_index_names.update(indexes.keys())
 
     async def _record_use(self, indexes: dict[str, str]) -> None:
-        """Record in `synod_state_views` that these indexes are in use, and also the v1 indexes while queries use those."""
-        if self.reads_v1:
-            indexes = indexes | self._v1_indexes
+        """Record in `synod_state_views` that these indexes are in use, and also the previous ones while queries use those."""
+        if self.is_upgrading:
+            indexes = indexes | self._previous_indexes
         try:
             await renew(self._database, self.name, indexes)
         except UserError as error:
@@ -292,22 +277,22 @@ class QuerySchema:
                     "the service has too many unused indexes for a script to add more. Start an instance that queries the "
                     "same tables. If the default of an indexed field differs between runs, use a default_factory."
                 )
-        await self.maintain(is_script=True)
+        await self.maintain()
 
 
-def _index_statements(specs: Sequence[ViewSpec], service: str, *, is_v1: bool) -> dict[str, str]:
+def _index_statements(specs: Sequence[ViewSpec], service: str) -> dict[str, str]:
     """Return the name of each index of these views, with the statement that creates it."""
     statements: dict[str, str] = {}
     for spec in specs:
-        statements.update(indexes_of(spec, service, is_v1=is_v1))
+        statements.update(indexes_of(spec, service))
     return statements
 
 
-def _index_names(spec: ViewSpec, service: str, *, is_v1: bool) -> dict[Index, str]:
+def _index_names(spec: ViewSpec, service: str) -> dict[Index, str]:
     """Return the fields of each index of a view, with the name of that index in the database."""
     id_index: Index = ()  # every view has an index without declared fields, which orders its records by their IDs
     names = {}
     for fields in [id_index, *spec.indexes]:
-        name, _statement = index_of(spec, service, fields, is_v1=is_v1)
+        name, _statement = index_of(spec, service, fields)
         names[fields] = name
     return names

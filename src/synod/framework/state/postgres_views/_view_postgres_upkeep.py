@@ -40,8 +40,8 @@ _UNFINISHED: Final = (
 
 
 def _warn(schema: QuerySchema, reason: str) -> None:
-    if schema.reads_v1:
-        effect = "miss values that are not spelled as synod stores them"
+    if schema.is_upgrading:
+        effect = "still use the indexes of 0.11.0, which misjudge very large numbers and times with offsets"
     elif schema.is_installed:
         effect = "are slow without their indexes"
     else:
@@ -72,7 +72,8 @@ class InstanceUpkeep:
             except SynodError as error:  # a query tries again, and raises the error
                 _log.info("queries of the tables of %s do not work yet: %s", self._schema.name, error)
             self.is_loaded.set()
-            await self._has_query.wait()
+            if not self._schema.is_upgrading:
+                await self._has_query.wait()
         warned = ""
         while True:
             try:
@@ -140,7 +141,7 @@ class ScriptUpkeep:
     async def before_query(self) -> None:
         """Raise `SynodError` if queries cannot work. Wait briefly for the first build."""
         schema, now = self._schema, asyncio.get_running_loop().time
-        if not schema.is_installed or schema.reads_v1 or now() >= self._inspect_at:
+        if not schema.is_installed or now() >= self._inspect_at:
             self._inspect_at = now() + RENEWAL_S  # other processes build and drop indexes
             await schema.install(is_minimal=True)
         if self._located.member is not None and not self._needs_indexes.is_set():

@@ -13,6 +13,7 @@ from decimal import Decimal
 from typing import Any, Final
 
 from ._columns import TEXT_MAX, Column
+from ._sort_keys import key_of_int, key_of_number
 
 _EPOCH: Final = dt.datetime.fromtimestamp(0, dt.UTC)
 _NAIVE_EPOCH: Final = _EPOCH.replace(tzinfo=None)
@@ -25,8 +26,8 @@ _UUID: Final = re.compile("[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _DECIMAL: Final = re.compile("-?(?:0|[1-9][0-9]{0,19})(?:[.][0-9]{1,20})?")
 
 
-def _int(stored: object) -> int | None:
-    return stored if type(stored) is int and abs(stored) < 2**63 else None
+def _integer(stored: object) -> str | None:
+    return f".{key_of_int(stored)}" if type(stored) is int and abs(stored) < 2**63 else None
 
 
 def _text(stored: object) -> str | None:
@@ -51,11 +52,8 @@ def _float(stored: object) -> float | None:
     return float(stored) if type(stored) is str and _DECIMAL.fullmatch(stored) else None
 
 
-def _number(stored: object) -> str | None:
-    if type(stored) is not str or not _DECIMAL.fullmatch(stored):
-        return None
-    digits = stored.rstrip("0").rstrip(".") if "." in stored else stored
-    return "0" if digits == "-0" else digits
+def _decimal(stored: object) -> str | None:
+    return f".{key_of_number(stored)}" if type(stored) is str and _DECIMAL.fullmatch(stored) else None
 
 
 def _int_addend(stored: object) -> str | None:
@@ -85,14 +83,14 @@ def _date(stored: object) -> int | None:
 
 
 SHORTCUTS: Final[dict[tuple[str, str], Callable[[object], object]]] = {
-    ("int", "int"): _int,
-    ("int", ""): _int,
+    ("integer", "int"): _integer,
+    ("integer", ""): _integer,
     ("text", ""): _text,
     ("whole", ""): _whole,
     ("text", "bool"): _bool,
     ("text", "uuid"): _uuid,
     ("float", "float"): _float,
-    ("number", "float"): _number,
+    ("decimal", "float"): _decimal,
     ("addend", "int"): _int_addend,
     ("addend", ""): _int_addend,
     ("addend", "float"): _real_addend,

@@ -2,6 +2,10 @@
 
 A column depends only on the stored JSON and the field's default, because PostgreSQL cannot run a validator. It is never
 NULL, so one comparison of rows continues a page. `column_value` and the functions in `postgres_views._view_postgres_sql` must agree.
+
+An index entry has a limited size. So a *long* value of the `TEXT_KINDS` has only its first `TEXT_MAX` characters, its *head*, and
+then a hash. That decides equality. It also decides the order, except within a *bucket*, which is all long values with one head.
+There, queries compare the `exact_value`, which no index has.
 """
 
 from __future__ import annotations
@@ -22,6 +26,7 @@ from uuid import UUID
 from synod.framework.conversion import ClassField, alternatives, dump
 from synod.framework.state.models import to_text
 
+from ._sort_keys import SORT_KEYS, key_of_int
 from ._spellings import Base64, respell, respell_text
 
 TEXT_MAX: Final = 100
@@ -32,8 +37,13 @@ NUMBER_CHARS_MAX: Final = 10_000
 NOT_A_NUMBER: Final = "NaN"
 """What a column of the kind "addend" has in place of any other value. See `_sums`."""
 
+TEXT_KINDS: Final = ("text", *SORT_KEYS)
+
+PREVIOUS_KINDS: Final = {"integer": "int", "decimal": "float", "clock": "text"}
+"""The kinds that the indexes of 0.11.0 have instead: 64 bits, the nearest float, and the text of a time."""
+
 NONE: Final[dict[str, Any]] = {
-    "text": "",
+    **dict.fromkeys(TEXT_KINDS, ""),
     "int": -(2**63),
     "time": -(2**63),
     "float": -math.inf,
@@ -41,7 +51,12 @@ NONE: Final[dict[str, Any]] = {
     "number": "",
 }
 """For each kind of column, the value that stands for None. It is lower than all others."""
-HIGHEST: Final[dict[str, Any]] = {"text": "/", "int": 2**63 - 1, "time": 2**63 - 1, "float": math.inf}
+HIGHEST: Final[dict[str, Any]] = {
+    **dict.fromkeys(TEXT_KINDS, "/"),
+    "int": 2**63 - 1,
+    "time": 2**63 - 1,
+    "float": math.inf,
+}
 """For each kind of column that can be sorted, a value that no other exceeds. Each text but that of None starts with a dot."""
 NESTED: Final = "*"
 """The value of every list and dict in a column of the kind "any", which keeps the types of JSON apart."""
@@ -55,8 +70,9 @@ SYNTAX: Final = {
 }
 _KINDS: Final[dict[type, str]] = {
     **dict.fromkeys((bool, str, UUID), "text"),  # bool comes before int, its base class
-    int: "int",
-    **dict.fromkeys((float, Decimal), "float"),
+    int: "integer",
+    float: "float",
+    Decimal: "decimal",
     **dict.fromkeys((dt.datetime, dt.date), "time"),
 }
 _PYDANTIC_TYPES: Final[dict[str, type]] = {
@@ -77,10 +93,9 @@ def column_value(kind: str, stored: object) -> Any:  # noqa: ANN401 -- its type 
         return NONE.get(kind)
     if isinstance(stored, list | dict):
         return {"any": NESTED, "addend": NOT_A_NUMBER}.get(kind, NONE.get(kind))
-    text = stored if isinstance(stored, str) else str(stored) if type(stored) is int else to_text(stored)  # for speed
-    if kind == "text":
-        text = text.replace("\0", "\1")
-        return f".{text[:TEXT_MAX]}{hashlib.sha256(text.encode()).hexdigest() if len(text) > TEXT_MAX else ''}"
+    if kind in TEXT_KINDS:
+        return shortened(exact_value(kind, stored))
+    text = _text_of(stored)
     if kind == "whole":
         return text.replace("\0", "\1")
     if kind == "any" and isinstance(stored, Base64):
@@ -102,17 +117,41 @@ def column_value(kind: str, stored: object) -> Any:  # noqa: ANN401 -- its type 
     return NONE[kind]
 
 
+def exact_value(kind: str, stored: object) -> Any:  # noqa: ANN401 -- its type depends on the kind
+    """Like `column_value`, but a long value stays whole."""
+    if kind not in TEXT_KINDS or stored is None or isinstance(stored, list | dict):
+        return column_value(kind, stored)
+    if kind == "text":
+        return "." + _text_of(stored).replace("\0", "\1")
+    key = key_of_int(stored) if kind == "integer" and type(stored) is int else SORT_KEYS[kind](_text_of(stored))
+    return NONE[kind] if key is None else f".{key}"
+
+
+def _text_of(stored: object) -> str:
+    return stored if isinstance(stored, str) else str(stored) if type(stored) is int else to_text(stored)  # for speed
+
+
+def is_long(value: object) -> bool:
+    """Return whether a value of a column, or an exact value, belongs to a bucket."""
+    return isinstance(value, str) and len(value) > TEXT_MAX + 1
+
+
+def shortened(exact: Any) -> Any:  # noqa: ANN401 -- its type depends on the kind
+    """Return what a column has for an exact value."""
+    return exact[: TEXT_MAX + 1] + hashlib.sha256(exact[1:].encode()).hexdigest() if is_long(exact) else exact
+
+
+def bucket_edge(value: Any, *, is_upper: bool) -> Any:  # noqa: ANN401 -- its type depends on the kind
+    """Return a bound for columns just below or above the bucket of a long value. Any other value is its own bound."""
+    return value[: TEXT_MAX + 1] + "g" * is_upper if is_long(value) else value  # a hash is hexadecimal
+
+
 def _all_digits(text: str) -> str:
     """Return the one spelling of a number that has no exponent and no trailing zeros."""
     if len(text) > NUMBER_CHARS_MAX or not re.fullmatch(NUMBER, text):
         return ""
     digits = f"{Decimal(text) or Decimal():f}"
     return digits.rstrip("0").rstrip(".") if "." in digits else digits
-
-
-def is_rounded(form: object) -> bool:
-    """Return whether a number shares its column of the kind "float" with a number that has fewer digits."""
-    return bool(column_value("number", form) != column_value("number", repr(column_value("float", form))))
 
 
 def _canonical(text: str) -> str:
@@ -135,7 +174,7 @@ class Column(NamedTuple):
         segment: for an ID field of a table, its place in `key.split("/")`.
         is_path: whether that ID includes all later segments.
         spelling: its type in `_spellings`, or that of its items, if a value can be stored in several ways.
-        is_precise: whether its numbers can have more digits than a float. Equality then also compares a second column,
+        is_rounded: whether it is the `previous` column of a Decimal. Equality then also compares a second column,
             of the kind "number", which no index has.
     """
 
@@ -148,7 +187,11 @@ class Column(NamedTuple):
     segment: int = 0
     is_path: bool = False
     spelling: str = ""
-    is_precise: bool = False
+    is_rounded: bool = False
+
+    def previous(self) -> Column:
+        """Return the column that the indexes of 0.11.0 have for its field."""
+        return self._replace(kind=PREVIOUS_KINDS.get(self.kind, self.kind), is_rounded=self.kind == "decimal")
 
     def of(self, state: dict[str, Any]) -> Any:  # noqa: ANN401 -- its type depends on the kind
         """Return its value in a state."""
@@ -219,9 +262,9 @@ def column_of(field: ClassField) -> Column | None:
     bases = set[type | None]().union(*map(bases_of, options))
     kinds = {base and _KINDS[base] for base in bases}
     if is_list:
-        kinds = {"list"} if kinds and kinds <= {"text", "int"} else set()
-    elif kinds == {"int", "float"}:
-        kinds = {"float"}
+        kinds = {"list"} if kinds and kinds <= {"text", "integer"} else set()
+    elif len(kinds) > 1 and kinds <= {"integer", "float", "decimal"}:
+        kinds = {"decimal"}
     if len(kinds) != 1 or not isinstance(kind := kinds.pop(), str):
         return None
     column = plain_column(field, kind)._replace(choices=_choices(options))
@@ -234,6 +277,6 @@ def column_of(field: ClassField) -> Column | None:
     if kind == "time":
         spelling = "datetime" if dt.datetime in bases else "date"
         return column._replace(parse=lambda given: respell_text("datetime", dump(given)), spelling=spelling)
-    if kind == "float":
-        return column._replace(spelling="float", is_precise=bases != {float})
+    if kind in ("float", "decimal"):
+        return column._replace(spelling="float")
     return column._replace(spelling="int" if bases == {int} else "")

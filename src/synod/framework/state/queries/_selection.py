@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import functools
 import operator
 import re
@@ -12,10 +13,24 @@ from synod.base import UserError
 from synod.framework.conversion import dump
 from synod.framework.state import BadQuery
 from synod.framework.state.bulk import as_text
+from synod.framework.state.models import decode
 
-from ._columns import BOOLEANS, NESTED, NONE, column_value
+from ._columns import (
+    BOOLEANS,
+    NESTED,
+    NONE,
+    TEXT_KINDS,
+    TEXT_MAX,
+    Column,
+    bucket_edge,
+    column_value,
+    exact_value,
+    is_long,
+    shortened,
+)
+from ._cursors import cursor_of, cursor_value, position_of
 from ._table_spec import TableSpec
-from ._view_query import compared, cursor_of, position_of
+from ._view_query import compared, range_conditions
 
 NEEDLE_MAX: Final = 1000
 """Keeps the pattern of a search within the limits of both databases."""
@@ -23,13 +38,16 @@ NEEDLE_MAX: Final = 1000
 _CASED_END: Final = 0x20000
 """No later code point has a case."""
 
+_SHORT_DIGITS_MAX: Final = TEXT_MAX - 25
+"""A number with no more digits is not long, whatever its sign and exponent."""
+
 _INVERTED: Final = bytes(range(255, -1, -1))
 
 _Forms = Callable[[str], object]
 
 
 class Condition(NamedTuple):
-    """One comparison of a column of `TableSpec.stored`.
+    """One comparison of a column of `TableSpec.stored`, or of the exact value of a field, which has its name plus "~".
 
     Attributes:
         operator: a filter's suffix other than "isnull", or "item" for a list that has one of some items.
@@ -68,7 +86,7 @@ class Selection:
         *,
         from_caller: bool = False,
     ) -> None:
-        self.spec = spec
+        self.spec = spec = spec.queried
         self.conditions = [
             condition
             for argument, given in filters.items()
@@ -77,46 +95,109 @@ class Selection:
         self.conditions += [  # None matches no range. This bound comes last, so that SQLite prefers any other
             Condition(name, "gt", NONE[spec.kind(name)])
             for name, suffix, _ in self.conditions
-            if suffix in ("lt", "lte")
+            if suffix in ("lt", "lte") and name in spec.columns
         ]
-        self._tests = [
-            (one.column.removesuffix("."), spec.stored[one.column].kind, _test(one)) for one in self.conditions
-        ]
+        self._tests = [(*_compared_value(spec, one.column), _test(one)) for one in self.conditions]
         self.order = _order(spec, order_by)
         self.sorted_by = tuple(filter(None, self.order))
         self._label = ",".join("-" * is_descending + name for name, is_descending in self.order.items())
         ties_descend = [False, *self.order.values()][-1]  # so that one scan of an index gives the whole order
         for name in (*spec.ids, ""):
             self.order.setdefault(name, ties_descend)
-        self._kinds = {name: spec.kind(name) if name else "text" for name in self.order}
-        self.after = [] if after in (None, "") else position_of(after, self._label, list(self._kinds.values()))
-        self._start = self._sort_key(self.after) if self.after else None
-
-    def deciding_order(self) -> tuple[str, ...]:
-        """Return the fields whose order the caller relies on. A search for equal values relies on no default order."""
-        return self.sorted_by or (() if any(one.operator == "eq" for one in self.conditions) else self.spec.ids)
+        self._kinds = {name: spec.kind(name) for name in self.order if name}
+        # The IDs have decided the order before the key does, so its column needs no exact value.
+        self._after = [] if after in (None, "") else position_of(after, self._label, [*self._kinds.values(), "any"])
+        self.after = [*map(shortened, self._after[:-1]), *self._after[-1:]]
+        self._start = self._sort_key(self._after) if self._after else None
+        fixed = {one.column for one in self.conditions if one.operator == "eq"}
+        self._may_be_long = [name for name in self._kinds if name not in fixed and _may_be_long(spec.columns[name])]
 
     def matches(self, key: str, form_of: _Forms) -> bool:
         """Return whether a record passes the filters, and comes behind the cursor."""
-        for name, kind, test in self._tests:
-            if not test(column_value(kind, form_of(name))):
+        for name, kind, value_of, test in self._tests:
+            if not test(value_of(kind, form_of(name))):
                 return False
         return self._start is None or self.position(key, form_of) > self._start
 
+    def is_behind_cursor(self, position: tuple[Any, ...]) -> bool:
+        """Return whether a `position` comes behind the cursor, if there is one."""
+        return self._start is None or position > self._start
+
     def position(self, key: str, form_of: _Forms) -> tuple[Any, ...]:
-        """Return a sort key that gives the order of the engines."""
+        """Return a sort key that gives the exact order."""
         return self._sort_key(self._values(key, form_of))
 
     def cursor(self, key: str, form_of: _Forms) -> str:
         """Return the `after` that continues behind a record."""
-        return cursor_of(self._label, self._values(key, form_of))
+        values = [cursor_value(kind, form_of(name)) for name, kind in self._kinds.items()]
+        return cursor_of(self._label, [*values, column_value("text", as_text(key))])
+
+    def bucket(self, key: str, state: bytes) -> tuple[Any, ...]:
+        """Return what a stored record shares with those among which the engines may misplace it. Most records have nothing."""
+        for name in self._may_be_long:
+            if _may_have_long_value(self.spec.columns[name], key, state):
+                return self._bucket(self._values(key, self.spec.forms(key, decode(state))))
+        return ()
+
+    @property
+    def starts_in_bucket(self) -> bool:
+        """Whether `after` has a long value, so that the engines cannot find the start by their columns."""
+        return bool(self._after and self._bucket(self._after))
+
+    def from_start_of_bucket(self) -> Selection:
+        """Return a selection for the engines that also has the records before the cursor in its bucket."""
+        widened = copy.copy(self)
+        if self.starts_in_bucket:
+            place = len(self._bucket(self._after)) - 1
+            widened.after = [*self.after]
+            widened.after[place] = bucket_edge(self.after[place], is_upper=[*self.order.values()][place])
+        return widened
+
+    def by_exact_values(self) -> Selection:
+        """Return a selection for the engines that sorts long values rightly, which no index can."""
+        exact = copy.copy(self)
+        exact.order = {name + "~" * (name in self._may_be_long): down for name, down in self.order.items()}
+        exact.after = [
+            whole if name in self._may_be_long else short
+            for name, whole, short in zip(self.order, self._after, self.after, strict=False)
+        ]
+        return exact
+
+    def _bucket(self, values: list[Any]) -> tuple[Any, ...]:
+        for place, name in enumerate(self._kinds):
+            if name in self._may_be_long and is_long(values[place]):
+                return (*values[:place], bucket_edge(values[place], is_upper=False))
+        return ()
 
     def _values(self, key: str, form_of: _Forms) -> list[Any]:
-        return [column_value(kind, form_of(name) if name else as_text(key)) for name, kind in self._kinds.items()]
+        values = [exact_value(kind, form_of(name)) for name, kind in self._kinds.items()]
+        return [*values, column_value("text", as_text(key))]
 
     def _sort_key(self, values: list[Any]) -> tuple[Any, ...]:
         pairs = zip(values, self.order.values(), strict=True)
         return tuple([_negated(value) if is_descending else value for value, is_descending in pairs])
+
+
+def _compared_value(spec: TableSpec, column: str) -> tuple[str, str, Callable[[str, object], Any]]:
+    """Return the field of a condition, with the kind and the function that give the value to compare."""
+    if column.endswith("~"):
+        return column[:-1], spec.kind(column[:-1]), exact_value
+    return column.removesuffix("."), spec.stored[column].kind, column_value
+
+
+def _may_be_long(column: Column) -> bool:
+    return column.kind in TEXT_KINDS and column.spelling not in ("bool", "uuid", "time")
+
+
+def _may_have_long_value(column: Column, key: str, state: bytes) -> bool:
+    """Rule out most records without decoding them."""
+    if column.segment:
+        return len(key) > _SHORT_DIGITS_MAX or not key.isascii()  # a surrogate takes nine characters
+    if len(str(column.default)) > _SHORT_DIGITS_MAX:
+        return True
+    if column.kind == "text":
+        return len(state) > TEXT_MAX
+    return len(state) - len(state.translate(None, b"0123456789")) > _SHORT_DIGITS_MAX
 
 
 def _negated(value: str | float) -> bytes | float:
@@ -171,9 +252,7 @@ def _conditions(spec: TableSpec, argument: str, given: object, *, from_caller: b
             raise BadQuery(f"the value of {argument} must be text of at most {NEEDLE_MAX} characters")
         return [Condition(f"{name}.", suffix, column_value("whole", needle))]
     if suffix in ("lt", "lte", "gt", "gte"):
-        bound = compared(column, argument, given, is_range=True)
-        spec.limits.note_comparison(name, column.parse(given))
-        return [Condition(name, suffix, bound)]
+        return [Condition(*one) for one in range_conditions(column, name, suffix, argument, given)]
     if suffix != "in":
         given = [given]
     elif isinstance(given, str | bytes | bytearray | Mapping) or not isinstance(given, Iterable):
@@ -191,10 +270,7 @@ def _equality(spec: TableSpec, name: str, argument: str, given: list[object], *,
         raise BadQuery(f"the value of {argument} cannot be a list, a dict or a model")
     if column.kind == "list":
         return [Condition(name, "item", values[name])]
-    if column.spelling == "time":
-        for one in filter(None, given):
-            spec.limits.note_comparison(name, column.parse(one))
-    if column.is_precise:  # an index finds the candidates, and all digits decide
+    if column.is_rounded:  # an index finds the candidates, and all digits decide
         name += "."
         values[name] = frozenset(column_value("number", column.parse(one)) for one in given)
     if is_negated:

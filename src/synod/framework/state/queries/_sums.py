@@ -26,7 +26,7 @@ _EXACT: Final = decimal.Context(prec=decimal.MAX_PREC, Emax=decimal.MAX_EMAX, Em
 def number_type(field: ClassField, column: Column) -> type[Number] | None:
     """Return the type of a field's sum, or None if the field holds something other than a number."""
     bases = bases_of(field.annotation)
-    if column.kind not in ("int", "float") or not bases <= {int, float, Decimal}:
+    if column.kind not in ("integer", "decimal", "float") or not bases <= {int, float, Decimal}:
         return None
     return Decimal if Decimal in bases else float if float in bases else int
 

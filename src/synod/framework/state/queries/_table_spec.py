@@ -20,13 +20,12 @@ from synod.framework.conversion import (
     stored_bytes,
     stored_fields,
 )
-from synod.framework.state.models import decode
 
-from ._columns import NONE, Column, bases_of, column_of, column_value, plain_column
+from ._columns import Column, bases_of, column_of, plain_column
 from ._spellings import respell, respell_text
 from ._sums import Number, addend_column, addend_of, as_number, number_type
 from ._unique_values import unique_value
-from ._view_query import ViewSpec, stored_columns
+from ._view_query import ViewSpec
 
 _EQUALITY: Final = ("eq", "ne", "in", "isnull")
 _RANGES: Final = ("lt", "lte", "gt", "gte")
@@ -37,7 +36,8 @@ _TEXT_MODULES: Final = ("pathlib", "ipaddress", "pydantic.networks", "pydantic_c
 """Their classes are stored as text, whose order is not theirs."""
 
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
-_LARGE_NUMBER: Final = re.compile(rb"[0-9]{19}|E[+-][0-9]{3}")
+_INTEGER: Final = re.compile(r"-?[0-9]{1,4000}(?:[.]0)?")
+"""Python refuses to convert many more digits."""
 
 
 def escape_id(text: str) -> str:
@@ -71,7 +71,7 @@ def described(model: type, field: ClassField) -> tuple[Column, tuple[str, ...]]:
         column = plain_column(field, "float")._replace(spelling="duration")
         return column._replace(parse=lambda given: respell_text("duration", dump(given))), _EQUALITY + _RANGES
     if options == [dt.time]:
-        return plain_column(field, "text")._replace(parse=normalized, spelling="time"), _EQUALITY + _RANGES
+        return plain_column(field, "clock")._replace(parse=normalized, spelling="time"), _EQUALITY + _RANGES
     if len(options) == 1 and getattr(options[0], "__module__", "").startswith(_TEXT_MODULES):
         return plain_column(field, "text")._replace(parse=normalized), _EQUALITY + _SEARCHES
     column = plain_column(field, "any")
@@ -120,7 +120,7 @@ class TableSpec(ViewSpec):
             self.columns[name] = self.columns[name]._replace(
                 kind=kind, segment=number, is_path=part == "{path}", spelling=""
             )
-        self.stored = stored_columns(self.columns)
+        self.stored = dict(self.columns)
         for name, column in self.columns.items():
             if "contains" in self.operators[name]:
                 self.stored[f"{name}."] = column._replace(kind="any" if column.kind == "list" else "whole")
@@ -190,12 +190,6 @@ class TableSpec(ViewSpec):
             )
         return number
 
-    def note_saved(self, key: str, state: bytes) -> None:
-        """Warn if a record that is being saved has a value that queries misjudge. Most records need not be decoded."""
-        if state and (self.limits.is_watching or _LARGE_NUMBER.search(state)) and (data := decode(state)):
-            self.add_ids([key], [data])
-            self.limits.note_states([data])
-
 
 def _id_text(column: Column, key: str) -> str:
     if column.is_path:
@@ -206,8 +200,6 @@ def _id_text(column: Column, key: str) -> str:
 def _id_form(column: Column, key: str) -> object:
     """Return an ID as JSON. No database takes a lone surrogate, so it stays as `as_text` spells it."""
     text = _id_text(column, key)
-    if column.kind == "int" and len(text) < 19 and text.isascii() and text.isdigit():  # most IDs, for speed
-        return int(text)
-    if column.kind == "int" and (number := column_value("int", text)) != NONE["int"]:
-        return number
+    if column.kind == "integer" and _INTEGER.fullmatch(text):
+        return int(text.removesuffix(".0"))
     return text if text.isascii() else _SURROGATE.sub(lambda found: quote(found[0], errors="surrogatepass"), text)

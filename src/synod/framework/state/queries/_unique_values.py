@@ -10,7 +10,7 @@ from collections.abc import Callable, Hashable, Iterable, Mapping
 
 from synod.framework.state import BadQuery
 
-from ._columns import NESTED, NONE, Column, column_value, is_rounded
+from ._columns import NESTED, NONE, Column, column_value
 from ._spellings import Base64
 
 Claim = tuple[tuple[str, ...], tuple[Hashable, ...]]
@@ -30,14 +30,11 @@ def unique_value(model: str, name: str, column: Column, form: object, *, is_new:
                 form = column.parse(form)  # it comes from an object, whose field may encode it
             value: Hashable = column_value(column.kind, form)
             if value not in (NONE[column.kind], NESTED):
-                if column.is_precise and is_rounded(form):
-                    return str(column_value("number", form))
                 return value + 0.0 if isinstance(value, float) else value  # -0.0 gets the spelling of 0.0
     if form is None or not is_new:
         return None
     raise BadQuery(
-        f"the value of {model}.{name} cannot be compared. It must fit the field's type, cannot be a list or a dict, and "
-        "has at most 64 bits if it is an integer. Declare a larger integer as a Decimal."
+        f"the value of {model}.{name} cannot be compared. It must fit the field's type, and cannot be a list or a dict."
     )
 
 

@@ -1,0 +1,41 @@
+"""A service whose indexes have integers, Decimals and times of day. It runs with 0.11.0 and with the working tree."""
+
+import datetime as dt
+import os
+import random
+from decimal import Decimal
+
+from fastapi import FastAPI
+from pydantic import BaseModel
+
+import synod
+
+api = FastAPI()
+app = synod.Service("wallets", api, state=os.environ["DATABASE"])
+
+
+class Wallet(BaseModel):
+    id: int
+    units: int | None = None
+    amount: Decimal | None = None
+    opens: dt.time | None = None
+    note: str = ""
+
+
+wallets = app.table("/wallets/{id}", Wallet, index=["units", "opens"], unique=["amount"])
+
+
+@api.post("/wallets")
+async def add(wallet: Wallet):
+    await wallets.add(wallet)
+
+
+@api.post("/ballast")
+async def add_ballast(number: int):
+    await wallets.add(Wallet(id=number, note=random.randbytes(50_000).hex()))
+
+
+@api.post("/pages")
+async def read_page(query: dict):
+    page = await wallets.page(**query)
+    return {"ids": [wallet.id for wallet in page.items], "next": page.next}
