@@ -15,8 +15,6 @@ from pydantic import AfterValidator, Base64Bytes, BaseModel, Field, field_valida
 import synod
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options
-from framework.tables.library_world import Member as Person
-from framework.tables.library_world import in_both, library
 
 Lowercase = Annotated[str, AfterValidator(str.lower)]
 

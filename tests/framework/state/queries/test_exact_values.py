@@ -142,8 +142,8 @@ async def test_a_table_filters_and_sorts_as_python_does(app, name):
 async def test_a_view_filters_and_sorts_as_python_does(app, name):
     values, view = ASCENDING[name], app.view("/wallets/{key}", Wallet, index=[name])
 
-    @app.writes(key="/wallets/{id}")
-    async def put(id: str, number: int):
+    @app.writes(key="/wallets/{key}")
+    async def put(key: str, number: int):
         synod.state().update({"id": number, name: dump(values[-1 - number])})
 
     async with app:
