@@ -10,6 +10,7 @@
     its queries, and unique values                           `_search`, `_unique`
     functions that are transactions, also in one another     `_functions`
     their arguments, and what a rollback returns to          `_given_records`, `snapshots`
+    what an attempt writes through Django's ORM              `orm`
     the commit of a write that holds a key                   `_entry`
     changes that are applied only at the commit              `_deferred`
     records that nothing will save                           `_read_session`, `_unsaved`, `_watch`
@@ -35,7 +36,7 @@ from ._duplicates import report_duplicates
 from ._edits import commit_edit, edited_record
 from ._engine import CommitContext, Engine
 from ._entry import RequestTransaction, RequestTransactions
-from ._functions import forced_restarts, run_transaction, run_transaction_blocking
+from ._functions import forced_restarts, hook_caller, run_transaction, run_transaction_blocking
 from ._given_records import DoubtfulChange
 from ._lifetime_changes import record_new_lifetimes, report_lifetimes
 from ._phase import Phase
@@ -74,6 +75,7 @@ __all__ = [
     "fixture_lifetimes",
     "forced_restarts",
     "hand_over",
+    "hook_caller",
     "record_new_lifetimes",
     "report_duplicates",
     "report_lifetimes",

@@ -10,7 +10,7 @@ A call takes one of two forms:
 Both have the same methods, which `run_transaction` (for `async def`) and `run_transaction_blocking` (for `def`) call in this order:
 
     begin    returns the `Nesting` through which the function's table calls find their transaction
-    call     calls the user's function
+    call     calls the user's function; `call_async` does that for an `async def`
     end      returns True if its result or exception stands, and False to repeat these three steps; raises if the commit fails
     close    releases everything, also after a cancellation, which skips `end`
 
@@ -24,7 +24,7 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Final, TypeVar
 
-from synod.base import UserError, measure
+from synod.base import OutcomeUnknown, UserError, measure
 from synod.framework._loops import on_loop, refuse_event_loop, running_loop, wait_on
 from synod.framework.state import cause_of, unsaved
 from synod.framework.state.commit import Collision
@@ -36,6 +36,7 @@ from ._phase import Phase
 from ._read_session import ReadSession
 from ._transaction import ENDINGS, Mark, Nesting, Transaction
 from .contention import Contention
+from .orm import HeldSql, Hook
 from .snapshots import Arguments
 
 T = TypeVar("T")
@@ -59,14 +60,17 @@ class _NewTransaction:
             that is no longer open, and that has started the calling task.
     """
 
-    def __init__(self, engine: Engine, caller: Nesting | ReadSession | None, arguments: Arguments) -> None:
+    def __init__(
+        self, engine: Engine, caller: Nesting | ReadSession | None, arguments: Arguments, *, is_hook: bool = False
+    ) -> None:
         self.loop = engine.loop
         self._engine = engine
         self._caller = caller
         self._arguments = arguments
         self._transaction: Transaction | None = None  # the current attempt
         self._contention: Contention | None = None  # remembers lost conflicts from one attempt to the next
-        self._is_test_restart_due = bool(forced_restarts)
+        self._is_test_restart_due = bool(forced_restarts) and not is_hook
+        self._sql: HeldSql | None = None  # what the current attempt has written through Django's ORM
         self._has_retried_doubtful_change = False
         arguments.observe(self._is_in_current_attempt)
 
@@ -106,10 +110,47 @@ class _NewTransaction:
         return loaded
 
     def call(self, function: Callable[..., T]) -> T:
-        return function(*self._arguments.args, **self._arguments.kwargs)
+        if not HeldSql.is_wanted():
+            return function(*self._arguments.args, **self._arguments.kwargs)
+        self._sql = HeldSql(hook_caller(self._engine))
+        with self._sql:
+            return function(*self._arguments.args, **self._arguments.kwargs)
+
+    def call_async(self, function: Callable[..., Awaitable[T]]) -> Awaitable[T]:
+        if not HeldSql.is_wanted():
+            return function(*self._arguments.args, **self._arguments.kwargs)
+        self._sql = HeldSql(hook_caller(self._engine))
+        return self._call_holding(self._sql, function)
+
+    async def _call_holding(self, sql: HeldSql, function: Callable[..., Awaitable[T]]) -> T:
+        with sql:
+            async with sql.own_thread():
+                return await function(*self._arguments.args, **self._arguments.kwargs)
+
+    def for_caller(self, result: T) -> T:
+        """Return the caller's own object if the function has returned its copy of an argument."""
+        return self._arguments.original(result)
 
     async def end(self, error: BaseException | None) -> bool:
         """Commit, or save nothing if the function has raised `error`. Return False if the function must run again."""
+        if (sql := self._sql) is None:
+            return await self._end(error)
+        try:
+            with sql:
+                is_final = await self._end(error)
+        except Exception as failure:
+            await sql.end_in_thread(is_lost=not isinstance(failure, OutcomeUnknown))
+            raise
+        self._sql = None
+        await sql.end_in_thread(is_lost=not is_final)
+        if sql.has_escaped and not is_final:
+            raise UserError(
+                f"{self._arguments.function} cannot run again after a conflict, because Django's ORM has committed one of "
+                "its writes. No record was saved. Use the ORM in one thread at a time, or move the write into a task."
+            )
+        return is_final
+
+    async def _end(self, error: BaseException | None) -> bool:
         transaction = self._transaction
         assert transaction is not None
         reason = "conflict"
@@ -118,7 +159,7 @@ class _NewTransaction:
             self._arguments.check_own_changes()
             if self._take_test_restart():
                 reason = "test"
-            else:
+            elif await self._arguments.reserve():
                 await _commit_or_reject(transaction, has_raised=error is not None)
                 reads = self._caller if isinstance(self._caller, ReadSession) else None
                 transaction.close(is_committed=error is None, outer=reads)
@@ -168,6 +209,8 @@ class _NewTransaction:
 
     def close(self) -> None:
         self._arguments.close()
+        if self._sql is not None:  # the call was canceled
+            self._sql.start_end(is_lost=self._transaction is None or not self._transaction.has_submitted)
         if self._transaction is not None:
             self._transaction.close()
         if self._contention is not None:
@@ -234,6 +277,11 @@ class _JoinedCall:
 
     def call(self, function: Callable[..., T]) -> T:
         return function(*self._args, **self._kwargs)
+
+    call_async = call
+
+    def for_caller(self, result: T) -> T:
+        return result
 
     def _other_changes(self) -> object:
         """Return a value that differs after each change through `synod.state()` or a keyed function, which a `Mark` does not cover."""
@@ -318,13 +366,13 @@ async def run_transaction(
             nesting = await on_loop(steps.loop, steps.begin())
             try:
                 with catalog.entered(nesting):
-                    result = await steps.call(function)
+                    result = await steps.call_async(function)
             except ENDINGS as error:
                 if await on_loop(steps.loop, steps.end(error)):
                     raise
             else:
                 if await on_loop(steps.loop, steps.end(None)):
-                    return result
+                    return steps.for_caller(result)
     finally:
         _close(steps)
 
@@ -347,6 +395,21 @@ def run_transaction_blocking(
         else:
             engine = stack.enter_context(catalog.engine_in_thread())
             steps = _NewTransaction(engine, caller, Arguments(name, args, kwargs, catalog.classes))
+        return _run_blocking(catalog, steps, function)
+
+
+def hook_caller(engine: Engine) -> Callable[[Hook], object]:
+    """Return what calls a hook of Django's `on_commit`. Its attempt has ended, so the hook gets a transaction of its own."""
+
+    def call(hook: Hook) -> object:
+        arguments = Arguments("a hook of on_commit", (), _NO_KEYWORDS, engine.catalog.classes)
+        return _run_blocking(engine.catalog, _NewTransaction(engine, None, arguments, is_hook=True), hook)
+
+    return call
+
+
+def _run_blocking(catalog: Catalog, steps: _JoinedCall | _NewTransaction, function: Callable[..., T]) -> T:
+    with contextlib.ExitStack() as stack:
         stack.callback(_close, steps)
         while True:
             nesting = wait_on(steps.loop, steps.begin())
@@ -358,7 +421,7 @@ def run_transaction_blocking(
                     raise
             else:
                 if wait_on(steps.loop, steps.end(None)):
-                    return result
+                    return steps.for_caller(result)
 
 
 def _close(steps: _JoinedCall | _NewTransaction) -> None:

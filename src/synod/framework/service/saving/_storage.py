@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
+from functools import partial
 from typing import Final
 
 from synod.base import SynodError, UserError
@@ -17,8 +19,10 @@ from synod.framework.shards import Run, current_run
 from synod.framework.state.commit import Delivery, Store
 from synod.framework.state.location import StateReader
 from synod.framework.tables import ENDINGS, Catalog, Phase, RequestTransactions
+from synod.framework.tables.orm import HeldSql
 
 from ._errors import problem_of
+from ._orm import holding_sql
 from ._response import BODY, CURRENT_RESPONSE, START, SavingResponse
 from ._unsaved_warnings import UnsavedWarnings
 
@@ -92,8 +96,13 @@ class Storage:
             CURRENT_WORK.reset(outer_work)
             before.var.reset(before)
 
-    async def call(self, handler: Handler, response: SavingResponse) -> None:
+    def call(self, handler: Handler, response: SavingResponse) -> Awaitable[None]:
         """Call the application, and turn a failed save into the service's own response, whatever the framework did."""
+        if response.attempt is None or not HeldSql.is_wanted():
+            return self._call(handler, response)
+        return holding_sql(partial(self._call, handler, response), response, self.catalog)
+
+    async def _call(self, handler: Handler, response: SavingResponse) -> None:
         saves, run, attempt = response.saves, response.run, response.attempt
         streams = None if run is None else run.streams
         try:
@@ -101,7 +110,7 @@ class Storage:
                 entered = None if attempt is None else CURRENT_ATTEMPT.set(attempt)
                 before = CURRENT_RESPONSE.set(None if response.app is None else response)  # a function has no view
                 try:
-                    await handler(response.send)
+                    await response.serve(handler)
                 finally:
                     CURRENT_RESPONSE.reset(before)
                     if streams:  # their `finally` blocks may still change something, and save it
@@ -139,8 +148,6 @@ class Storage:
             self._warnings.warn_of_unsent_calls(write, len(saves.calls))
         if response.is_saved and saves.failure is None and saves.state is not None and saves.state.is_changed:
             self._warnings.warn_of_late_change(write)
-        if response.has_orm_write and response.attempt is not None and response.attempt.progress.restart_reason:
-            self._warnings.warn_of_repeated_orm_write(write)
         if response.hides_changes and response.is_begun and (failure := response.view_failure):
             self._warnings.warn_of_hidden_failure(write, failure)
 

@@ -7,12 +7,14 @@ has lost twice, or is slow and has lost its write     runs in a turn for what it
 has lost three times                                  runs in a turn for all that it has read
 reads a key whose writers often lost just now         waits for a turn, unless a slow handler is in line
 is still right, but its commit keeps being preceded   commits in a turn for those tables, without running again
+has locks in Django's database                        waits briefly at most: a turn may be waiting for those
 has lost too often, or is too slow for a turn         fails, and names the key
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -22,6 +24,7 @@ from synod.framework.shards import ContendedKeys
 from synod.framework.state import unsaved
 from synod.framework.state.commit import Collision, Commit, Committer, Search, TableContended, Versioned
 from synod.framework.state.models import EMPTY
+from synod.framework.tables.orm import CURRENT_SQL
 
 from ._turns import ATTEMPT_S_MAX, Items, Ticket, Turns, key_item, table_item
 
@@ -167,7 +170,7 @@ class Contention:
             return
         if self.ticket is not None:
             await self.ticket.wait()  # another task of the transaction may have got in line
-        elif not self._turns.is_held_long(entry.items, _SLOW_S):
+        elif not self._turns.is_held_long(entry.items, _SLOW_S) and _patience_s() is None:
             before = self._popularity.now()
             self.ticket = self._turns.take(entry.items, entry.attempt_s, changes=entry.items)
             await self.ticket.wait()
@@ -209,9 +212,14 @@ class Contention:
     async def before_commit(self, writes: Collection[str], searches: Sequence[Search]) -> float:
         """Wait for the claims that a commit would spoil. Return how long the attempt has run."""
         now, self._writes = self._popularity.now(), writes
-        if self.ticket is None and any(map(self._popularity.is_contended, searches)):
-            await self._take_tables({search.guard for search in searches})
-        await self._turns.give_way(writes, self.ticket)
+        if (patience_s := _patience_s()) is not None:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(patience_s):
+                    await self._turns.give_way(writes, self.ticket)
+        else:
+            if self.ticket is None and any(map(self._popularity.is_contended, searches)):
+                await self._take_tables({search.guard for search in searches})
+            await self._turns.give_way(writes, self.ticket)
         if self.ticket is not None and self.ticket.has_waited:
             self._popularity.renew(writes)
         return now - self._began
@@ -280,3 +288,10 @@ class Contention:
         if self.losses > losses_max or self._popularity.now() > self._give_up_at:
             self._note(collision, refusals=1)
             raise unsaved(Unavailable, f"{collision.cause} during each of {self.losses} attempts", "Try again later.")
+
+
+def _patience_s() -> float | None:
+    """Return how long the calling attempt may wait for the turns of others, or None without a limit."""
+    if (sql := CURRENT_SQL.get()) is None or not (vendors := sql.locked_vendors()):
+        return None
+    return 0.0 if "sqlite" in vendors else _SLOW_S  # SQLite has one lock for all writers

@@ -25,7 +25,7 @@ import logging
 import sys
 import threading
 from collections.abc import AsyncIterator, Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import Context, ContextVar, copy_context
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
@@ -229,6 +229,12 @@ class HeldSql:
                 if not self.is_open:
                     self._end_transactions()
 
+    def note_hook_in_block(self, connection: Any) -> None:
+        """Begin the attempt's part of its caller's transaction, if a hook comes before any statement."""
+        if self.is_open and connection not in self._blocks:
+            with connection.cursor() as cursor:
+                self._prepare_in_block(cursor, None)
+
     def defer(self, hook: Hook, *, is_robust: bool) -> bool:
         """Keep a hook that Django would call at once. Return False if there is no commit to wait for."""
         with self._lock:
@@ -278,6 +284,11 @@ class HeldSql:
 
     # -- the outcome ----------------------------------------------------------------------------------
 
+    def locked_vendors(self) -> set[str]:
+        """Return the kinds of the databases in which the attempt has uncommitted writes."""
+        in_blocks = {connection.vendor for connection, block in [*self._blocks.items()] if block.writes}
+        return in_blocks | {held.vendor for held in [*self._held.values()]}
+
     @property
     def is_pending(self) -> bool:
         """Whether `end` has anything to do."""
@@ -307,12 +318,17 @@ class HeldSql:
                 _log.exception("the hook %r of Django's on_commit has failed", hook)
 
     async def end_in_thread(self, *, is_lost: bool) -> None:
+        """Call `end` without blocking the event loop."""
+        if (ending := self.start_end(is_lost=is_lost)) is not None:
+            await asyncio.shield(asyncio.wrap_future(ending))
+
+    def start_end(self, *, is_lost: bool) -> Future[None] | None:
         """Call `end` in a new thread, because the threads of a pool may all be waiting for this attempt's locks."""
-        if not self.is_pending and self._lock.acquire(blocking=False):
+        if self._lock.acquire(blocking=False):
             try:
                 if not self.is_pending:
                     self.is_open = False
-                    return
+                    return None
             finally:
                 self._lock.release()
 
@@ -325,13 +341,7 @@ class HeldSql:
         pool = ThreadPoolExecutor(1, "synod-sql")
         ending = Context().run(pool.submit, end)
         pool.shutdown(wait=False)
-        await asyncio.shield(asyncio.wrap_future(ending))
-
-    def note_hook_in_block(self, connection: Any) -> None:
-        """Begin the attempt's part of its caller's transaction, if a hook comes before any statement."""
-        if self.is_open and connection not in self._blocks:
-            with connection.cursor() as cursor:
-                self._prepare_in_block(cursor, None)
+        return ending
 
 
 def _database_of(connection: Any) -> object:

@@ -58,10 +58,11 @@ class HeldTransaction:
 
     Attributes:
         holder: the attempt's `HeldSql`.
+        vendor: Django's name for the kind of database.
     """
 
     def __init__(self, connection: Any, holder: object) -> None:
-        self.holder = holder
+        self.holder, self.vendor = holder, connection.vendor
         self._owner, self._twin = connection, Twin(connection)
         self._has_mark = False
         if connection.autocommit:
@@ -87,7 +88,7 @@ class HeldTransaction:
 
     def run_alone(self, execute: Callable[[], T], write: Write | None) -> T:
         """Run a statement as in autocommit mode: if it fails, the earlier statements stay."""
-        if write is None and self._twin.connection.vendor != "postgresql":  # there, any error aborts the transaction
+        if write is None and self.vendor != "postgresql":  # there, any error aborts the transaction
             return execute()
         self.mark()
         try:

@@ -8,6 +8,7 @@ import contextlib
 import re
 import sys
 from collections.abc import Collection
+from contextvars import Context
 from typing import Any, Final, NamedTuple
 
 _TEXTS: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|--[^\n]*|/\*.*?\*/""", re.DOTALL)
@@ -47,10 +48,14 @@ def check_constraints(connection: Any, writes: Collection[Write]) -> None:
         connection.check_constraints()
     elif connection.vendor == "sqlite" and (violations := _violations(connection, writes)):
         if not connection.is_in_memory_db():  # a commit tolerates the violations that were stored earlier
-            with contextlib.closing(connection.copy()) as reader:
-                violations -= _violations(reader, writes)
+            violations -= Context().run(_committed_violations, connection, writes)  # outside the attempt
         if violations:
             raise sys.modules["django.db"].IntegrityError("FOREIGN KEY constraint failed")
+
+
+def _committed_violations(connection: Any, writes: Collection[Write]) -> set[tuple[object, ...]]:
+    with contextlib.closing(connection.copy()) as reader:
+        return _violations(reader, writes)
 
 
 def _violations(connection: Any, writes: Collection[Write]) -> set[tuple[object, ...]]:

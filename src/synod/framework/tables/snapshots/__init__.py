@@ -3,7 +3,8 @@
     `_snapshot`         remembers contents, finds changes, and changes objects back
     `_copies`           makes private copies of objects as a snapshot has them
     `_assigned_fields`  finds and undoes the assignments that only the function has made
-    `_arguments`        decides which arguments a function gets when it runs again
+    `_collections`      merges the changes of private copies into the caller's dicts, lists and sets
+    `_arguments`        decides which arguments each attempt of a function gets
 
 Start with `Snapshot`.
 """

@@ -1,22 +1,26 @@
-"""Gives a transaction function that runs again its arguments as they were, or refuses the restart.
+"""Keeps the changes of a lost attempt out of a transaction function's arguments, or refuses the restart.
 
-If an argument has changed, either the function did that, or other code that shares the object. Only an assignment to a field
-shows who has made it, so no other change is undone. Instead, the next attempt gets a private copy of the object as it was at the
-call. Nobody else has that copy, so a change to it is the function's.
+If an argument has changed, either the function did that, or other code that shares the object. So the function gets private copies
+of dicts, lists and sets. Models keep their identity, because an assignment to a field shows who has made it.
 
-    what the arguments contain                                  after a conflict
+    what the arguments contain                                  what happens
     ----------------------------------------------------------  -------------------------------------------------------
-    an object of a table's model, or of a model nested in it    `GivenRecords` undoes the function's assignments, and all
-                                                                changes to what the attempt was going to save
+    a dict, list or set that is in no model                     each attempt gets a copy of it as it was at the call,
+                                                                and the last attempt's changes are merged back
+    an object of a table's model, or of a model nested in it    after a conflict, `GivenRecords` undoes the function's
+                                                                assignments, and all changes to what it was going to save
     another dataclass or model                                  `AssignedFields` undoes the function's assignments
     an iterator, or a file that can be read                     the restart is refused, because its items are gone
-    a copy of a dict that gets other values, or a copy of a     the caller's object gets that change in the end
-    list that gets another order
-    a changed copy of a record, or of a part of a record        likewise
-    a copy with any other change, such as an added item         the call is refused, because the caller's object would
-                                                                keep the items of an attempt that was not saved
 
-The first attempt gets no copies, because most calls need no other, and the caller may expect to see the function's changes.
+Any other change during a lost attempt has an unknown author, such as one to a list in a dataclass. It stays, and the next attempt
+gets a copy of the object as it was at the call.
+
+    the next attempt                                            what happens
+    ----------------------------------------------------------  -------------------------------------------------------
+    changes a record, or a part of a record                     the caller's object gets that change in the end
+    assigns the same keys of a dict, or sorts a list            likewise
+    does anything else to an object that is in no record        the call is refused, because the caller's object may
+                                                                have a change of an attempt that was not saved
 """
 
 from __future__ import annotations
@@ -26,20 +30,26 @@ import functools
 import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, TypeVar, cast
 
 from synod.base import UserError
 from synod.framework.conversion import is_model
 from synod.framework.state import unsaved
 
 from ._assigned_fields import AssignedFields
+from ._collections import Merge, Reservation, changed_keys, entries_of, loose_collections
 from ._copies import Copies
 from ._snapshot import Change, Contents, Snapshot, is_same, write_contents
+
+T = TypeVar("T")
 
 _log = logging.getLogger("synod.state")
 
 _OBJECTS_MAX: Final = 10_000
 """More than one commit holds. It bounds the cost of a call that gets a large lookup table, or a whole file and a position in it."""
+
+_COLLISIONS_MAX: Final = 8
+"""Other calls cause one, because the next attempt has a reservation. More come from code that keeps changing the argument."""
 
 
 class Arguments:
@@ -55,6 +65,10 @@ class Arguments:
 
     _assigned: AssignedFields | None = None
     _copies: Copies | None = None
+    _private: Snapshot | None = None  # of the attempt's copies of the loose collections
+    _reservation: Reservation | None = None
+    _merges: Sequence[Merge] = ()
+    _collisions = 0
 
     def __init__(
         self, function: str, args: Sequence[object], kwargs: Mapping[str, object], classes: Collection[type]
@@ -65,6 +79,27 @@ class Arguments:
         self.records = [value for value in self._at_call.objects.values() if type(value) in classes]
         self._in_records = Snapshot(self.records, with_others=True).objects
         self._withheld: dict[int, Change] = {}  # the caller's objects that no attempt gets any more
+        self._loose = loose_collections(self._at_call.objects, self._at_call.contents)
+        self._refreshed: dict[int, Contents] = {}
+        if self._loose:
+            self._loose -= self._in_records.keys()
+            self._copy(changed=())
+
+    def _copy(self, *, changed: Collection[int]) -> None:
+        try:
+            wanted = self._loose | self._withheld.keys()
+            copies = self._copies = Copies(self._at_call, wanted, changed=changed, newer=self._refreshed)
+            self.args = [copies.of(value) for value in self._given[0]]
+            self.kwargs = {name: copies.of(value) for name, value in self._given[1].items()}
+        except Exception as error:
+            cause = f"an argument of {self.function} cannot be copied"
+            raise unsaved(UserError, cause, "Pass plain lists and dicts.") from error
+        private = [copies.of(self._at_call.objects[number]) for number in self._loose]
+        self._private = Snapshot(private, with_others=False, objects_max=len(private))
+
+    def _shared_changes(self) -> list[Change]:
+        """Return the changes of the caller's objects that the function may have made."""
+        return [change for change in self._at_call.changes() if id(change.value) not in self._loose]
 
     def _snapshot(self) -> Snapshot:
         return Snapshot((*self.args, *self.kwargs.values()), with_others=False, objects_max=_OBJECTS_MAX)
@@ -75,14 +110,20 @@ class Arguments:
             self._assigned = AssignedFields(objects, is_own)
 
     def close(self) -> None:
-        """Stop learning of assignments."""
+        """Stop learning of assignments, and let other calls merge."""
+        self._release()
         if self._assigned is not None:
             self._assigned.close()
             self._assigned = None
 
-    def original(self, value: object) -> object:
+    def _release(self) -> None:
+        if self._reservation is not None:
+            self._reservation.release()
+            self._reservation = None
+
+    def original(self, value: T) -> T:
         """Return the caller's object for one that an attempt has got."""
-        return value if self._copies is None else self._copies.original(value)
+        return value if self._copies is None else cast("T", self._copies.original(value))
 
     def collections(self) -> set[int]:
         """Return the IDs of the caller's lists, dicts and sets."""
@@ -94,18 +135,55 @@ class Arguments:
         return any(map(_is_read_once, self._at_call.others))
 
     def _own_changes(self) -> list[Change]:
-        if (copies := self._copies) is None:
+        """Return the changes of the attempt's copies, except those of loose collections."""
+        if not self._withheld:
             return []
-        return [change for change in self._at_attempt.changes() if copies.original(change.value) is not change.value]
+        changes = [(change, self.original(change.value)) for change in self._at_attempt.changes()]
+        return [change for change, target in changes if target is not change.value and id(target) not in self._loose]
+
+    def _unexplained(self, own: list[Change]) -> list[object]:
+        """Return the caller's objects that keep a change from the time of a lost attempt."""
+        parts = {(number, key) for number, change in self._withheld.items() for key in _changed_parts(change)}
+        parts -= {(id(self.original(change.value)), key) for change in own for key in _changed_parts(change)}
+        return [self._withheld[number].value for number in {number for number, _ in parts}]
 
     def check_own_changes(self) -> None:
         """Raise `UserError` if the function has changed a copy in a way that cannot be passed on to the caller."""
-        self._check(self._own_changes())
+        if not self._withheld:
+            return
+        self._check(own := self._own_changes())
+        for value in self._unexplained(own):
+            is_foreign = is_model(type(value)) and self._assigned is not None and not self._assigned.has_assigned(value)
+            if not is_foreign and id(value) not in self._in_records:
+                raise self.refusal(
+                    f"a {type(value).__name__} among its arguments has changed, perhaps in the attempt that was not saved",
+                    "Pass a plain dict or list as an argument of its own, or return your results.",
+                )
+
+    async def reserve(self) -> bool:
+        """Prepare the merge that follows the commit. Return False if other code has changed what the function has changed."""
+        if self._private is None:
+            return True
+        self._merges = [Merge(change, self.original) for change in self._private.changes()]
+        if not (parts := {part for merge in self._merges for part in merge.parts}):
+            return True
+        self._reservation = self._reservation or Reservation()
+        await self._reservation.take(parts)
+        if not (outdated := [merge.target for merge in self._merges if merge.is_outdated()]):
+            return True
+        self._collisions += 1
+        if self._collisions > _COLLISIONS_MAX:
+            raise self.refusal(
+                f"both it and other code keep changing a {type(outdated[0]).__name__} among its arguments",
+                "Return your results, and make the change after the call.",
+            )
+        self._refreshed |= Snapshot(outdated, with_others=False, objects_max=len(outdated)).contents()
+        return False
 
     def check_rehearsal(self) -> None:
         """Raise the `UserError` that a restart would lead to, if no other code has changed an argument."""
         self._check_readable()
-        changes = self._at_call.changes()
+        changes = self._shared_changes()
         self._check(changes if self._assigned is None else self._assigned.remaining(changes))
 
     def _check(self, changes: Iterable[Change]) -> None:
@@ -126,22 +204,17 @@ class Arguments:
 
     def prepare_restart(self, taken: Collection[int]) -> None:
         """Set the arguments of the next attempt, or raise `UserError`. The lost attempt had `taken` some objects to save them."""
+        if not self._collisions:
+            self._release()
         if self._assigned is not None:
             self._assigned.undo(self._at_call.changes())
         self._check_readable()
-        for change in self._at_call.changes():
+        for change in self._shared_changes():
             if not (id(change.value) in taken and id(change.value) in self._in_records):
                 self._withheld.setdefault(id(change.value), change)
-        if not self._withheld:
+        if not self._withheld and not self._loose:
             return
-        try:
-            copies = self._copies = Copies(self._at_call, self._withheld)
-            self.args = [copies.of(value) for value in self._given[0]]
-            self.kwargs = {name: copies.of(value) for name, value in self._given[1].items()}
-        except Exception as error:
-            raise self.refusal(
-                "an argument has changed, and cannot be copied", "Pass plain lists and dicts."
-            ) from error
+        self._copy(changed={*self._withheld, *(id(change.value) for change in self._at_call.changes())})
         self._at_attempt = self._snapshot()
         self.records = [value for value in self._at_attempt.objects.values() if type(value) in self._classes]
 
@@ -149,16 +222,19 @@ class Arguments:
         """Pass the last attempt's changes on to the caller's objects. What other code has changed since the conflict stays."""
         if (copies := self._copies) is None:
             return
-        unexplained = {(number, key) for number, change in self._withheld.items() for key in _changed_parts(change)}
-        for change in self._own_changes():
+        for merge in self._merges:
+            merge.apply()
+        self._release()
+        if not self._withheld:
+            return
+        for change in (own := self._own_changes()):
             target = copies.original(change.value)
             withheld = self._withheld.get(id(target))
             left = [*map(copies.original, change.before)] if withheld is None else withheld.now
             _pass_on(change, target, left, copies)
-            unexplained -= {(id(target), key) for key in _changed_parts(change)}
-        for number, _ in unexplained:
-            if (kind := type(self._withheld[number].value)) not in self._classes:  # their assignments were observed
-                _warn_of_leftover(self.function, kind.__name__)
+        for value in self._unexplained(own):
+            if id(value) in self._in_records and type(value) not in self._classes:  # whose assignments were observed
+                _warn_of_leftover(self.function, type(value).__name__)
 
     def refusal(self, reason: str, advice: str) -> UserError:
         """Return the error for a function that cannot run again."""
@@ -169,7 +245,7 @@ def _pass_on(change: Change, target: Any, left: Contents, copies: Copies) -> Non
     """Repeat the change of a copy in the caller's object, wherever that still has what the earlier attempts have `left`."""
     items = [*map(copies.original, change.now)]
     if isinstance(target, dict):
-        entries, now = _entries(left), _entries(items)
+        entries, now = entries_of(left), entries_of(items)
         for key in _changed_parts(change):
             if not is_same(dict.get(target, key, ...), entries.get(key, ...)):
                 continue
@@ -184,16 +260,11 @@ def _pass_on(change: Change, target: Any, left: Contents, copies: Copies) -> Non
         write_contents(target, items)
 
 
-def _entries(contents: Contents) -> dict[Any, Any]:
-    return dict(zip(contents[: len(contents) // 2], contents[len(contents) // 2 :], strict=True))
-
-
 def _changed_parts(change: Change) -> list[Any]:
     """Return the changed keys of a dict. Any other object has one part."""
     if not isinstance(change.value, dict):
         return [None]
-    before, now = _entries(change.before), _entries(change.now)
-    return [key for key in before | now if not is_same(now.get(key, ...), before.get(key, ...))]
+    return changed_keys(entries_of(change.before), entries_of(change.now))
 
 
 @functools.lru_cache(maxsize=1024)
@@ -217,5 +288,5 @@ def _is_read_once(value: Any) -> bool:  # noqa: ANN401 -- any argument
 
 def _has_same_members(change: Change) -> bool:
     if isinstance(change.value, dict):
-        return set(change.value) == set(_entries(change.before))
+        return set(change.value) == set(entries_of(change.before))
     return isinstance(change.value, list) and sorted(map(id, change.now)) == sorted(map(id, change.before))

@@ -51,6 +51,10 @@ class AssignedFields:
         if not isinstance(getattr(type(model), name, None), property):  # a setter makes assignments of its own
             (self._own if self._is_own() else self._foreign)[id(model)].add(name)
 
+    def has_assigned(self, model: object) -> bool:
+        """Return whether the function may have assigned a field of a model. Only a class that reports shows that it has not."""
+        return id(model) in self._own or id(model) not in self._foreign
+
     def _hidden_values(self) -> list[object]:
         """Return the attributes that are no fields. A cached one may be computed from the fields of another model."""
         values: list[object] = []

@@ -15,10 +15,17 @@ _IMMUTABLE: Final = (tuple, frozenset, ValuesView, ItemsView)
 
 
 class Copies:
-    """Copies of the objects whose IDs are `wanted`. A class that refuses to be copied may raise any error."""
+    """Copies of the objects whose IDs are `wanted`. A class that refuses to be copied may raise any error.
 
-    def __init__(self, snapshot: Snapshot, wanted: Collection[int]) -> None:
-        self._contents = snapshot.contents()
+    Args:
+        changed: the IDs of the objects that have other contents than in the snapshot.
+        newer: contents that replace those of the snapshot, by ID.
+    """
+
+    def __init__(
+        self, snapshot: Snapshot, wanted: Collection[int], *, changed: Collection[int], newer: dict[int, Contents]
+    ) -> None:
+        self._contents = snapshot.contents() | newer
         self._wanted = _with_containers(wanted, self._contents)
         self._copies: dict[int, Any] = {}
         self._originals: dict[int, Any] = {}
@@ -29,7 +36,9 @@ class Copies:
             if type(value) is types.SimpleNamespace:  # its dict cannot be replaced
                 self._keep(vars(value), vars(self.of(value)))
         for value in mutable:
-            write_contents(self.of(value), [*map(self.of, self._contents[id(value)])])
+            contents = self._contents[id(value)]
+            if id(value) in changed or id(value) in newer or not self._wanted.isdisjoint(map(id, contents)):
+                write_contents(self.of(value), [*map(self.of, contents)])
 
     def _keep(self, value: object, duplicate: object) -> None:
         self._originals.pop(id(self._copies.get(id(value))), None)

@@ -1,0 +1,57 @@
+"""Ends what a write has held back of Django's ORM. A response that begins has committed that SQL already.
+
+the attempt                                               its SQL
+--------------------------------------------------------  -----------
+runs again                                                rolled back
+is certainly not saved, and synod responds with an error  rolled back, because the client will retry
+is a sent call that has failed                            rolled back, because synod will retry
+ends in any other way, also with an error of its view     committed, as without synod
+"""
+
+from __future__ import annotations
+
+import contextlib
+import operator
+from collections.abc import Awaitable, Callable
+
+from synod.base import OutcomeUnknown
+from synod.framework.http.asgi import layer_with
+from synod.framework.tables import Catalog, hook_caller
+from synod.framework.tables.orm import HeldSql
+
+from ._response import SavingResponse
+from ._table_attempt import TableAttempt
+
+
+async def holding_sql(call: Callable[[], Awaitable[None]], response: SavingResponse, catalog: Catalog | None) -> None:
+    """Call the application, and hold its SQL for as long as its attempt can be lost."""
+    attempt, run = response.attempt, response.run
+    assert attempt is not None
+    assert run is not None
+    progress, transaction = attempt.progress, attempt.transaction
+    # Sessions alone restart no view. Only they decide the lifetimes of their records themselves.
+    has_only_sessions = catalog is not None and all(schema.lifetime_of is not None for schema in catalog.schemas)
+    is_repeatable = not (has_only_sessions and isinstance(attempt, TableAttempt))
+
+    def may_restart() -> bool:
+        is_joined = is_repeatable or (transaction is not None and transaction.is_joined)
+        return is_joined and not run.blocks and not progress.has_effects
+
+    def note_escape() -> None:
+        if is_repeatable and not progress.has_effects:
+            run.has_written = True
+
+    call_hook = operator.call if transaction is None else hook_caller(transaction.engine)
+    sql = response.sql = HeldSql(call_hook, may_restart, note_escape)
+    has_own_thread = layer_with(response.app, "get_response_async") is not None  # Django's handler
+    with sql:
+        async with contextlib.nullcontext() if has_own_thread else sql.own_thread():
+            try:
+                await call()
+            finally:
+                failure = response.saves.failure
+                is_unsaved = failure is not None or response.saves.is_delivery
+                is_lost = progress.restart_reason is not None or (
+                    is_unsaved and not isinstance(failure, OutcomeUnknown)
+                )
+                await sql.end_in_thread(is_lost=is_lost)

@@ -1,0 +1,371 @@
+"""A lost attempt leaves no row of Django's ORM, and the last attempt's SQL behaves as it does without synod."""
+
+# ruff: noqa: F401 -- pytest collects the imported fixtures
+
+import asyncio
+import contextlib
+import inspect
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context
+from dataclasses import dataclass
+
+import fastapi
+import pytest
+from asgiref.local import Local
+from django.apps.registry import Apps
+from django.core.asgi import get_asgi_application
+from django.core.wsgi import get_wsgi_application
+from django.db import DatabaseError, IntegrityError, connection, connections, models, transaction
+from django.db.backends.signals import connection_created
+from django.http import HttpResponse
+from django.test import Client
+from django.urls import path
+from starlette.testclient import TestClient
+
+import synod
+from _waiting import wait_for
+from framework.django_urls import urlconf
+from framework.state.state_databases import server, url
+from synod.framework.service import _service
+
+in_both_databases = pytest.mark.parametrize("database", ["sqlite", "postgresql"], indirect=True)
+in_both_servers = pytest.mark.parametrize("shop", ["asgi", "wsgi"], indirect=True)
+
+
+@dataclass
+class Tally:
+    count: int = 0
+
+
+def apart(function):
+    """Run a function with other connections, and outside the transaction of the caller."""
+
+    def run():
+        try:
+            return function()
+        finally:
+            connections.close_all()
+
+    with ThreadPoolExecutor(1) as pool:
+        return Context().run(pool.submit, run).result()
+
+
+@pytest.fixture
+def urls(monkeypatch):
+    monkeypatch.setattr(_service, "_services", weakref.WeakValueDictionary())
+    with urlconf(ALLOWED_HOSTS=["*"], MIDDLEWARE=[]) as module:
+        module.urlpatterns = []
+        yield module
+
+
+@pytest.fixture
+def database(request, urls, tmp_path, monkeypatch):
+    """The model of a table in two databases. `twin` is another alias of the first."""
+    default = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "default.db")}
+    if getattr(request, "param", "sqlite") == "postgresql":
+        request.getfixturevalue("url")
+        host = str(request.getfixturevalue("server"))
+        default = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "postgres", "HOST": host}
+    other = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "other.db")}
+    settings = connections.configure_settings({"default": default, "twin": dict(default), "other": other})
+    monkeypatch.setitem(vars(connections), "settings", settings)
+    monkeypatch.setattr(connections, "_connections", Local(thread_critical=True))
+
+    class Invoice(models.Model):
+        id = models.AutoField(primary_key=True)
+        name = models.TextField()
+        number = models.IntegerField(null=True, unique=True)
+        parent = models.ForeignKey("self", models.DO_NOTHING, null=True)
+
+        class Meta:
+            apps, app_label = Apps(), "shop"
+
+    for alias in ("default", "other"):
+        with connections[alias].schema_editor() as editor:
+            editor.create_model(Invoice)
+    opened = []
+
+    def note(connection, **_):
+        opened.append(connection.connection)
+
+    connection_created.connect(note)
+    yield Invoice.objects
+    connection_created.disconnect(note)
+    connections.close_all()
+    for driver in opened:  # the threads of a pool keep theirs
+        driver.close()
+
+
+class Shop:
+    """A project whose views run what a test passes."""
+
+    def __init__(self, urls, application, invoices):
+        async def async_view(_request):
+            return await self.work() or HttpResponse()
+
+        def view(_request):
+            self.runs += 1
+            try:
+                return self.work() or HttpResponse()
+            except pytest.fail.Exception as failure:  # Django logs only an `Exception`
+                raise AssertionError(failure) from failure
+
+        @synod.creates()
+        def keyed(request):
+            return view(request)
+
+        urls.urlpatterns = [path("sync", view), path("async", async_view), path("keyed", keyed)]
+        self.app, self.invoices, self.runs, self.sent = synod.Service("shop", application), invoices, 0, []
+        self.tally = self.app.table("/tally", Tally)
+
+        @self.app.task
+        def notify(name: str):
+            self.sent.append(name)
+
+        @self.app.transaction
+        def bill_later(name: str):
+            self.runs += 1
+            self.bill(name)
+            if self.runs == 2:  # the request was the first
+                raise ValueError("try again")
+
+        self.notify, self.bill_later = notify, bill_later
+
+    def count(self):
+        (self.tally.blocking.get() or self.tally.blocking.add(Tally())).count += 1
+
+    def bill(self, name, **fields):
+        self.invoices.create(name=name, **fields)
+
+    def post(self, work):
+        self.work = work
+        return self.http.post("/async" if inspect.iscoroutinefunction(work) else "/sync")
+
+    def names(self, alias="default"):
+        return apart(lambda: sorted(self.invoices.using(alias).values_list("name", flat=True)))
+
+
+@pytest.fixture
+def shop(request, synod_cell, urls, database):
+    application = get_wsgi_application() if getattr(request, "param", "") == "wsgi" else get_asgi_application()
+    shop = Shop(urls, application, database)
+    with TestClient(shop.app, raise_server_exceptions=False) as shop.http:
+        yield shop
+
+
+@in_both_databases
+@in_both_servers
+@pytest.mark.parametrize("mode", ["autocommit", "atomic", "durable", "ATOMIC_REQUESTS"])
+def test_a_restart_leaves_the_rows_and_hooks_of_one_attempt(shop, database, synod_cell, mode):
+    hooks = []
+    connections.settings["default"]["ATOMIC_REQUESTS"] = mode == "ATOMIC_REQUESTS"
+
+    def block():
+        is_block = mode in ("atomic", "durable")
+        return transaction.atomic(durable=mode == "durable") if is_block else contextlib.nullcontext()
+
+    def view():
+        with block():
+            shop.bill("before")
+            transaction.on_commit(lambda: hooks.append(shop.names()))
+        shop.count()
+        with block():
+            shop.bill("after")
+        database.using("other").create(name="elsewhere")
+
+    synod_cell.restart_transactions()
+    assert (shop.post(view).status_code, shop.runs) == (200, 2)
+    assert (shop.names(), shop.names("other"), hooks) == (["after", "before"], ["elsewhere"], [["after", "before"]])
+
+
+@in_both_databases
+@in_both_servers
+def test_the_threads_and_aliases_of_an_async_view_share_its_rows(shop, database, synod_cell):
+    def in_thread(name):
+        try:
+            with transaction.atomic():
+                shop.bill(name, parent=database.get(name="first"))
+        finally:
+            connection.close()
+
+    async def view():
+        first = await database.acreate(name="first")
+        await asyncio.to_thread(in_thread, "thread")
+        await database.using("twin").acreate(name="twin", parent_id=first.id)
+        await shop.tally.put(Tally())
+
+    synod_cell.restart_transactions()
+    assert shop.post(view).status_code == 200
+    assert shop.names() == ["first", "thread", "twin"]
+
+
+@in_both_databases
+@in_both_servers
+def test_buyers_that_compete_get_one_invoice_each(shop, database):
+    def view():
+        shop.count()
+        with transaction.atomic():  # it reads first, which SQLite punishes
+            database.count()
+            shop.bill("tea")
+
+    with ThreadPoolExecutor(8) as pool:
+        assert {response.text for response in pool.map(shop.post, [view] * 16)} == {""}
+    assert (len(shop.names()), shop.tally.blocking.get().count) == (16, 16)
+
+
+@in_both_databases
+def test_a_caught_error_undoes_only_its_own_statement_or_block(shop, database, synod_cell):
+    def view():
+        shop.count()
+        with pytest.raises(IntegrityError), transaction.atomic():
+            shop.bill("first block", parent_id=999)
+        shop.bill("kept", number=1)
+        with pytest.raises(IntegrityError):
+            shop.bill("taken", number=1)
+        with pytest.raises(IntegrityError):
+            shop.bill("orphan", parent_id=999)
+        with pytest.raises(DatabaseError), connection.cursor() as cursor:
+            cursor.execute("SELECT * FROM absent")
+        with pytest.raises(IntegrityError), transaction.atomic():  # noqa: PT012 -- the end of the block raises it
+            shop.bill("later block", parent_id=999)
+            transaction.on_commit(lambda: shop.sent.append("hook"))
+        with transaction.atomic():  # a deferred constraint may be violated for a while
+            shop.bill("child", parent_id=500, id=501)
+            shop.bill("parent", id=500)
+        with pytest.raises(IntegrityError):
+            database.filter(id=500).delete()
+        assert database.get_or_create(number=1)[0].name == "kept"
+
+    synod_cell.restart_transactions()
+    assert shop.post(view).status_code == 200
+    assert (shop.names(), shop.sent) == (["child", "kept", "parent"], [])
+
+
+def test_an_old_violation_in_sqlite_blocks_no_write(shop):
+    with connection.constraint_checks_disabled():
+        shop.bill("old", parent_id=999)
+    assert shop.post(lambda: shop.bill("new")).status_code == 200
+    assert shop.names() == ["new", "old"]
+
+
+@in_both_servers
+@pytest.mark.parametrize("status", [403, 500])
+def test_a_view_that_fails_by_itself_keeps_its_rows(shop, status):
+    def view():
+        shop.count()
+        shop.bill("audit")
+        if status == 500:
+            raise ValueError("broken")
+        return HttpResponse(status=status)
+
+    assert shop.post(view).status_code == status
+    assert (shop.names(), shop.tally.blocking.get()) == (["audit"], None)
+
+
+@in_both_servers
+def test_a_commit_that_fails_leaves_no_row(shop):
+    def view():
+        shop.bill("tea")
+        transaction.on_commit(lambda: shop.sent.append("hook"))
+        shop.tally.blocking.add(Tally()).count = object()
+
+    assert shop.post(view).status_code == 500
+    assert (shop.names(), shop.sent) == ([], [])
+
+
+def test_a_failure_of_the_database_after_the_commit_is_no_success(shop):
+    def view():
+        shop.count()
+        shop.bill("tea")
+        connection.connection.close()
+
+    response = shop.post(view)
+    assert (response.status_code, response.json()["applied"], shop.names()) == (502, "perhaps", [])
+
+
+@in_both_servers
+def test_a_hook_can_send_a_task(shop, synod_cell):
+    def view():
+        shop.count()
+        shop.bill("tea")
+        transaction.on_commit(lambda: shop.notify.send("tea"))
+
+    synod_cell.restart_transactions()
+    assert shop.post(view).status_code == 200
+    asyncio.run(shop.app.run_calls())
+    assert shop.sent == ["tea"]
+
+
+@in_both_databases
+@pytest.mark.parametrize("how", ["save", "fenced"])
+def test_a_view_can_commit_early(shop, database, how):
+    seen = []
+
+    def view():
+        shop.bill("early")
+        if how == "save":
+            asyncio.run(synod.current_run().save())
+        else:
+            with synod.fenced(connection):
+                shop.bill("fenced")
+        seen.extend(shop.names())
+
+    shop.work = view
+    assert shop.http.post("/sync" if how == "save" else "/keyed").status_code == 200
+    assert seen == (["early"] if how == "save" else ["early", "fenced"])
+
+
+@in_both_databases
+def test_a_transaction_function_and_a_test_client_restart_inside_their_callers_block(shop, database, synod_cell):
+    def work():
+        transaction.on_commit(lambda: shop.sent.append("hook"))
+        shop.count()
+        shop.bill("tea")
+
+    shop.work = work
+    synod_cell.restart_transactions()
+    with transaction.atomic():
+        shop.bill("caller")
+        shop.app.transaction(work)()
+        assert Client().post("/sync").status_code == 200
+    assert (shop.names(), shop.sent) == (["caller", "tea", "tea"], ["hook", "hook"])
+
+
+def test_a_sent_function_that_is_retried_leaves_one_row(shop):
+    assert shop.post(lambda: shop.bill_later.send("tea")).status_code == 200
+    wait_for(shop.names)
+    assert (shop.runs, shop.names()) == (3, ["tea"])
+
+
+@in_both_databases
+@pytest.mark.parametrize("caller", ["async route", "sync route", "function"])
+def test_other_frameworks_and_scripts_leave_one_row_for_each_call(synod_cell, database, caller):
+    api = fastapi.FastAPI()
+    app = synod.Service("shop", api)
+    tally = app.table("/tally", Tally)
+
+    @api.post("/async route")
+    async def buy():
+        await database.acreate(name="tea")
+        (await tally.get() or await tally.add(Tally())).count += 1
+        await database.acreate(name="cake")
+
+    @api.post("/sync route")
+    def buy_blocking():
+        with contextlib.closing(connection):
+            database.create(name="tea")
+            (tally.blocking.get() or tally.blocking.add(Tally())).count += 1
+            database.create(name="cake")
+
+    async def script():
+        await asyncio.gather(*(function() for _ in range(4)))
+
+    function = app.transaction(buy)
+    synod_cell.restart_transactions()
+    with TestClient(app) as http, ThreadPoolExecutor(4) as pool:
+        if caller == "function":
+            http.portal.call(script)
+        else:
+            assert {response.status_code for response in pool.map(http.post, [f"/{caller}"] * 4)} == {200}
+    assert database.count() == 8
