@@ -53,8 +53,8 @@ class Page(Generic[T]):
 class View(Generic[T]):
     """Filters, sorts and counts the keys of one template. Create it with `Service.view`.
 
-    A result includes every write that was acknowledged before the call. It lacks the unsaved changes of the calling
-    handler, and the first such query logs a warning. A transaction does not hold the listed keys.
+    A result includes every write that was acknowledged before the call. A query raises `UserError` if the calling
+    write has an unsaved change to a key of the view. A transaction does not hold the listed keys.
 
     A filter is `field=value`, or has one of the suffixes `__lt`, `__lte`, `__gt` and `__gte`. A list field has
     `__contains`. Write `limit__eq` for a field that is named like an argument. A value may be text from a URL, such as

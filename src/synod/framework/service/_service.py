@@ -604,8 +604,8 @@ class Service:
     ) -> AsyncIterator[tuple[str, R | dict[str, Any]]]:
         """Read the keys that have state, in no particular order.
 
-        This is not a snapshot: a key that changes meanwhile appears with its old or its new state. The result lacks
-        the unsaved changes of the calling write, and the first such read logs a warning.
+        This is not a snapshot: a key that changes meanwhile appears with its old or its new state. It raises
+        `UserError` if the calling write has an unsaved change to a key with the prefix.
 
         This method scans the names of all keys, even with a prefix. Use it for maintenance, and a view or a table in
         requests.

@@ -276,9 +276,9 @@ class SavingResponse:
         attempt, status = self.attempt, self.status
         for route in [*self._silent_views.values()]:
             self.view_failure = self.view_failure or ViewFailure.overtaken(route)
-        if status < 400 and attempt is not None and self.view_failure is None:
-            await attempt.seal()
-        if status < 400 and self.saves.copies and self.view_failure is None:
+        if status < 400 and self.view_failure is None:
+            if attempt is not None:
+                await attempt.seal()
             self._check_copies()
         if status < 400 and (failure := self.view_failure) is not None:
             self.status, self.hides_changes = failure.status, self.has_changes
@@ -315,7 +315,8 @@ class SavingResponse:
     def _check_copies(self) -> None:
         """Fail a write that has changed a result of `state_of` in place of the state."""
         saves, attempt, run = self.saves, self.attempt, self.run
-        assert run is not None
+        if not saves.copies or run is None:
+            return
         has_sql = self.has_orm_write or (self.sql is not None and self.sql.is_pending)
         has_effects = has_sql or self.has_applied or bool(saves.calls) or (attempt is not None and attempt.has_changes)
         own = saves.state.copy if isinstance(saves.state, KeyState) else None
