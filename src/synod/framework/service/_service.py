@@ -16,7 +16,7 @@ import contextlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
-from types import TracebackType
+from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, Self, TypeVar, overload
 from weakref import WeakValueDictionary
 from wsgiref.types import WSGIApplication
@@ -359,7 +359,13 @@ class Service:
         return add
 
     def table(
-        self, key: str, model: type[R], *, index: Fields = (), unique: Fields = (), ttl_s: float | None = None
+        self,
+        key: str,
+        model: type[R],
+        *,
+        index: Fields = (),
+        unique: Fields = (),
+        ttl_s: float | EllipsisType | None = ...,
     ) -> Table[R]:
         """Declare a table of records. Every write request of the service is then a transaction.
 
@@ -378,8 +384,11 @@ class Service:
             index: The fields by which queries are fast. A tuple of up to four fields serves queries that require the
                 first fields to be equal, and order by the last. A list field must stand alone.
             unique: The fields, or tuples of fields, whose values no two records may share. Each is also an index. A value
-                that is or contains None may be repeated.
-            ttl_s: How many seconds after its last change a record is deleted. By default, it is kept.
+                that is or contains None may be repeated. What the model declares as unique, as with SQLModel's
+                `Field(unique=True)`, counts too, unless this list names its fields or is empty.
+            ttl_s: How many seconds after its last change a record is deleted. By default, or with None, it is kept. The
+                service's `state_ttl_s` does not apply. So a service with that option must pass `ttl_s` to a table that takes
+                over its keys, and to each table if it has no other keys.
 
         Returns:
             The table.

@@ -9,6 +9,7 @@ import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextvars import Context
+from types import EllipsisType
 from typing import Any
 
 from synod.base import UserError
@@ -52,7 +53,9 @@ class ServiceTables:
 
     # -- declarations ---------------------------------------------------------------------------------
 
-    def add_table(self, template: str, model: type, *, index: Fields, unique: Fields, ttl_s: float | None) -> Schema:
+    def add_table(
+        self, template: str, model: type, *, index: Fields, unique: Fields, ttl_s: float | EllipsisType | None
+    ) -> Schema:
         """Declare a table, or raise `UserError`."""
         spelled: dict[KeyTable, RouteRule] = {}
 

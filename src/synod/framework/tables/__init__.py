@@ -38,7 +38,7 @@ from ._engine import CommitContext, Engine
 from ._entry import RequestTransaction, RequestTransactions
 from ._functions import forced_restarts, hook_caller, run_transaction, run_transaction_blocking
 from ._given_records import DoubtfulChange
-from ._lifetime_changes import record_new_lifetimes, report_lifetimes
+from ._lifetime_changes import check_lifetimes, record_new_lifetimes, report_lifetimes
 from ._phase import Phase
 from ._read_session import ReadSession
 from ._schema import Fields, Schema
@@ -70,6 +70,7 @@ __all__ = [
     "Table",
     "Taken",
     "Transaction",
+    "check_lifetimes",
     "commit_edit",
     "edited_record",
     "fixture_lifetimes",

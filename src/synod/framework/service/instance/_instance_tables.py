@@ -20,6 +20,7 @@ from synod.framework.tables import (
     CommitContext,
     Engine,
     RequestTransactions,
+    check_lifetimes,
     record_new_lifetimes,
     report_duplicates,
     report_lifetimes,
@@ -103,8 +104,12 @@ class InstanceTables:
         views = self.engine.views()
         return views.after(self._located.locator.cell) if self._site and isinstance(views, SqliteViews) else views
 
-    async def open_for_writes(self) -> RequestTransactions:
-        """Prepare an instance, and return what loads its writes. Raise `UserError` if the store cannot serve its tables."""
+    async def open_for_writes(self, shapes: set[str]) -> RequestTransactions:
+        """Prepare an instance, and return what loads its writes. `shapes` are those of its keys.
+
+        Raises:
+            UserError: the store cannot serve the tables, or a new table must say how long its records live.
+        """
         store = self._located.store
         expiring = [schema.template for schema in self.engine.catalog.schemas if schema.ttl_s]
         if expiring and isinstance(store, CellStore) and not store.can_expire:
@@ -115,8 +120,9 @@ class InstanceTables:
             )
         context = await self._joined_context()
         self._old_shapes = await recorded_shapes(self._located.locator.cell, self.engine.catalog.service)
-        with contextlib.suppress(SynodError):  # only a warning depends on it
-            await record_new_lifetimes(self.engine.catalog, self._located.locator, self._old_shapes)
+        catalog, locator = self.engine.catalog, self._located.locator
+        await check_lifetimes(catalog, locator, ttl_s=store.ttl_s, shapes=shapes, old_shapes=self._old_shapes)
+        await record_new_lifetimes(catalog, locator, self._old_shapes)
         context.follow_calls(self._outbox.scan_soon)
         return self.request_transactions()
 
