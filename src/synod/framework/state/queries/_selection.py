@@ -39,7 +39,9 @@ _CASED_END: Final = 0x20000
 """No later code point has a case."""
 
 _SHORT_DIGITS_MAX: Final = TEXT_MAX - 25
-"""A number with no more digits is not long, whatever its sign and exponent."""
+"""A number with fewer digits is not long, whatever its sign and exponent."""
+
+_AS_ZEROS: Final = bytes.maketrans(b"123456789._", b"0" * 11)
 
 _INVERTED: Final = bytes(range(255, -1, -1))
 
@@ -132,12 +134,16 @@ class Selection:
         values = [cursor_value(kind, form_of(name)) for name, kind in self._kinds.items()]
         return cursor_of(self._label, [*values, column_value("text", as_text(key))])
 
+    def has_buckets(self, rows: Sequence[tuple[str, bytes]]) -> bool:
+        """Return whether the engines may have misplaced any of some keys and their states."""
+        for name in self._may_be_long:
+            if _may_have_long_value(self.spec.columns[name], rows):
+                return any(self.bucket(key, state) for key, state in rows)
+        return False
+
     def bucket(self, key: str, state: bytes) -> tuple[Any, ...]:
         """Return what a stored record shares with those among which the engines may misplace it. Most records have nothing."""
-        for name in self._may_be_long:
-            if _may_have_long_value(self.spec.columns[name], key, state):
-                return self._bucket(self._values(key, self.spec.forms(key, decode(state))))
-        return ()
+        return self._bucket(self._values(key, self.spec.forms(key, decode(state))))
 
     @property
     def starts_in_bucket(self) -> bool:
@@ -189,15 +195,14 @@ def _may_be_long(column: Column) -> bool:
     return column.kind in TEXT_KINDS and column.spelling not in ("bool", "uuid", "time")
 
 
-def _may_have_long_value(column: Column, key: str, state: bytes) -> bool:
-    """Rule out most records without decoding them."""
-    if column.segment:
-        return len(key) > _SHORT_DIGITS_MAX or not key.isascii()  # a surrogate takes nine characters
-    if len(str(column.default)) > _SHORT_DIGITS_MAX:
-        return True
+def _may_have_long_value(column: Column, rows: Sequence[tuple[str, bytes]]) -> bool:
+    """Rule out most results at a fraction of the cost of `Selection.bucket`."""
+    if column.segment:  # a surrogate takes nine characters
+        return any(len(key) > _SHORT_DIGITS_MAX or not key.isascii() for key, _ in rows)
     if column.kind == "text":
-        return len(state) > TEXT_MAX
-    return len(state) - len(state.translate(None, b"0123456789")) > _SHORT_DIGITS_MAX
+        return any(is_long(column.of(decode(state))) for _, state in rows)
+    digits = b"".join([state for _, state in rows]).translate(_AS_ZEROS)
+    return b"0" * _SHORT_DIGITS_MAX in digits or len(str(column.default)) > _SHORT_DIGITS_MAX
 
 
 def _negated(value: str | float) -> bytes | float:
