@@ -9,6 +9,8 @@ import threading
 import uuid
 from contextvars import Context
 
+import pytest
+
 import synod
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options
@@ -130,7 +132,7 @@ async def test_each_program_keeps_its_verdict(options, caplog):
 
 
 @in_both
-async def test_a_conflict_changes_no_field_under_another_call(options, caplog):
+async def test_a_conflict_changes_no_field_under_another_call(options):
     """The first call fills a shared object, and loses its conflict while the second call relies on that object."""
     store, job = Store(options), Job(price=None)
     is_filled, is_sold = asyncio.Event(), asyncio.Event()
@@ -145,14 +147,13 @@ async def test_a_conflict_changes_no_field_under_another_call(options, caplog):
     async def second(job):
         assert job.price == 50
         is_sold.set()
-        await losing
+        with pytest.raises(synod.UserError, match="a Job among its arguments has changed"):
+            await losing
         return job.price
 
-    first.__name__ = first.__qualname__ = f"first_{uuid.uuid4().hex}"  # as in `Program`
     async with store.app.connect():
         await store.save(store.stocks, Stock(id=1))
         losing = asyncio.create_task(store.app.transaction(first)(job))
         await is_filled.wait()
         await store.save(store.stocks, Stock(id=1, left=0))
         assert await second(job) == 50
-    assert "keeps that change" in caplog.text

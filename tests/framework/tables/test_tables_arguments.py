@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import copy
 import itertools
+import operator
 import random
 import weakref
 from contextvars import Context
@@ -101,33 +102,83 @@ async def test_a_restart_stores_the_same_or_fails_and_undoes_no_change_of_other_
             await run_randomly(rng, shop, holder, is_changed=is_changed, is_shared=is_shared, restarts=restarts)
 
 
-async def test_the_caller_gets_the_values_of_the_last_attempt_unless_other_code_was_later(synod_cell, caplog):
-    shop, attempts, result = Shop(Order), itertools.count(1), {"own": 0, "shared": 0}
+@pytest.mark.parametrize("size", [0, 20_000])
+async def test_only_the_winners_dict_and_list_show_a_booking(synod_cell, size):
+    shop, barrier = Shop(Order), asyncio.Barrier(3)
+    orders = [{**dict.fromkeys(range(size)), "notes": []} for _ in range(3)]
 
-    async def function(given):
-        given["own"] = given["shared"] = next(attempts)
-        if given is not result:
-            result["shared"] = "later"
+    async def book(order, number):
+        if await shop.table.get(1) is None:
+            await shop.table.add(Order(id=1, count=number))
+            order["is_confirmed"] = True
+            order["notes"].append("confirmed")
+            await barrier.wait()
+        return order
 
     async with shop.app.connect():
-        await shop.restarted(function, result)
-    assert result == {"own": 2, "shared": "later"}
-    assert "keeps that change" not in caplog.text
+        results = await asyncio.gather(*(shop.transact(book, orders[n], n) for n in range(3)))
+        winner = (await shop.table.get(1)).count
+    assert [n for n in range(3) if "is_confirmed" in orders[n]] == [winner]
+    assert [n for n in range(3) if orders[n]["notes"]] == [winner]
+    assert all(map(operator.is_, results, orders, strict=True))
 
 
-async def test_a_change_that_only_a_lost_attempt_may_have_made_is_logged(synod_cell, caplog):
+async def test_calls_that_share_a_counter_a_queue_and_a_log_lose_no_change(synod_cell):
+    shop, counts, queue, log = Shop(Order), {"done": 0}, [*range(20)], []
+
+    async def work(counts, queue, log):
+        log.append(number := queue.pop())
+        await shop.table.add(Order(id=number))
+        counts["done"] += 1
+
+    async with shop.app.connect():
+        await asyncio.gather(*(shop.transact(work, counts, queue, log) for _ in range(20)))
+        assert await shop.table.count() == 20
+    assert (counts, queue, sorted(log)) == ({"done": 20}, [], [*range(20)])
+
+
+async def test_a_key_that_other_code_keeps_changing_saves_nothing(synod_cell):
+    shop, shared = Shop(Order), {"count": 0}
+
+    async def function(given):
+        await shop.table.add(Order(id=1))
+        given["count"] = "own"
+        await elsewhere(increment, shared, "count")
+
+    async with shop.app.connect():
+        with pytest.raises(synod.UserError, match="keep changing a dict"):
+            await shop.transact(function, shared)
+        assert await shop.table.count() == 0
+
+
+async def test_a_commit_that_fails_changes_no_argument(synod_cell):
+    shop, result = Shop(Order), {}
+
+    async def function(result):
+        (await shop.table.add(Order(id=1))).count = object()
+        result["is_sold"] = True
+
+    async with shop.app.connect():
+        with pytest.raises(synod.UserError):
+            await shop.transact(function, result)
+    assert result == {}
+
+
+async def test_a_change_that_a_lost_attempt_may_have_made_to_an_object_without_a_copy_is_refused(synod_cell):
     class Result(dict):
         pass
 
     shop, attempts = Shop(Order), itertools.count()
 
     async def function(result):
+        await shop.table.add(Order(id=1))
         if not next(attempts):
             result["is_sold"] = True
 
     async with shop.app.connect():
-        await shop.restarted(function, Result(is_sold=False))
-    assert "a Result among the arguments" in caplog.text
+        with pytest.raises(synod.UserError, match="a Result among its arguments has changed"):
+            await shop.restarted(function, Result(is_sold=False))
+        assert await shop.table.count() == 0
 
 
 async def test_a_field_that_other_code_has_assigned_too_prevents_a_restart(synod_cell):

@@ -94,13 +94,13 @@ class TransactionFunction(Protocol[P, R_co]):
 
         In another transaction, the function joins it. Its changes are then undone if it raises an exception.
 
-        Before a restart, the records among its arguments are changed back. Of any other argument that has changed, the next
-        attempt gets a copy as it was at the call. The first 10,000 lists, dicts, sets and models in the arguments are compared.
-        Objects of other classes, such as a queue, are not looked into.
+        Each attempt gets copies of the dicts, lists and sets among its arguments, and the last attempt's changes are merged into
+        yours. Before a restart, its assignments to records and other models are undone. That applies to the first 10,000 such
+        objects in the arguments. Objects of other classes, such as a queue, are not looked into.
 
         Raises:
             UserError: Nothing was saved, because the function changed a record that was loaded before the transaction. Or a
-                conflict requires a restart, and the function gets an iterator or a file, or adds or removes items of an argument.
+                conflict requires a restart, and the function gets an iterator or a file, or an argument has a change that cannot be undone.
             NotApplied: Nothing was saved, because of an outage, an invalid record, or other transactions that kept winning.
             OutcomeUnknown: The store did not confirm the commit.
         """

@@ -3,6 +3,9 @@
 Without middleware, a failed save raises an exception before the framework reaches the tasks. Middleware can hold the response
 back, catch that exception, or replace the response. It may also wait for the view to return, so a task cannot wait for the
 save in its place. It is *postponed* until the application has returned.
+
+FastAPI keeps a view's dependencies open for its tasks, and they can be closed only in the asyncio task that has opened them. So
+behind middleware, a view with `BackgroundTasks` runs in an asyncio task of its own, which can wait while the middleware continues.
 """
 
 # ruff: noqa: ANN401 -- classes and objects of the frameworks
@@ -10,16 +13,18 @@ save in its place. It is *postponed* until the application has returned.
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
 from contextvars import Context, copy_context
 from functools import partial
 from typing import Any
 
+from synod.framework.http.asgi import Scope
 from synod.framework.service.saving import SavingResponse, current_response
 from synod.framework.shards import current_gate
 
-from ._watch import current_watch
+from ._watch import Watch, current_watch
 
 
 def gate_task(call: Any) -> Any:
@@ -37,37 +42,70 @@ def gate_task(call: Any) -> Any:
         elif response is None or (watch is not None and watch.is_inside_view):  # the view itself awaits it
             await confirmed(target)
         elif not response.has_ended and response.postponed is not None:
-            _postpone(response, partial(confirmed, target), None if watch is None else watch.scope)
+            task = partial(_run_if_saved, response, copy_context(), partial(confirmed, target))
+            if watch is not None and watch.pause is not None:
+                await watch.pause()
+                await task()
+            else:
+                response.postponed.append(task)
         elif not response.is_withdrawn:
             await confirmed(target)
 
     return gated
 
 
-def _postpone(response: SavingResponse, task: Callable[[], Coroutine[Any, Any, None]], scope: Any) -> None:
-    """Keep the task's context variables, and the dependencies with `yield` that FastAPI would close after it."""
-    assert response.postponed is not None
-    dependencies = AsyncExitStack()
-    for name in ("fastapi_middleware_astack", "fastapi_inner_astack"):  # the first closes uploaded files
-        if isinstance(stack := (scope or {}).get(name), AsyncExitStack):
-            dependencies.push_async_exit(stack.pop_all())
-    caller, variables = asyncio.current_task(), copy_context()
+async def _run_if_saved(
+    response: SavingResponse, context: Context, task: Callable[[], Coroutine[Any, Any, None]]
+) -> None:
+    if response.is_begun and not response.is_withdrawn:
+        await asyncio.create_task(task(), context=context)
+
+
+def may_pause(scope: Scope, response: SavingResponse) -> bool:
+    """Return whether a request is for a view of FastAPI that has background tasks, and has passed through middleware."""
+    app = scope.get("app")
+    has_middleware = getattr(app, "user_middleware", None) or app is not response.app
+    return bool(has_middleware) and _takes_tasks(getattr(scope.get("route"), "dependant", None))
+
+
+def _takes_tasks(dependant: Any) -> bool:
+    if getattr(dependant, "background_tasks_param_name", None):
+        return True
+    return any(map(_takes_tasks, getattr(dependant, "dependencies", ())))
+
+
+async def run_pausable(view: Any, watch: Watch, response: SavingResponse) -> None:
+    """Run a view until it ends or calls `watch.pause`. It then continues as a postponed task."""
+    caller, resumed = asyncio.current_task(), asyncio.Event()
     assert caller is not None
+    paused: asyncio.Future[None] = caller.get_loop().create_future()
+    uploads = AsyncExitStack()
 
-    async def finish() -> None:
-        async with dependencies:
-            if response.is_begun and not response.is_withdrawn:
-                await _in_context(variables, task)
+    async def resume() -> None:
+        resumed.set()
+        async with uploads:
+            await task
 
-    async def finish_as_caller() -> None:
-        """A dependency can reset a context variable only in the context that has set it."""
-        await (finish() if asyncio.current_task() is caller else _in_context(caller.get_context(), finish))
+    async def pause() -> None:
+        assert response.postponed is not None
+        if not paused.done():
+            if isinstance(files := (watch.scope or {}).get("fastapi_middleware_astack"), AsyncExitStack):
+                uploads.push_async_exit(files.pop_all())
+            response.postponed.append(resume)
+            paused.set_result(None)
+        await resumed.wait()
 
-    response.postponed.append(finish_as_caller)
-
-
-async def _in_context(context: Context, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    await asyncio.create_task(work(), context=context)
+    watch.pause = pause
+    task = asyncio.create_task(view, context=caller.get_context())  # middleware sees the variables that the view sets
+    try:
+        await asyncio.wait([task, paused], return_when=asyncio.FIRST_COMPLETED)
+    except asyncio.CancelledError:
+        task.cancel()
+        with sys.modules["anyio"].CancelScope(shield=True):
+            await asyncio.wait([task])
+        raise
+    if not paused.done():
+        task.result()
 
 
 def gate_callback(callback: Callable[[], object]) -> Callable[[], object]:

@@ -16,7 +16,7 @@ from synod.framework.service.routes import ADMISSION_IN_SCOPE
 from synod.framework.service.saving import current_response
 from synod.runtime.libraries import part_of
 
-from ._background import gate_task
+from ._background import gate_task, may_pause, run_pausable
 from ._bypass import mark_asgi
 from ._patch import NEEDED, Patch
 from ._shared import MEDIA_TYPE, REJECTIONS, error_response, views_of
@@ -45,7 +45,10 @@ def _watch_function(with_handlers: Any) -> Any:
         async def watched(scope: Scope, receive: Receive, send: Send) -> None:
             watch, send = _watch(scope, send)
             with watch:
-                await app(scope, receive, send)
+                if watch.response is not None and may_pause(scope, watch.response):
+                    await run_pausable(app(scope, receive, send), watch, watch.response)
+                else:
+                    await app(scope, receive, send)
 
         return with_handlers(app if current_response() is None else watched, connection)
 

@@ -8,7 +8,7 @@ view gets their errors as a response and decides for itself.
 from __future__ import annotations
 
 import importlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import Final
 
@@ -31,13 +31,15 @@ class Watch:
         status_of: of the framework.
     """
 
-    __slots__ = ("_before", "_is_noting", "_route", "_status_of", "has_begun", "response", "scope")
+    __slots__ = ("_before", "_is_noting", "_route", "_status_of", "has_begun", "pause", "response", "scope")
 
     def __init__(self, scope: Scope | None, route: object, status_of: StatusOf) -> None:
         self.response, self._route, self._status_of = current_response(), route, status_of
         self.scope = scope
         self.has_begun = False
         """Whether the view has begun its response."""
+        self.pause: Callable[[], Awaitable[None]] | None = None
+        """Waits until the application has returned, if the view has a task of its own."""
         if scope is not None:
             self._is_noting = ADMISSION_IN_SCOPE in scope
         else:

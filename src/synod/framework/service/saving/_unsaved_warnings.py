@@ -55,14 +55,6 @@ class UnsavedWarnings:
                 *(self._service, write.key, write.method, write.path),
             )
 
-    def warn_of_repeated_orm_write(self, write: Write) -> None:
-        """Report a restart after a write through Django's ORM. Each one is logged, because each may leave a duplicate."""
-        _log.warning(
-            "%s: %s %s is restarted after it has written to a database through Django's ORM. The restart does not undo "
-            "that write, so the view may repeat it. Move the write into a task, or make it safe to repeat.",
-            *(self._service, write.method, write.path),
-        )
-
     def _is_first(self, route: object) -> bool:
         if route in self._warned_routes:
             return False
