@@ -31,26 +31,23 @@ class Row:
     async def _count(self, value):
         return await self._by_field.count(**{"item__contains": value[0]} if type(value) is list else {"item": value})
 
-    async def verdict(self, transact, caplog):
-        caplog.clear()
+    async def verdict(self, transact):
         await transact(self._by_field.put, self._model(item=self._given))
         assert self._stored is None or await self._count(self._stored)
         try:
             found = [await self._count(self._given)]
-        except synod.UserError:
-            return "refused"
+        except synod.UserError as error:
+            return "undecided" if "item: Annotated[..., synod.Lookup.VALIDATED]" in str(error) else "refused"
         if self._by_id is not None:
             await transact(self._by_id.put, self._model(item=self._given))
             found += [await self._by_id.get(self._given), await transact(self._by_id.delete, self._given)]
-        if set(map(bool, found)) == {self._should_find}:
-            return "right"
-        return "warned" if "item: Annotated[..., synod.Lookup.VALIDATED]" in caplog.text else "wrong"
+        return "right" if set(map(bool, found)) == {self._should_find} else "wrong"
 
 
 @in_both
 @pytest.mark.slow
 @pytest.mark.parametrize("is_declared", [False, True])
-async def test_each_lookup_keeps_its_verdict(options, caplog, is_declared):
+async def test_each_lookup_keeps_its_verdict(options, is_declared):
     app, rows = synod.Service("lookups", **options), {}
 
     @app.transaction
@@ -63,7 +60,7 @@ async def test_each_lookup_keeps_its_verdict(options, caplog, is_declared):
             for given in values:
                 rows[f"{name}: {given!r}"] = Row(app, len(rows), annotation, given, should_find=fields is SPELLINGS)
     async with app.connect():
-        verdicts = {name: await row.verdict(transact, caplog) for name, row in rows.items()}
+        verdicts = {name: await row.verdict(transact) for name, row in rows.items()}
     limits = DECLARED_LIMITS if is_declared else UNDECLARED_LIMITS
     assert {name: verdict for name, verdict in verdicts.items() if verdict != "right"} == limits
 
@@ -89,6 +86,23 @@ def test_the_last_declaration_in_an_annotation_counts(kind, meant, caplog):
     for model in (pydantic.create_model("Page", item=kind), dataclass):
         assert field_value(model, "item", "fr", is_item=kind == list[Language]) == meant
     assert not caplog.text
+
+
+@in_both
+async def test_a_lookup_as_given_finds_another_case_but_no_fallback(options):
+    language = Annotated[after(lambda code: known("en", "de")(code.strip().lower())), Lookup.AS_GIVEN]
+    app, model = synod.Service("lookups", **options), pydantic.create_model("Page", code=language, views=(int, 0))
+    pages = app.table("/pages/{code}", model)
+
+    @app.transaction
+    async def view(code):
+        page = await pages.get(code) or await pages.put(model(code=code))
+        page.views += 1
+
+    async with app.connect():
+        for code in "en", "de", "DE", " de ":
+            await view(code)
+        assert ((await pages.get("de")).views, await pages.get("fr"), await pages.count(code="DE")) == (3, None, 1)
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from typing import Any
 from ._compare import differences, dropped_fields
 from ._constraints import Constraint
 from ._details import Details, details_of, with_details
-from ._dump import PLAIN, Mismatch, dump
+from ._dump import PLAIN, CollidingKeys, Mismatch, dump
 from ._load import load
 from ._round_trip import checked_form
 from ._warnings import warn_once
@@ -71,16 +71,22 @@ class Argument:
             )
 
     def check_plain(self, value: object) -> None:
-        """Warn if an annotated value that `json.dumps` accepts would arrive changed, or violates a constraint."""
+        """Check a value that `json.dumps` accepts. Raise `Mismatch` if a part would be lost, and warn of other changes."""
+        received = value if type(value) in PLAIN else json.loads(json.dumps(value), object_pairs_hook=self._members)
         if not self._is_annotated:
             return
-        received = value if type(value) in PLAIN else json.loads(json.dumps(value))
         with contextlib.suppress(RecursionError):  # JSON may be nested more deeply than a comparison can follow
             if received is not value and repr(received) != repr(value):  # mere lists and dicts need no conversion
                 received = self.load_plain(received)
                 for problem in differences(value, received, self._function, self._name):
                     warn_once(*problem)
         self._constraint.check(received)
+
+    def _members(self, pairs: list[tuple[str, object]]) -> dict[str, object]:
+        members = dict(pairs)
+        if len(members) < len(pairs):
+            raise CollidingKeys((self._name,))
+        return members
 
     def load_plain(self, form: object) -> Any:
         """Return JSON with the annotated dict keys, tuples and enums, or unchanged if it does not fit."""

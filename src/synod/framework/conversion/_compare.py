@@ -8,19 +8,25 @@ import contextlib
 import datetime as dt
 import enum
 import functools
+import typing
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from ._bytes import BYTES_TYPES
-from ._dump import PLAIN, DumpedModel, are_plain, attribute_names, is_lazy_text, is_model
+from ._dump import PLAIN, DumpedModel, Mismatch, are_plain, attribute_names, is_lazy_text, is_model
+from ._fields import class_fields
 
 Problem = tuple[object, str, str]
 """A class or a function, its field or argument, and what is wrong with it."""
 
 
 def differences(sent: Any, received: Any, owner: object, name: str) -> Iterator[Problem]:
-    """Yield the fields that have not come back equal. A plain value may gain a type, such as 5 that of `Decimal`."""
+    """Yield the fields that have not come back equal. A plain value may gain a type, such as 5 that of `Decimal`.
+
+    Raises:
+        Mismatch: a value has come back with another meaning.
+    """
     kind: Any = type(sent)
     if sent is received or (
         (kind in PLAIN or kind in BYTES_TYPES or is_lazy_text(sent)) and _are_equal(sent, received)
@@ -28,7 +34,10 @@ def differences(sent: Any, received: Any, owner: object, name: str) -> Iterator[
         return
     if not isinstance(received, kind) or (type(received) is not kind and not is_model(kind)):
         change = f"comes back as {type(received).__name__} instead of {kind.__name__}"
-        yield owner, name, f"{change}. Annotate its exact type, and give the members of a union different values"
+        advice = "Annotate its exact type, and give the members of a union different values"
+        if _changes_meaning(sent, received, owner, name):
+            raise Mismatch((name,), f"this value {change}. {advice}")
+        yield owner, name, f"{change}. {advice}"
     elif is_model(kind):
         theirs = _attributes(received)
         for field, item in _attributes(sent).items():
@@ -51,6 +60,23 @@ def differences(sent: Any, received: Any, owner: object, name: str) -> Iterator[
         yield owner, name, "comes back without its time zone or fold. Use UTC, and keep the zone's name in a field"
     elif not _are_equal(sent, received):
         yield owner, name, "comes back with another value. Check its annotation, validators and alias"
+
+
+def _changes_meaning(sent: Any, received: Any, owner: object, name: str) -> bool:
+    """A secret must not become text that a response shows, nor a duration a number, nor one status another.
+
+    An enum may become its value, as JSON has it, or its namesake in the one enum that the field declares.
+    """
+    if isinstance(sent, enum.Enum) and isinstance(received, enum.Enum):
+        annotations = [field.annotation for field in class_fields(owner) if field.name == name]
+        return sent.name != received.name or _names_class(annotations, type(sent))
+    if hasattr(type(sent), "get_secret_value"):
+        return not hasattr(type(received), "get_secret_value")
+    return isinstance(sent, dt.timedelta) and not isinstance(received, dt.timedelta)
+
+
+def _names_class(annotations: Iterable[object], kind: type) -> bool:
+    return any(part is kind or _names_class(typing.get_args(part), kind) for part in annotations)
 
 
 def dropped_fields(form: Any, loaded: Any) -> Iterator[tuple[type, str]]:

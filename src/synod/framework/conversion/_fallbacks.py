@@ -11,10 +11,7 @@ values that have the form of the caller's value, but are clearly different. If t
                                    fixed prefix, one part is changed at a time
     a member of an enum            the other members
 
-If the field rejects all other values, the result of a text counts as an alias, with a warning.
-
-In doubt, a lookup follows only a result that resembles the caller's text. A missed record can be looked up again, but a
-deleted record is gone.
+If the field rejects all other values, an alias and a fallback look the same, and the field must declare its `Lookup`.
 """
 
 # ruff: noqa: ANN401 -- a value can have any type
@@ -23,7 +20,6 @@ from __future__ import annotations
 
 import contextlib
 import datetime as dt
-import difflib
 import enum
 import re
 import string
@@ -41,9 +37,6 @@ _WORDS_MAX: Final = 12
 _CODE_LENGTH_MAX: Final = 3
 """A field may accept only real codes, such as those of languages. Changing one letter of such a code usually finds others."""
 
-_RESEMBLANCE_MIN: Final = 0.75
-"""Between "en-GB" and "en-US", which have 0.6, and a phone number with and without its country code."""
-
 _ANY_DAY: Final = dt.date(2000, 1, 1)
 _INNER_VALUES: Final = 40
 _SHIFTS: Final = (1, -1, 3)
@@ -57,24 +50,28 @@ _STEPS: Final = (10**15 + 37, 10**9 + 7, 1_000_003, 10_007, 1009, 101, 31, 11, 3
 
 
 class Verdict(enum.Enum):
-    """What a validator's result is. The last two mean that the field rejects the other values."""
+    """What a validator's result is. `UNDECIDED` means that the other values do not tell."""
 
     CONVERSION = enum.auto()
     FALLBACK = enum.auto()
-    PERHAPS_CONVERSION = enum.auto()
-    PERHAPS_FALLBACK = enum.auto()
+    UNDECIDED = enum.auto()
+
+
+def is_respelled(given: object, result: object) -> bool:
+    """Return whether two values differ only in case, or in the whitespace around the first."""
+    return str(dump(result)).lower() == str(dump(given)).strip().lower() != ""
 
 
 def judge(convert: Convert, given: object, result: object, *, choices: list[object]) -> Verdict:
     """Judge what a field has made of a value. `choices` are the JSON forms of its enum or its `Literal`, if it has any."""
     form, text = dump(result), str(dump(given))
-    if str(form).lower() == text.strip().lower() != "":
+    if is_respelled(given, result):
         return Verdict.CONVERSION
     if form is None or form in _results(convert, _NONSENSE):
         return Verdict.FALLBACK
     if dump(given) in choices:
         others = [choice for choice in choices if choice not in (dump(given), form)]
-        return Verdict.FALLBACK if form in _results(convert, others) else _by_resemblance(text, form)
+        return Verdict.FALLBACK if form in _results(convert, others) else Verdict.UNDECIDED
     if (quantities := _quantities(given, result)) is None:
         return _judge_text(convert, text, form)
     return _judge_quantity(convert, given, result, *quantities)
@@ -123,7 +120,7 @@ def _judge_quantity(convert: Convert, given: object, result: object, start: Any,
     inner = outcomes(-size for size in (*steps, *(distance * count for count in range(2, _INNER_VALUES))))
     if len({moved for value, moved in inner if abs(value - moved) >= distance} - {end}) > 1:  # one is the other end
         return Verdict.CONVERSION
-    return Verdict.PERHAPS_FALLBACK if farthest is None else Verdict.FALLBACK
+    return Verdict.UNDECIDED if farthest is None else Verdict.FALLBACK
 
 
 def _like(given: object, result: object, quantity: Any) -> object:
@@ -149,10 +146,10 @@ def _judge_text(convert: Convert, text: str, form: object) -> Verdict:
         if form in _results(convert, _variants(text, replaced)):
             kept = [place.span() for place in places if place.span() not in replaced]
             is_constant = all(result == form for result in _results(convert, _variants(text, kept)))
-            return Verdict.FALLBACK if is_constant else _by_resemblance(text, form)
+            return Verdict.FALLBACK if is_constant else Verdict.UNDECIDED
     if results := [*_results(convert, _variants(text, [(0, len(text))]))]:
         if form in results and words == given_words[:1] != []:  # "en" for "en-US", and for unknown languages too
-            return Verdict.PERHAPS_CONVERSION
+            return Verdict.UNDECIDED
         return Verdict.FALLBACK if form in results else Verdict.CONVERSION
     if "".join(given_words) == "".join(words) != "":  # as for a number with a checksum, whose spaces are removed
         return Verdict.CONVERSION
@@ -165,14 +162,7 @@ def _judge_text(convert: Convert, text: str, form: object) -> Verdict:
         return Verdict.FALLBACK
     if len({*map(repr, results)} - {repr(form)}) > 1:
         return Verdict.CONVERSION
-    return Verdict.PERHAPS_CONVERSION  # the field rejects unknown values, as beside an alias
-
-
-def _by_resemblance(text: str, form: object) -> Verdict:
-    given, result = text.casefold(), str(form).casefold()
-    is_shortened = set(_WORD.findall(result)) <= set(_WORD.findall(given))
-    is_similar = difflib.SequenceMatcher(None, given[:100], result[:100]).ratio() >= _RESEMBLANCE_MIN
-    return Verdict.PERHAPS_CONVERSION if is_shortened or is_similar else Verdict.PERHAPS_FALLBACK
+    return Verdict.UNDECIDED  # the field rejects unknown values, as beside an alias
 
 
 def _variants(text: str, parts: list[tuple[int, int]], shifts: Iterable[int] = _SHIFTS) -> set[str]:

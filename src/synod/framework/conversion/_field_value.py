@@ -10,7 +10,7 @@
     returns None, or another fallback                  the value stays as it is
 
 The last row keeps a search for a blank token from finding every record that has no token. See `_fallbacks`.
-A field that declares its `Lookup` needs neither of the last two rows.
+A field that declares its `Lookup` needs neither of the last two rows. It must do so if `_fallbacks` cannot decide.
 """
 
 # ruff: noqa: ANN401 -- a value can have any type
@@ -21,12 +21,13 @@ import contextlib
 import copy
 import functools
 import json
-import logging
 from collections.abc import Callable
 from typing import Any
 
+from synod.base import UserError
+
 from ._dump import DumpedModel, dump, serialize_field
-from ._fallbacks import Verdict, judge
+from ._fallbacks import Verdict, is_respelled, judge
 from ._field_schema import (
     NOT_SCHEMAS,
     TEXT_OPTIONS,
@@ -42,46 +43,41 @@ from ._lookup import Lookup, declared_lookup
 from ._round_trip import fields_with_serializers
 from ._warnings import warn_once
 
-_log = logging.getLogger("synod.state")
-
 
 def field_value(model: type, name: str, given: object, *, is_item: bool = False) -> object:
     """Return what a field of a model would hold in place of a value, or that value itself.
 
     With `is_item`, the field is a list, and the value is one of its items.
+
+    Raises:
+        UserError: the field replaces the value, and only a declaration can tell whether the lookup should follow.
     """
-    if given is None or (lookup := declared_lookup(model, name)) is Lookup.AS_GIVEN:
+    if given is None:
         return given
+    lookup = declared_lookup(model, name)
     if (converter := _converter(model, name)) is None:
         if lookup is Lookup.VALIDATED:
             _warn_of_skipped_validator(model, name)
         return given
     convert = functools.partial(_converted, converter, is_item=is_item)
+    verdict = Verdict.FALLBACK
     with contextlib.suppress(Exception):  # a validator may raise anything
         form = dump(value := convert(copy.copy(given)))
         if form == dump(given):
             return given
         if lookup is Lookup.VALIDATED:
             return given if form in (None, "") else value
-        if dump(convert(json.loads(json.dumps(form)))) != form:
-            return given
-        verdict = judge(convert, given, value, choices=choices_of(model, name))
-        if verdict in (Verdict.PERHAPS_CONVERSION, Verdict.PERHAPS_FALLBACK):
-            _warn_of_doubt(model, name, given, value, is_followed=verdict is Verdict.PERHAPS_CONVERSION)
-        if verdict in (Verdict.CONVERSION, Verdict.PERHAPS_CONVERSION):
-            return value
-    return given
-
-
-def _warn_of_doubt(model: type, name: str, given: object, value: object, *, is_followed: bool) -> None:
-    if name not in (warned := _doubted_fields(model)):
-        warned.add(name)
-        given = value if hasattr(value, "get_secret_value") else given  # which is masked
-        _log.warning(
-            "%s.%s turns %.60r into %.60r, which may be another spelling or a fallback. The lookup finds %s. For a spelling, "
-            "write `%s: Annotated[..., synod.Lookup.VALIDATED]`. For a fallback, write synod.Lookup.AS_GIVEN there.",
-            *(model.__name__, name, given, value, "both values" if is_followed else "only the first value", name),
+        if lookup is Lookup.AS_GIVEN:
+            return value if is_respelled(given, value) else given
+        if dump(convert(json.loads(json.dumps(form)))) == form:
+            verdict = judge(convert, given, value, choices=choices_of(model, name))
+    if verdict is Verdict.UNDECIDED:
+        raise UserError(
+            f"{model.__name__}.{name} turns the value that you look for into another, which may be a spelling of it or "
+            "a fallback. Nothing was looked up. For a spelling, write "
+            f"`{name}: Annotated[..., synod.Lookup.VALIDATED]`. For a fallback, write synod.Lookup.AS_GIVEN there."
         )
+    return value if verdict is Verdict.CONVERSION else given
 
 
 def _warn_of_skipped_validator(model: type, name: str) -> None:
@@ -93,25 +89,30 @@ def _warn_of_skipped_validator(model: type, name: str) -> None:
     )
 
 
-@functools.lru_cache(maxsize=1024)
-def _doubted_fields(_model: type) -> set[str]:
-    return set()
+def encoded_text(model: Any, name: str, value: object, *, is_filter: bool = False) -> str | None:
+    """Return the text that a field stores for a text, if its serializer encodes that and its validator decodes it again.
 
-
-def encoded_text(model: Any, name: str, value: object) -> str | None:
-    """Return the text that a field stores for a text, if its serializer encodes that and its validator decodes it again."""
+    Raises:
+        UserError: the text is for a filter, and differs at each save, as with a salt.
+    """
     if type(value) is not str or name not in [field for _, field in fields_with_serializers(model)]:
         return None
-    with contextlib.suppress(Exception):  # the same for a serializer
+    try:
         record, convert = DumpedModel(model.model_construct(**{name: value})), _converter(model, name)
         serialize_field(record, "first", name)
         serialize_field(record, "second", name)
-        if convert is not None and type(text := record["first"]) is str and text != value and convert(text) == value:
-            if text != record["second"]:
-                advice = "Store a hash of the value in a field of its own, and use that"
-                warn_once(model, name, f"is encoded differently at each save, so filters and unique= miss it. {advice}")
-            return text
-    return None
+        if convert is None or type(text := record["first"]) is not str or text == value or convert(text) != value:
+            return None
+    except Exception:  # noqa: BLE001 -- a serializer or a validator may raise anything
+        return None
+    if text != record.get("second"):
+        advice = "Store a hash of the value in a field of its own, and use that"
+        if is_filter:
+            raise UserError(
+                f"{model.__name__}.{name} is encoded differently at each save, so no filter can find it. {advice}."
+            )
+        warn_once(model, name, f"is encoded differently at each save, so unique= misses it. {advice}")
+    return text
 
 
 def _converted(convert: Callable[[Any], Any], value: object, *, is_item: bool) -> object:

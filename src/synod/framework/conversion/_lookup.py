@@ -31,7 +31,7 @@ class Lookup(enum.Enum):
     """A lookup also finds what the field's validators make of your value, unless that is `None` or empty text."""
 
     AS_GIVEN = "as_given"
-    """A lookup uses your value as it is, even if the field strips or lowercases what it stores."""
+    """A lookup follows the validators only where they change the case of your value, or strip it."""
 
 
 @functools.lru_cache(maxsize=4096)  # more fields than an application has
