@@ -98,25 +98,36 @@ def test_a_correction_cannot_introduce_a_member_and_an_import_warns_and_keeps_it
         assert said.count("Nothing was changed") == 1
         assert stored() == before
 
-        assert listed in imported(typos, "--overwrite").stderr
+        assert "also write the field" in imported(typos, "--overwrite", code=2).stderr
+        assert stored() == before
+        typo["postcode"] = "2"
+        assert listed in imported(typos | {"credit": "0"}, "--overwrite").stderr
         assert not set_to(stored() | {"email": "a"})
         now = stored()
         assert [now["credti"], *(one["postcod"] for one in (now["home"], now["earlier"][1], now["named"]["work"]))] == [
             *"5111"
         ]
-        assert "Item has no field stok (did you mean stock?)" in state("/items/a", "--set", '{"stok": 7}').stderr
+        for record, code in ('{"stok": 7}', 2), ('{"stok": 7, "stock": 1}', 0):
+            assert "no field stok (did you mean stock?)" in state("/items/a", "--set", record, code=code).stderr
 
 
 @live_or_not
 def test_no_value_and_no_digit_is_lost_unseen(synod_cell, is_live):
     with started(is_live=is_live):
         set_to({"id": 1, "email": "", "credit": "5.10", "home": {"postcode": "2611"}})
-        said = set_to({"home": {}, "joined": "2026-01-01T00:00:00Z"})
-        assert 'have their defaults: home.postcode (was "2611"), credit (was "5.10")\n' in said
+        before = stored()
+        said = set_to({"home": {}, "joined": "2026-01-01T00:00:00Z"}, code=2)
+        assert 'leaves out home.postcode (was "2611"), credit (was "5.10").' in said
+        assert stored() == before
+        set_to(before | {"credit": "0"})
+        imported({"id": 1}, "--overwrite")
+        assert stored().get("home") != before["home"]
         long = '{"credit": 12345678901234567.89}'
-        assert 'write "12345678901234567.89"' in state("/customers/1", "--set", long, code=2).stderr
-        assert "rounding 1 number" in state("--import", "-", stdin=f'{{"key": "/customers/2", "state": {long}}}').stderr
-        state("/customers/1", "--set", '{"credit": 1.50e3}')
+        assert 'write "12345678901234567.89"' in state("/customers/2", "--set", long, code=2).stderr
+        line = f'{{"key": "/customers/2", "state": {long}}}'
+        assert 'write "12345678901234567.89"' in state("--import", "-", stdin=line, code=2).stderr
+        assert "/customers/2" not in state("--export").stdout
+        state("/customers/2", "--set", '{"credit": 1.50e3}')
 
 
 @pytest.mark.parametrize("record", [{"joined": "2026-01-01T00:00:00Z"}, {"email": "A@b", "credit": 5, "home": {}}])

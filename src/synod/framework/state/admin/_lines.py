@@ -13,9 +13,7 @@ import contextlib
 import json
 import math
 import re
-from collections.abc import Callable
 from decimal import Decimal
-from functools import partial
 from typing import Any, Final
 
 from synod.base import UserError, counted
@@ -75,7 +73,6 @@ def parse_lines(
     *,
     has_paths: bool = False,
     progress: Progress | None = None,
-    warn: Callable[[str], None] = lambda _: None,
 ) -> list[Row | StoredCall]:
     """Return the keys and calls of a whole file.
 
@@ -85,7 +82,6 @@ def parse_lines(
         ttl_s: after how long a key without `expires_at` expires; None keeps it.
         has_paths: whether the keys must be paths, as those of a service are. Only a service has calls.
         progress: counts the lines.
-        warn: is told of numbers that lose digits, which 0.5.0 accepted.
 
     Raises:
         UserError: a line is invalid, or a key or call occurs twice. The message lists the first such lines.
@@ -93,7 +89,6 @@ def parse_lines(
     rows: list[Row | StoredCall] = []
     problems: list[str] = []
     numbers: dict[str, int] = {}
-    rounded: list[str] = []
     expiry = None if ttl_s is None else agreed_time.time() + ttl_s
     advance = (progress or Progress()).step("reading lines")
     for number, found in enumerate(_LINE.finditer(_decoded(data, source)), start=1):
@@ -108,7 +103,7 @@ def parse_lines(
                 f"indented JSON with: jq -c '{'.' if line == '{' else '.[]'}'"
             )
         try:
-            row = _row_of(line, expiry, rounded)
+            row = _row_of(line, expiry)
         except (ValueError, RecursionError, UserError) as error:
             problems.append(f"line {number}: {cause_of(error, with_advice=False).rstrip('.')}")
             continue
@@ -130,20 +125,17 @@ def parse_lines(
         more = "\n  ..." if len(problems) > _PROBLEMS_SHOWN else ""
         count = ("at least " if len(problems) == _PROBLEMS_MAX else "") + counted(len(problems), "invalid line")
         raise UserError(f"{source} has {count}. Nothing was imported.{listed}{more}")
-    if rounded:
-        warn(f"rounding {counted(len(rounded), 'number')} of {source}: {rounded[0]}")
     return rows
 
 
 def parse_state(text: str | bytes, called: str, *, may_be_empty: bool = False, example: str | None = None) -> bytes:
     """Return the state that an operator has typed, as it is stored. Raise `UserError`, whose text states no outcome."""
-    rounded: list[str] = []
     try:
-        state = json.loads(text, object_pairs_hook=_without_duplicates, parse_float=partial(_float_of, rounded))
+        state = json.loads(text, object_pairs_hook=_without_duplicates, parse_float=_exact_float)
+    except _Rounded as error:
+        raise UserError(f"in {called}, {error}.") from None
     except (ValueError, RecursionError) as error:
         raise UserError(f"{called} is not valid JSON: {error}.") from None
-    if rounded:
-        raise UserError(f"in {called}, {rounded[0]}.")
     if not isinstance(state, dict):
         example = example or '{"stock": 3}'
         raise UserError(f"{called} must be a JSON object such as {example}, got {json.dumps(state):.60}.")
@@ -155,13 +147,21 @@ def parse_state(text: str | bytes, called: str, *, may_be_empty: bool = False, e
         raise UserError(cause_of(error, with_advice=False)) from None
 
 
-def _float_of(rounded: list[str], text: str) -> float:
-    """Return a number of JSON, and describe it in `rounded` if it loses digits."""
+class _Rounded(ValueError):
+    """A number has more digits than a float."""
+
+
+def _exact_float(text: str) -> float:
     number = float(text)
+    if text == repr(number) or not math.isfinite(number):  # an infinity is refused with its place
+        return number
     with contextlib.suppress(ArithmeticError):  # an absurd exponent
-        if text != repr(number) and math.isfinite(number) and Decimal(text) != Decimal(repr(number)):
-            rounded.append(f'{text:.60} would become {number!r}. To keep all digits of a Decimal, write "{text:.60}"')
-    return number
+        if Decimal(text) == Decimal(repr(number)):
+            return number
+    raise _Rounded(
+        f'{text:.60} would become {number!r}. To keep all digits of a Decimal, write "{text:.60}", and for a float, '
+        f"write {number!r}"
+    )
 
 
 def _opens_indented_json(line: str) -> bool:
@@ -179,12 +179,12 @@ def _decoded(data: bytes, source: str) -> str:
         raise UserError(f"{source} {problem}. Nothing was imported. Save it as UTF-8 text.") from None
 
 
-def _row_of(line: str, default_expiry: float | None, rounded: list[str]) -> Row | StoredCall:
+def _row_of(line: str, default_expiry: float | None) -> Row | StoredCall:
     if len(line) > _LINE_CHARACTERS_MAX:
         advice = "convert an array with: jq -c '.[]'" if line.startswith("[") else _SHAPE
         raise ValueError(f"it has {len(line):,} characters, and the limit is {_LINE_CHARACTERS_MAX:,}; {advice}")
     try:
-        fields = json.loads(line, object_pairs_hook=_without_duplicates, parse_float=partial(_float_of, rounded))
+        fields = json.loads(line, object_pairs_hook=_without_duplicates, parse_float=_exact_float)
     except json.JSONDecodeError as error:
         raise ValueError(f"not JSON at column {error.colno} ({error.msg}); {_SHAPE}") from None
     if isinstance(fields, list):

@@ -1,9 +1,10 @@
 """Finds what a model would accept without a word: members that it lacks, and fields that fall back to their defaults.
 
-a change                                 correction of a table   correction of a view   import or restore
----------------------------------------  ----------------------  ---------------------  -----------------
-introduces a member that no model has    is refused              warns                  warns
-leaves out a field that had a value      warns                   warns                  is as intended
+a change                                     correction of a table   correction of a view   import or restore
+-------------------------------------------  ----------------------  ---------------------  -----------------
+introduces a member that no model has        is refused              warns                  warns
+and lacks a field with almost the same name  is refused              is refused             is refused
+leaves out a field that had a value          is refused              is refused             is as intended
 """
 
 # ruff: noqa: ANN401 -- any JSON
@@ -25,15 +26,22 @@ from synod.framework.state.models import EMPTY, decode
 
 _SHOWN_MAX: Final = 50
 
+_TYPO_SIMILARITY_MIN: Final = 0.8
+"""Two swapped letters in a name of five or six, as in `credti`, reach this."""
+
 _Path = tuple[str | int, ...]
 
 
 class FieldDifference(NamedTuple):
-    """A member that its class lacks, with the names that the class has. Or a field that the state lacks, with its schema."""
+    """A member that its class lacks, with the names that the class has. Or a field that the state lacks, with its schema.
+
+    `absent` are those names that the state lacks, unless a validator may supply them.
+    """
 
     path: _Path
     names: Sequence[str] = ()
     field: dict[str, Any] | None = None
+    absent: Sequence[str] = ()
 
 
 def review_members(models: Sequence[ModelSchema], key: str, old: bytes, new: bytes, *, is_import: bool) -> list[str]:
@@ -62,16 +70,21 @@ def review_members(models: Sequence[ModelSchema], key: str, old: bytes, new: byt
         text = f"{key}: {models[0].model} has no field {', '.join(map(_with_nearest, added[:_SHOWN_MAX]))}"
         if models[0].is_table and not is_import:
             raise UserError(f"{text}. Correct the spelling, or use --import for a field of another release.")
+        if any(map(_replaces_field, added)):
+            raise UserError(f"{text}. Correct the spelling, or also write the field with the similar name.")
         warnings.append(text)
     reset: dict[str, None] = {}
     if not is_import:
-        for path, _, field in (difference for differences in found for difference in differences):
+        for path, _, field, _ in (difference for differences in found for difference in differences):
             with contextlib.suppress(LookupError, TypeError):  # the old state lacks it too
                 value: Any = reduce(getitem, path, before)  # type: ignore[arg-type]  # lists take the numbers
                 if field is not None and value != field.get("default", ...) and path[0] not in models[0].ids:
                     reset[f"{_named(path)} (was {json.dumps(value):.200})"] = None
     if reset:
-        warnings.append(f"{key}: fields that were left out now have their defaults: {', '.join([*reset][:_SHOWN_MAX])}")
+        raise UserError(
+            f"{key}: the new record leaves out {', '.join([*reset][:_SHOWN_MAX])}. Write each field, also one that should "
+            "get its default. To replace the record without them, use --import with --overwrite."
+        )
     return warnings
 
 
@@ -87,6 +100,12 @@ def distinct_warnings(warnings: Iterable[str]) -> list[str]:
 def _named(path: _Path) -> str:
     """An index is no part of the name, because items move."""
     return "".join("[]" if isinstance(part, int) else f".{part:.60}" for part in path)[1:]
+
+
+def _replaces_field(difference: FieldDifference) -> bool:
+    """Return whether a model would show a default in place of this member's value."""
+    name = str(difference.path[-1])[:60].lower()
+    return bool(difflib.get_close_matches(name, difference.absent, cutoff=_TYPO_SIMILARITY_MIN))
 
 
 def _with_nearest(difference: FieldDifference) -> str:
@@ -113,14 +132,14 @@ def _walk(schema: Any, value: Any, path: _Path, root: dict[str, Any]) -> Iterato
     fields = schema.get("properties", {})
     known = {other: field for name, field in fields.items() for other in field_names(name, field)}
     others = next(iter(schema.get("patternProperties", {}).values()), schema.get("additionalProperties"))
+    missing = {name: field for name, field in fields.items() if value.keys().isdisjoint(field_names(name, field))}
     for name, item in value.items():
         if name in known or others not in (None, False) or "properties" not in schema:
             yield from _walk(known.get(name, others), item, (*path, name), root)
         elif name.removesuffix(DETAILS_SUFFIX) not in known:
-            yield FieldDifference((*path, name), [*fields])
-    for name, field in fields.items():
-        if value.keys().isdisjoint(names := field_names(name, field)):
-            yield from (FieldDifference((*path, other), field=field) for other in names)
+            yield FieldDifference((*path, name), [*fields], absent=[] if schema.get("x-converted") else [*missing])
+    for name, field in missing.items():
+        yield from (FieldDifference((*path, other), field=field) for other in field_names(name, field))
 
 
 def _options(schema: Any, value: dict[str, Any] | list[Any], root: dict[str, Any]) -> Iterator[dict[str, Any]]:

@@ -34,9 +34,7 @@ def read_rows(file: str, name: str, ttl_s: float | None, progress: Progress) -> 
     except OSError as error:
         cure = " Split it with `split -C 200M`, and import each part." if isinstance(error, FileTooLarge) else ""
         raise UserError(f"cannot read {source}: {error.strerror}. Nothing was imported.{cure}") from None
-    rows = parse_lines(
-        data, source, ttl_s, has_paths=not name.startswith("system:"), progress=progress, warn=print_error
-    )
+    rows = parse_lines(data, source, ttl_s, has_paths=not name.startswith("system:"), progress=progress)
     if not rows:
         raise UserError(f"{source} contains no records. Nothing was imported. Check that the export succeeded.")
     return rows
