@@ -2,6 +2,7 @@
 
 # ruff: noqa: F401, F811 -- imported fixtures
 
+import asyncio
 import contextlib
 import dataclasses
 import json
@@ -35,6 +36,7 @@ from synod.core.tree import TTL, _snapshot, live_znodes
 from synod.core.tree._znode import TtlZnode
 from synod.formats.state import Layout, Location, StateValue
 from synod.framework.state.bulk import Progress
+from synod.framework.state.cell import CellRows, _tree_copy
 from synod.framework.state.postgres import Database
 from synod.tools.cli import _backup
 from synod.tools.cli.state import _sql
@@ -135,16 +137,89 @@ def test_without_temporary_space_an_export_has_the_same_lines(store, cell, reque
         pytest.param("zookeeper", "synod import", marks=[pytest.mark.thorough, pytest.mark.requires("zookeeper")]),
     ],
 )
-def test_without_a_snapshot_an_export_warns_and_the_other_commands_fail(store, cure, synod_cell, request, monkeypatch):
+def test_without_a_snapshot_an_export_succeeds_and_the_other_commands_fail(
+    store, cure, synod_cell, request, monkeypatch
+):
     if store == "zookeeper":
         monkeypatch.setenv("SYNOD_CELL", request.getfixturevalue("zookeeper").hosts)
     load({"/items/a": {"stock": 1}})
     with TestClient(synod.Service("shop", FastAPI(), key="/items/{sku}", state=True)):
         export = run("state", "shop", "--export")
-    assert (json.loads(export.stdout)["key"], cure in export.stderr) == ("/items/a", True)
+    assert (json.loads(export.stdout)["key"], export.stderr) == ("/items/a", "")
     for words in (("--export", "--snapshot"), ("--sql", "FROM state")):
         refused = run("state", "shop", *words, code=2)
         assert (refused.stdout, cure in refused.stderr) == ("", True)
+
+
+@pytest.fixture(
+    params=["cell", pytest.param("zookeeper", marks=[pytest.mark.thorough, pytest.mark.requires("zookeeper")])]
+)
+def no_snapshot(request, synod_cell, monkeypatch):
+    if request.param == "zookeeper":
+        monkeypatch.setenv("SYNOD_CELL", request.getfixturevalue("zookeeper").hosts)
+    load({f"/accounts/{number}": {"cents": 1} for number in range(ACCOUNTS)}, name="bank")
+
+
+@contextlib.contextmanager
+def changes_while_reading(monkeypatch, count):
+    """After each of so many reads of an export, move a cent to a new account or to a timer, and delete the old account."""
+    app, left = synod.Service("bank", session_timeout_ms=20_000), iter(range(count))
+    accounts = app.table("/accounts/{name}", dataclasses.make_dataclass("Account", [("name", str), ("cents", int)]))
+
+    @app.task
+    async def credit(cents: int):
+        pass
+
+    @app.transaction
+    async def move(number: int):
+        account = await accounts.get(str(number))
+        if number % 2:
+            credit.send_after(3600, account.cents)
+        else:
+            await accounts.add(dataclasses.replace(account, name=f"new{number}"))
+        await accounts.delete(account.name)
+
+    read = CellRows._read
+
+    async def read_and_change(*arguments):
+        row = await read(*arguments)
+        if (number := next(left, None)) is not None:
+            await asyncio.to_thread(client.portal.call, move, number)
+        return row
+
+    with TestClient(app) as client:
+        monkeypatch.setattr(CellRows, "_read", read_and_change)
+        yield
+
+
+def test_without_a_snapshot_an_export_has_the_exact_total(no_snapshot, monkeypatch):
+    with changes_while_reading(monkeypatch, 40):
+        export = run("state", "bank", "--export")
+    lines = list(map(json.loads, export.stdout.splitlines()))
+    assert sum((line.get("state") or line["arguments"])["cents"] for line in lines) == ACCOUNTS
+    assert (sum("call" in line for line in lines), sum("new" in line.get("key", "") for line in lines)) == (20, 20)
+
+
+def test_without_a_snapshot_or_a_pause_an_export_fails(no_snapshot, monkeypatch):
+    monkeypatch.setattr(_tree_copy, "PATIENCE_S", -1)
+    with changes_while_reading(monkeypatch, 40):
+        refused = run("state", "bank", "--export", code=2)
+    assert (refused.stdout, "Stop all instances" in refused.stderr) == ("", True)
+
+
+def test_an_export_that_has_lost_its_watch_fails(synod_cell, monkeypatch):
+    load({"/items/a": {"stock": 1}})
+    read = CellRows._read
+
+    async def read_and_reconnect(self, *arguments):
+        row = await read(self, *arguments)
+        synod_cell.cut(self._cell)
+        await self._cell.sync()
+        return row
+
+    monkeypatch.setattr(CellRows, "_read", read_and_reconnect)
+    refused = run("state", "shop", "--export", code=3)
+    assert (refused.stdout, "was interrupted" in refused.stderr) == ("", True)
 
 
 def test_a_download_is_not_recorded_as_a_backup_and_has_no_name(tmp_path, monkeypatch):

@@ -1,4 +1,4 @@
-"""`synod state --export`: print a snapshot, or else the keys and calls as they are read one after another."""
+"""`synod state --export`: print the keys and calls of one moment, from a snapshot or else straight from their store."""
 
 from __future__ import annotations
 
@@ -9,10 +9,12 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from functools import partial
 from typing import Final
 
-from synod.base import SynodError, counted
+from synod.base import counted
 from synod.formats.state import StoredCall
-from synod.framework.state.admin import StateAdmin, all_calls, line_of, line_of_call
-from synod.framework.state.bulk import KEYS, Row, Rows
+from synod.framework.state.admin import StateAdmin, line_of, line_of_call
+from synod.framework.state.bulk import Row
+from synod.framework.state.cell import KeepsChanging
+from synod.framework.state.postgres import PostgresRows
 from synod.tools.cli._output import print_error
 
 from ._snapshot import NoSnapshot, Snapshot, WithAdmin, check_unchanged, locate_complete
@@ -40,46 +42,51 @@ def export(fill: Callable[[Snapshot], None], fallback: WithAdmin | None) -> None
 def _export_rows(rows: Iterable[Row | StoredCall]) -> None:
     with_nul = 0
     for row in rows:
-        line = line_of(row) if isinstance(row, Row) else line_of_call(row)
+        line = _line(row)
         with_nul += _has_nul(line)
         sys.stdout.buffer.write(line)
     _warn_of_nul(with_nul)
 
 
 async def _export_pages(admin: StateAdmin, reason: str) -> None:
-    location = await locate_complete(admin)
-    was_in_use, with_nul = await admin.locator.instances(), 0
-    pending = bytearray()
-    try:
-        async for line in _lines(admin, await admin.rows(location)):
-            with_nul += _has_nul(line)
-            pending += line
-            if len(pending) >= _WRITE_BYTES:
-                data, pending = pending, bytearray()
-                await asyncio.to_thread(_write, data)  # a slow reader must not stop the session's heartbeats
-    except SynodError:
-        _write(pending)  # what could be read
-        raise
+    with_nul, pending = 0, bytearray()
+    async for row in _rows(admin, reason):
+        line = _line(row)
+        with_nul += _has_nul(line)
+        pending += line
+        if len(pending) >= _WRITE_BYTES:
+            data, pending = pending, bytearray()
+            await asyncio.to_thread(_write, data)  # a slow reader must not stop the session's heartbeats
     await asyncio.to_thread(_write, pending)
-    await check_unchanged(admin, location)
-    if was_in_use or await admin.locator.instances():
-        print_error(f"{admin.name} is running, so the records were exported at different moments, not as a snapshot")
-        if await admin.locator.has_had_calls():
-            print_error(
-                "the tasks may not match the records, so importing this export can lose or repeat their effects"
-            )
-        print_error(f"{reason} Or stop all instances.")
     _warn_of_nul(with_nul)
 
 
-async def _lines(admin: StateAdmin, rows: Rows) -> AsyncIterator[bytes]:
-    async for page in admin.pages(rows, KEYS, "exporting"):
-        for row in page:
-            yield line_of(row)
-    advance = admin.progress.step("exporting tasks")
-    async for call in all_calls(rows.calls):
-        yield line_of_call(call)
-        advance(1)
+async def _rows(admin: StateAdmin, reason: str) -> AsyncIterator[Row | StoredCall]:
+    """Yield the rows of one moment without a temporary file. `reason` says why there is no snapshot."""
+    location = await locate_complete(admin)
+    if isinstance(rows := await admin.rows(location), PostgresRows):
+        advance = admin.progress.step("exporting records and tasks")
+        async with contextlib.aclosing(rows.snapshot(is_sorted=True)) as pages:
+            async for page in pages:
+                for _, row in page:
+                    yield row
+                advance(len(page))
+        await check_unchanged(admin, location)
+        return
+    try:
+        found = await admin.in_cell.at_one_moment()
+    except KeepsChanging:
+        raise NoSnapshot(
+            f"{admin.name} writes without a pause, so its records cannot be read at one moment. Nothing was exported. "
+            f"Stop all instances, or get a snapshot: {reason}"
+        ) from None
+    await check_unchanged(admin, location)
+    for row in found:
+        yield row
+
+
+def _line(row: Row | StoredCall) -> bytes:
+    return line_of(row) if isinstance(row, Row) else line_of_call(row)
 
 
 def _write(data: bytearray) -> None:
