@@ -1,4 +1,4 @@
-"""`synod state --sql` reads what the model reads, and the queries of 0.5.0 keep their results."""
+"""`synod state --sql` reads what the model reads, and gives the exact result or fails."""
 
 # ruff: noqa: F401, F811 -- imported fixtures
 
@@ -14,7 +14,7 @@ from uuid import UUID, uuid4
 import duckdb
 import pytest
 from fastapi import FastAPI
-from pydantic import AliasChoices, BaseModel, Field
+from pydantic import AliasChoices, BaseModel, Field, model_validator
 from starlette.testclient import TestClient
 
 import synod
@@ -109,6 +109,12 @@ def warnings(query):
     return run("state", "shop", "--sql", query).stderr
 
 
+def refusal(query, *words):
+    refused = run("state", "shop", "--sql", query, *words, code=2)
+    assert refused.stdout == ""
+    return refused.stderr
+
+
 @pytest.mark.parametrize("source", [*STORES, "backup"])
 def test_types_and_defaults_are_those_of_the_model(source, cell, replica, request):
     url = request.getfixturevalue("url") if source == "postgres" else None
@@ -199,7 +205,7 @@ def test_where_sql_may_differ_from_a_model_it_warns_and_drops_nothing(cell):
     assert warnings("FROM calls") == ""
 
 
-def test_a_default_that_differs_between_starts_gets_a_warning(cell):
+def test_a_default_that_differs_between_starts_is_refused(cell):
     load({"/orders/1": {"cents": 5}})
     for start in range(3):
 
@@ -208,43 +214,42 @@ def test_a_default_that_differs_between_starts_gets_a_warning(cell):
             host: str = f"host-{start}"
 
         publish(Hosted)
-    assert values("SELECT host FROM orders") == [("host-1",)]
-    assert "may differ between starts" in warnings("FROM orders")
+    assert "only the application knows its value" in refusal("SELECT host FROM orders")
+    assert values("SELECT cents FROM orders") == [(5,)]
 
 
-def test_the_queries_of_0_5_0_keep_their_results_with_a_schema(cell):
-    load({"/orders/1": {"placed_at": "2026-05-04T10:00:00+00:00", "price": "9.90", "items": {"apple": 2}, "code": 7}})
-    publish(Order)
-    assert values("SELECT placed_at::DATE, price::DECIMAL(10,2), items['apple'], code + 1 FROM orders") == [
-        ("2026-05-04", Decimal("9.90"), 2, 8)
-    ]
-    for query, result in {
-        "SELECT substr(placed_at, 1, 7), price FROM orders WHERE placed_at LIKE '2026-05-04T%'": (
-            "2026-05",
-            Decimal("9.90"),
-        ),
-        "SELECT count(*) FROM orders WHERE placed_at >= '2026-05'": (1,),
-        "SELECT items.* FROM orders": (2,),
-        "SELECT items.*, placed_at[:4], price[:1] FROM orders": (2, "2026", "9"),
-        "CREATE TABLE a AS SELECT placed_at[:4] FROM orders; SELECT a.*, year(placed_at) FROM a, orders": (
-            "2026",
-            2026,
-        ),
-    }.items():
-        assert (values(query), "a statement ran with" in warnings(query)) == ([result], True)
+def test_a_value_that_a_validator_supplies_is_refused_until_it_is_stored(cell):
+    class Renamed(BaseModel):
+        id: int
+        credits: int = 0
+
+        @model_validator(mode="before")
+        @classmethod
+        def rename(cls, data):
+            return {"credits": data.get("points", 0)} | data
+
+    load({"/orders/1": {"id": 1, "points": 500}, "/orders/2": {"id": 2, "credits": 7}})
+    app = synod.Service("shop", FastAPI())
+    orders = app.table("/orders/{id}", Renamed)
+    with TestClient(app):
+        for query in "SELECT sum(credits) FROM orders", "SELECT id FROM orders WHERE credits > 9", "FROM orders":
+            assert "Table.migrate" in refusal(query)
+        assert values("SELECT count(*), max(id) FROM orders WHERE id > 0") == [(2, 2)]
+        assert values("SELECT sum((state->'points')::INT) FROM state") == [(500,)]
+        orders.blocking.migrate()
+    assert values("SELECT sum(credits) FROM orders") == [(507,)]
 
 
-def test_a_statement_gets_only_the_text_that_it_needs(cell):
+def test_decimals_and_times_become_text_only_by_a_cast(cell):
     prices = enumerate(["99.49", "477.48"])
     load({f"/orders/{n}": {"placed_at": "2026-11-04T10:00:00Z", "price": price} for n, price in prices})
     publish(Order)
-    query = "SELECT max(price) FROM orders WHERE placed_at LIKE '2026-11%'"
+    assert "cast" in refusal("SELECT max(price) FROM orders WHERE price LIKE '%.4%'")
+    query = "SELECT max(price) FROM orders WHERE price::VARCHAR LIKE '%.4%' AND placed_at::VARCHAR LIKE '2026-11%'"
     assert values(query) == [(Decimal("477.48"),)]
-    assert "with dates and times as text, so they compare as text. Cast" in warnings(query)
-    assert values("SELECT year(placed_at) FROM orders WHERE price LIKE '99%'") == [(2026,)]
 
 
-def test_numbers_without_an_exact_type_stay_numbers(cell):
+def test_numbers_without_an_exact_type_keep_their_digits_and_need_a_cast(cell):
     class Measured(BaseModel):
         fine: Decimal
         huge: int
@@ -254,33 +259,102 @@ def test_numbers_without_an_exact_type_stay_numbers(cell):
         nested: dict[str, list[Decimal]]
 
     small = {"fine": "9.5", "huge": 9, "mixed": 9.5, "ratio": 9, "limit": "9", "nested": {"a": ["9", "1E-40"]}}
-    large = {"fine": "12000000", "huge": 10**40, "mixed": 2**60, "ratio": "inf", "limit": "Infinity"}
+    large = {"fine": "12000000", "huge": 10**40 + 1, "mixed": 2**60 + 1, "ratio": "inf", "limit": "Infinity"}
     third = {"fine": str(Decimal(1) / 3000), "ratio": "NaN"}
     load({"/orders/1": small, "/orders/2": large | {"nested": {"a": ["10"]}}, "/orders/3": small | third})
     publish(Measured)
-    query = """SELECT max(fine), max(huge) > 1e39, max(mixed) > 1e18, count(*) FILTER (isinf(ratio) OR isnan(ratio)),
-        isinf(max("limit")), max(nested['a'][1]) FROM orders"""
-    assert values(query) == [(12000000, True, True, 2, True, 10)]
-    lines = warnings(query).splitlines()
-    assert [line.partition("orders: ")[2].split()[0] for line in lines] == [
-        "fine",
-        "huge",
-        "mixed",
-        "limit",
-        "nested[][]",
-    ]
-    assert all("rounded to DOUBLE" in line for line in lines)
+    assert values("SELECT huge, mixed FROM orders WHERE key = '/orders/2'") == [(10**40 + 1, 2**60 + 1)]
+    assert values("SELECT fine FROM orders WHERE key = '/orders/3'") == [(third["fine"],)]
+    for value in "fine", "huge", "mixed", '"limit"', "nested['a'][1]":
+        assert "which is JSON" in refusal(f"SELECT max({value}) FROM orders")
+    refusal("SELECT sum(huge) FROM orders")
+    query = """SELECT max(TRY_CAST(fine AS DOUBLE)), max(huge::DOUBLE) > 1e39,
+        count(*) FILTER (isinf(ratio) OR isnan(ratio)), isinf(max(TRY_CAST("limit" AS DOUBLE))) FROM orders"""
+    assert values(query) == [(12000000, True, 2, True)]
 
 
-def test_a_number_or_a_time_beside_text_gets_a_warning_with_a_cure(cell):
-    load({"/orders/1": {"price": "9.5", "code": 9, "day": "2026-05-04"}, "/orders/2": {"price": "12"}})
-    load({"/orders/3": {"price": "free", "code": "a", "day": "10000-01-01"}})
-    publish(Order)
-    for name in ("price", "code", "day"):
-        text = warnings(f"SELECT max({name}) FROM orders")
-        assert f"{name} has values of several types, so it compares as text. Use TRY_CAST" in text
-        assert text.count("compares as text") == 1
-    assert values("SELECT max(TRY_CAST(price AS DECIMAL)) FROM orders") == [(12,)]
+@pytest.mark.parametrize("store", STORES)
+def test_a_mixed_column_is_not_compared_without_a_cast(store, cell, request):
+    url = request.getfixturevalue("url") if store == "postgres" else None
+    where = ("--database", url) if url else ()
+    first = {"price": "9.5", "code": 9, "day": "2026-05-04", "placed_at": "2026-05-04T10:00:00", "refund": "9 EUR"}
+    second = {"price": "12", "code": 100, "placed_at": "2026-05-04T11:00:00+02:00", "refund": "10 EUR"}
+    third = {"price": "free", "code": "a", "day": "10000-01-01"}
+    load({"/orders/1": first, "/orders/2": second, "/orders/3": third}, *where)
+    publish(Order, state=url or True)
+    for name in "price", "code", "day", "placed_at", "refund":
+        assert f"sorts {name}, which is JSON" in refusal(f"SELECT max({name}) FROM orders", *where)
+    query = """SELECT max(TRY_CAST(price AS DECIMAL)), max(TRY_CAST(code AS DOUBLE)), max(code->>'$'),
+        hour(max(TRY_CAST(placed_at AS TIMESTAMPTZ))) FROM orders"""
+    assert values(query, *where) == [(12, 100, "a", 10)]
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT size AS s FROM pages ORDER BY 1",
+        "WITH a AS (SELECT size AS s FROM pages) SELECT min(s) FROM a",
+        "FROM pages WHERE size > 9",
+        "FROM pages WHERE size IN (9, 10)",
+        "FROM pages WHERE size BETWEEN '1' AND '5'",
+        "FROM pages a JOIN pages b ON a.size < b.size",
+        "SELECT arg_max(key, size) FROM pages",
+        "SELECT median(size) FROM pages",
+        "SELECT greatest(size, 9) FROM pages",
+        "SELECT rank() OVER (ORDER BY size) FROM pages",
+        "SELECT list(key ORDER BY size) FROM pages",
+        "SELECT list_max(list(size)) FROM pages",
+        "SELECT list_sort(list(size)) FROM pages",
+        "SELECT max({a: size}) FROM pages",
+        "SELECT max(state->'size') FROM state",
+        "CREATE TABLE a AS FROM pages; SELECT max(size) FROM a",
+        "PIVOT pages ON key USING max(size)",
+        "COPY (SELECT 1) TO 'own.csv'; SELECT max(size) FROM pages, 'own.csv'",
+        "CREATE VIEW a AS FROM pages; SELECT max(size) FROM a",
+        "COPY (FROM pages ORDER BY size LIMIT 1) TO 'pages.csv'",
+    ],
+)
+def test_no_form_of_a_query_compares_json(query, cell, tmp_path):
+    load({"/pages/1": {"size": 9.4}, "/pages/2": {"size": 100}, "/pages/3": {"size": 2**60}})
+    shaped(cell, "/pages/{}")
+    assert "which is JSON" in refusal(query)
+    assert not (tmp_path / "pages.csv").exists()
+
+
+def test_a_mixed_column_can_be_shown_counted_and_copied(cell):
+    load({"/pages/1": {"size": 9, "n": 1}, "/pages/2": {"size": 9, "n": 2}, "/pages/3": {"size": "a", "n": 3}})
+    shaped(cell, "/pages/{}")
+    for query, expected in {
+        "SELECT size FROM pages WHERE size IS NOT NULL ORDER BY n": [(9,), (9,), ("a",)],
+        "SELECT size, count(*) FROM pages GROUP BY size ORDER BY 2": [("a", 1), (9, 2)],
+        "SELECT arg_max(size, n), count(DISTINCT size) FROM pages": [("a", 2)],
+        "SELECT n FROM pages WHERE (size->>'$') = 'a'": [(3,)],
+        "SELECT count(*) FROM pages WHERE TRY_CAST(size AS INT) > 5": [(2,)],
+        "SELECT count(*) FROM state WHERE (state->'n')::INT > 1": [(2,)],
+        "COPY pages TO 'copy.csv'; SELECT count(size) FROM 'copy.csv'": [(3,)],
+        "CREATE TABLE sizes AS SELECT key, TRY_CAST(size AS DOUBLE) AS size FROM pages; "
+        "SELECT max(sizes.size) FROM sizes JOIN 'copy.csv' USING (key)": [(9,)],
+        "SELECT max(pages.n) FROM pages JOIN 'copy.csv' USING (key)": [(3,)],
+        "SET threads = 1; CREATE VIEW a AS FROM pages WHERE TRY_CAST(size AS INT) > 5; SELECT max(n) FROM a": [(2,)],
+        "SHOW TABLES": [("calls",), ("pages",), ("state",)],
+    }.items():
+        assert values(query) == expected
+
+
+def test_parquet_has_the_exact_sum_of_integers(cell, tmp_path):
+    load({"/orders/1": {"cents": 2**53}, "/orders/2": {"cents": 1}})
+    shaped(cell, "/orders/{}")
+    for query in (
+        "COPY (SELECT 'all', sum(cents) FROM orders) TO 'sums.parquet'",
+        "CREATE TABLE a AS SELECT sum(cents) FROM orders; COPY a TO 'sums.parquet'",
+    ):
+        assert "would round" in refusal(query)
+        assert not (tmp_path / "sums.parquet").exists()
+    for select, total in {
+        "sum(cents)::DECIMAL(38,0) FROM orders": 2**53 + 1,
+        "sum(cents) FROM orders WHERE cents < 5": 1,
+    }.items():
+        assert values(f"COPY (SELECT {select}) TO 'sums.parquet'; FROM 'sums.parquet'") == [(total,)]
 
 
 def test_factories_with_decimals_and_dicts_with_integer_keys(cell):
@@ -302,7 +376,6 @@ def test_factories_with_decimals_and_dicts_with_integer_keys(cell):
     [warning] = warnings(query).splitlines()
     assert "days is missing" in warning
     assert "Table.migrate" in warning
-    assert values("SELECT by_size.* FROM orders") == [(2, 1)]
 
 
 def test_the_commands_of_the_guide_with_a_schema(cell, replica):
@@ -337,7 +410,7 @@ def test_without_a_schema_an_object_has_only_its_own_members(cell):
     query = "SELECT sum(cart.items.apple), max(items['apple']), min(address.city) FROM carts cart"
     assert (values(f"{query} WHERE address.\"CITY\" LIKE '%'"), warnings(query)) == ([(12, 10, "Bern")], "")
     assert values("SELECT unnest(address) FROM carts ORDER BY key") == [("Bern", None), ("Oslo", 3)]
-    assert "members of all rows" in warnings("SELECT json_keys(items) FROM carts WHERE items.fig > 0")
+    assert "members of all rows" in refusal("SELECT json_keys(items) FROM carts WHERE items.fig > 0")
     assert values("SELECT sum(refund), max(lower(refund)), sum(list_sum(tags)) FROM carts") == [(None, None, None)]
 
 

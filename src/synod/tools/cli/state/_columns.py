@@ -8,7 +8,6 @@
     integers                                        BIGINT, or else DECIMAL(38,0)
     floats, also with integers up to 2**53          DOUBLE
     a model's decimals, with up to 38 digits        DECIMAL
-    a model's other numbers                         DOUBLE, with a warning
     a model's dates and times                       DATE, TIME, TIMESTAMP(TZ)
     lists                                           a list of their items' type
     a model's dicts                                 a MAP
@@ -19,8 +18,8 @@
 DuckDB's own inference is not exact. It takes the code `10-11-12` for a date, and writes some integers to Parquet as doubles.
 
 A STRUCT would give each object the members of all others, which matters only if the object is used as a whole. But a member
-of JSON is JSON, which compares and sorts as its quoted text. So objects with different members are a STRUCT in a query that
-selects one of their members by name.
+of JSON is JSON, which a query cannot compare (`_plan`). So objects with different members are such a padded STRUCT in a query
+that selects one of their members by name.
 """
 
 from __future__ import annotations
@@ -39,34 +38,27 @@ _FIELDS_MAX: Final = 100
 _DEPTH_MAX: Final = 8
 _DIGITS_MAX: Final = 38
 
-TIMES: Final = "dates and times as text"
-DECIMALS: Final = "decimals as text"
-DICTS: Final = "dicts as STRUCTs that have the names of all rows"
-NULLS: Final = "columns without values as VARCHAR"
-"""What a statement may need as it was in 0.5.0."""
-
-_TIMES: Final[set[type]] = {dt.date, dt.time, dt.datetime}
-_NUMBERS: Final[set[type]] = {int, float, Decimal}
 _OBJECTS: Final[set[type]] = {dict, Fields, Entries}
 _SIMPLE: Final[dict[type, str]] = {bool: "BOOLEAN", dt.date: "DATE", dt.time: "TIME", dt.datetime: "TIMESTAMP"}
+_EXPANDED: Final = re.compile(r'(\w+)"?\.\*|unnest\(\s*[\w".]*?(\w+)"?\s*[,)]', re.IGNORECASE)
 _MEMBER: Final = re.compile(r"""\.\s*(?:(\w+)|"([^"]*)")|\[\s*'([^']*)'|'[^']*'|"[^"]*"|--.*|(?s:/\*.*?\*/)""")
 
 
 class Usage:
-    """What a query does with objects, and what it must be told.
+    """What a query does with objects.
 
     Attributes:
+        sql: the query.
+        expanded: the objects whose members it may all select, as in `address.*` or `unnest(address)`.
         members: the names that it may select, as in `address.city` or `address['city']`.
-        has_padded: whether objects with different members have therefore become a STRUCT.
-        old: what has the types of 0.5.0.
-        warnings: about the columns of models.
+        padded: the names of the members of each STRUCT that has therefore replaced objects with different members.
     """
 
-    def __init__(self, sql: str, old: tuple[str, ...] = ()) -> None:
-        self.sql, self.old = sql.lower(), old
-        self.warnings: list[str] = []
+    def __init__(self, sql: str) -> None:
+        self.sql = sql
+        self.expanded = {"".join(groups).lower() for groups in _EXPANDED.findall(sql)}
         self.members = {"".join(groups).lower() for groups in _MEMBER.findall(sql)}
-        self.has_padded = False
+        self.padded: set[frozenset[str]] = set()
 
 
 class Column:
@@ -82,7 +74,8 @@ class Column:
         self._depth = depth
         self._kinds: set[type] = set()
         self._magnitude = self._scale = self.count = self._objects = 0
-        self._has_zone = self._has_text_keys = False
+        self._has_text_keys = False
+        self._has_zone: set[bool] = set()  # both answers mean that the times have no order
         self._items: Column | None = None
 
     def add(self, value: Any, *, is_example: bool = False) -> None:  # noqa: ANN401 -- JSON, or from `ModelReader`
@@ -100,7 +93,8 @@ class Column:
             self._magnitude |= abs(int(value))
             self._scale = max(self._scale, -value.as_tuple().exponent)
         elif kind is dt.datetime or kind is dt.time:
-            self._has_zone |= value.tzinfo is not None
+            if not (is_example and self._has_zone):
+                self._has_zone.add(value.tzinfo is not None)
         elif self._depth == _DEPTH_MAX:
             return
         if kind is list or kind is Entries:
@@ -117,31 +111,23 @@ class Column:
             if len(fields) > (_FIELDS_MAX if self._depth and kind is not Fields else _COLUMNS_MAX):
                 self.fields = None
 
-    def sql_type(self, usage: Usage, place: str, *, has_model: bool) -> str:
-        """Return the type for a query. `place` is the name in a warning, such as `lines[].price`."""
+    def sql_type(self, usage: Usage, own_name: str = "") -> str:
+        """Return the type for a query."""
         kinds, bits = self._kinds - {type(None)}, self._magnitude.bit_length()
         if not kinds:
-            return "VARCHAR" if NULLS in usage.old else '"NULL"'
-        has_decimals = has_model and DECIMALS not in usage.old
-        if has_decimals and kinds - {int} == {Decimal} and self._magnitude < 10**_DIGITS_MAX // 10**self._scale:
+            return '"NULL"'
+        if kinds - {int} == {Decimal} and self._magnitude < 10**_DIGITS_MAX // 10**self._scale:
             return f"DECIMAL({_DIGITS_MAX},{self._scale})"
-        if len(kinds) == 1 and (simple := _SIMPLE.get(next(iter(kinds)))) and (TIMES not in usage.old or bool in kinds):
-            return simple + "TZ" * self._has_zone
+        if len(kinds) == 1 and len(self._has_zone) <= 1 and (simple := _SIMPLE.get(next(iter(kinds)))):
+            return f"{simple}TZ" if True in self._has_zone else simple
         if kinds == {int} and bits <= 126:  # below 10**38
             return "BIGINT" if bits <= 63 else "DECIMAL(38,0)"
         if kinds <= {int, float} and bits <= 53:
             return "DOUBLE"
-        if has_decimals and kinds <= _NUMBERS:
-            usage.warnings.append(
-                f"{place} fits no exact type, and is rounded to DOUBLE. The table state has all digits"
-            )
-            return "DOUBLE"
-        if has_model and kinds & (_NUMBERS | _TIMES) and re.split(r"[.\[]", place)[0].lower() in usage.sql:
-            usage.warnings.append(f"{place} has values of several types, so it compares as text. Use TRY_CAST")
-        if kinds <= {str, Decimal, *_TIMES}:
+        if kinds == {str}:
             return "VARCHAR"
-        if self._items and (kinds == {list} or (kinds == {Entries} and DICTS not in usage.old)):
-            item = self._items.sql_type(usage, f"{place}[]", has_model=has_model)
+        if self._items and kinds in ({list}, {Entries}):
+            item = self._items.sql_type(usage)
             if list in kinds:
                 return f"{item}[]"
             if item != "JSON":
@@ -149,12 +135,11 @@ class Column:
         if kinds <= _OBJECTS and self.fields:
             names = {name.lower() for name in self.fields if name and name.isprintable()}  # SQL ignores case
             differ = kinds != {Fields} and any(field.count < self._objects for field in self.fields.values())
-            if len(names) == len(self.fields) and (DICTS in usage.old or not differ or usage.members & names):
-                usage.has_padded |= differ
-                members = (
-                    f"{identifier(name)} {field.sql_type(usage, f'{place}.{name}', has_model=has_model)}"
-                    for name, field in self.fields.items()
-                )
+            is_selected = usage.members & names or own_name.lower() in usage.expanded
+            if len(names) == len(self.fields) and (is_selected or not differ):
+                if differ:
+                    usage.padded.add(frozenset(self.fields))
+                members = (f"{identifier(name)} {field.sql_type(usage, name)}" for name, field in self.fields.items())
                 return f"STRUCT({', '.join(members)})"
         return "JSON"
 

@@ -1,8 +1,8 @@
 """Reads records for `--sql` as their models do, by the published schemas.
 
 A value gets its declared type, a missing field its default, and a table's ID the value in its key. Nothing is dropped: an
-undeclared member and a value that does not fit stay as they are stored. Where the result may differ from the model's, there
-is a warning.
+undeclared member and a value that does not fit stay as they are stored. Such a value and a missing one get a
+warning. If only the application knows a missing value, its column is one of `unknown_columns`, which no query may use.
 """
 
 # ruff: noqa: ANN401 -- JSON
@@ -27,7 +27,9 @@ _WARNINGS_MAX: Final = 10
 _MISFIT: Final = "does not fit the model, and is shown as it is stored"
 _MISSING: Final = "is required but missing, and is shown as NULL"
 _GENERATED: Final = "is missing, and is shown as NULL. Give it a constant default, or set it with Table.migrate"
-_UNCERTAIN: Final = "is missing, and its default may differ between starts or be replaced by a validator"
+_UNKNOWN: Final = (
+    "is missing, and only the application knows its value, which comes from a validator or a varying default"
+)
 _DISPUTED: Final = "has different values in the models of these records, and is shown as in the first one"
 
 _SCALARS: Final[dict[object, tuple[str, Callable[[Any], object], object]]] = {
@@ -49,6 +51,12 @@ _Notes = list[tuple[str, str]]
 
 class Fields(dict[str, Any]):
     """An object whose names a model declares."""
+
+
+class Unfit(str):
+    """Text in the place of a number or a time. Its column must not compare as text."""
+
+    __slots__ = ()
 
 
 class Entries(dict[Any, Any]):
@@ -90,10 +98,23 @@ class ModelReader:
         return [schema.example(schema.root, ()) for schema in self._schemas]
 
     def warnings(self) -> Iterator[str]:
-        """Yield what `read` has found, the most frequent first."""
-        for (place, reason), count in self._counts.most_common(_WARNINGS_MAX):
-            key = self._first_keys[place, reason]
-            yield f"in {count:,} of the records, such as {key!r:.100}, {place or 'the record'} {reason}"
+        """Return what `read` has found, the most frequent first."""
+        notes = [note for note, _ in self._counts.most_common() if (note[0], _UNKNOWN) not in self._counts]
+        return map(self._describe, notes[:_WARNINGS_MAX])
+
+    def unknown_columns(self) -> dict[str, str]:
+        """Return the fields in which `read` may have shown another value than the model would, each with the reason."""
+        found: dict[str, str] = {}
+        for note in self._counts:
+            for model in self.models if note[1] == _UNKNOWN else ():
+                for name in model.schema.get("properties", {}):
+                    if note[0] == name or note[0].startswith((f"{name}.", f"{name}[")):
+                        found |= dict.fromkeys(_columns_of(name, model.schema), self._describe(note))
+        return found
+
+    def _describe(self, note: tuple[str, str]) -> str:
+        (place, reason), key = note, self._first_keys[note]
+        return f"in {self._counts[note]:,} of the records, such as {key!r:.100}, {place or 'the record'} {reason}"
 
 
 class _Schema:
@@ -122,7 +143,8 @@ class _Schema:
         with contextlib.suppress(ValueError, TypeError, KeyError, ArithmeticError):
             return _scalar(part, value)
         notes.append((place, _MISFIT))
-        return value
+        is_text = kind == "string" and part.get("format") in (None, "uuid")
+        return Unfit(value) if isinstance(value, str) and not is_text and _scalar_of(part) else value
 
     def fields(self, part: dict[str, Any], stored: dict[str, Any], prefix: str, notes: _Notes) -> dict[str, Any]:
         """Return the declared fields of an object."""
@@ -133,10 +155,13 @@ class _Schema:
                 value = self.read(field, stored[names[0]], place, notes)
             elif "default" in field:
                 value = self.read(field, field["default"], place, [])
-                notes += [(place, _UNCERTAIN)] * bool(field.get("x-varies") or part.get("x-converted"))
+                if field.get("x-varies") or part.get("x-converted"):
+                    notes.append((place, _UNKNOWN))
             else:
                 value = None
                 notes.append((place, _MISSING if name in part.get("required", ()) else _GENERATED))
+                if part.get("x-converted"):
+                    notes.append((place, _UNKNOWN))
             found |= dict.fromkeys(_columns_of(name, part), value)
         return found
 
@@ -149,7 +174,8 @@ class _Schema:
             faults = [where for where, reason in own if reason in (_MISFIT, _MISSING)]
             declared = resolved(option, self.root).get("properties", {})
             names = declared.keys() & (value if isinstance(value, dict) else ())
-            rank = place in faults, len(faults), type(result) is not type(value), -len(names)
+            is_converted = type(result) not in (type(value), Unfit)
+            rank = place in faults, len(faults), is_converted, type(result) is not Unfit, -len(names)
             ranked.append((rank, result, own))
         _, result, own = min(ranked, key=lambda one: one[0])
         notes += own
@@ -172,7 +198,7 @@ class _Schema:
             return Entries({_key(part, "0"): self.example(items, outer)}) if isinstance(items, dict) else None
         if kind == "array":
             return [self.example(part.get("items"), outer)]
-        scalar = _SCALARS.get(part.get("format")) or _SCALARS.get(str(kind))
+        scalar = _scalar_of(part)
         return scalar[2] if scalar else "" if kind == "string" else None
 
 
@@ -191,10 +217,14 @@ def _columns_of(name: str, owner: dict[str, Any]) -> tuple[str, ...]:
     return (name,) if attribute.lower() == name.lower() or attribute in owner["properties"] else (name, attribute)
 
 
+def _scalar_of(part: dict[str, Any]) -> tuple[str, Callable[[Any], object], object] | None:
+    return _SCALARS.get(part.get("format")) or _SCALARS.get(str(part.get("type")))
+
+
 def _scalar(part: dict[str, Any], value: Any) -> object:
     """Raise an error if the value does not fit."""
     kind = part.get("type")
-    if scalar := _SCALARS.get(part.get("format")) or _SCALARS.get(str(kind)):
+    if scalar := _scalar_of(part):
         value = scalar[1](respell(scalar[0], value))
     elif kind == "string" and type(value) in (int, float):
         value = str(value) if part.get("x-options", {}).get("coerce_numbers_to_str") else None

@@ -8,9 +8,6 @@
 
 A table is a view of JSON Lines in a private temporary directory, so a query needs memory only for what it computes.
 
-In 0.5.0, dates and decimals were text, and small dicts were STRUCTs. A statement that fails with today's types, such as one
-with `placed_at LIKE '2026-05%'`, runs again with as few of those as it needs.
-
 Queries run here so that none can slow down a replica, and so that older cells need no new route.
 """
 
@@ -41,8 +38,9 @@ from synod.tools.cli._output import print_error
 from synod.tools.cli._text import format_table
 from synod.tools.common import raise_on_signals
 
-from ._columns import DECIMALS, DICTS, NULLS, TIMES, Column, Usage, identifier
+from ._columns import Column, Usage, identifier
 from ._model_reader import ModelReader
+from ._plan import Scan, check_statement
 from ._snapshot import Snapshot
 
 if TYPE_CHECKING:
@@ -53,17 +51,15 @@ _Views = dict[str, str]
 
 _INTERRUPT_AGAIN_S: Final = 0.05
 
-_STATE_COLUMNS: Final = "{key: 'VARCHAR', state: 'JSON', expires_at: 'TIMESTAMPTZ'}"
-_CALL_COLUMNS: Final = (
-    "{call: 'VARCHAR', due_at: 'TIMESTAMPTZ', \"to\": 'VARCHAR', arguments: 'JSON', failures: 'BIGINT', "
-    "error: 'VARCHAR'}"
-)
-
-_FALLBACKS: Final = [
-    tuple(filter(None, reversed(choice)))
-    for choice in itertools.product(("", DECIMALS), ("", TIMES), ("", DICTS), ("", NULLS))
-]
-"""In the order of their harm. Decimals come last, because as text, 99 is more than 477."""
+_STATE_COLUMNS: Final = {"key": "VARCHAR", "state": "JSON", "expires_at": "TIMESTAMPTZ"}
+_CALL_COLUMNS: Final = {
+    "call": "VARCHAR",
+    "due_at": "TIMESTAMPTZ",
+    "to": "VARCHAR",
+    "arguments": "JSON",
+    "failures": "BIGINT",
+    "error": "VARCHAR",
+}
 
 _PRINTED_ROWS: Final = 10_000
 """Rows of a result that are formatted together, so that their columns are aligned."""
@@ -86,12 +82,13 @@ def query(fill: Callable[[Snapshot], None], sql: str, *, as_json: bool) -> None:
         raise UserError(
             f"--sql needs DuckDB 2.0 or later, and this is {duckdb.__version__}. Run: pip install --upgrade duckdb"
         )
+    usage = Usage(sql)
     with raise_on_signals(), contextlib.ExitStack() as stack:
         with contextlib.closing(Snapshot()) as snapshot:
             fill(snapshot)
             try:
                 directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="synod-"))
-                views, views_with = _write_tables(snapshot, Path(directory), sql)
+                scans, views = _write_tables(snapshot, Path(directory), usage)
             except OSError as error:
                 raise UserError(
                     f"cannot hold the tables in temporary files: {error.strerror}. Set TMPDIR to a directory with "
@@ -105,28 +102,11 @@ def query(fill: Callable[[Snapshot], None], sql: str, *, as_json: bool) -> None:
         try:
             if not (statements := database.extract_statements(sql)):
                 raise UserError(f"--sql has no statement. The tables are {', '.join(sorted(views))}.")
-            _define(database, views)
+            _define(database, scans, views)
             for statement in statements:
                 show = None if statement is not statements[-1] else _as_json if as_json else _as_text
-                try:
-                    text, texts = _begin(database, statement, show)
-                except (duckdb.BinderException, duckdb.ConversionException) as error:
-                    tried = [views]
-                    for old in _FALLBACKS:
-                        if (old_views := views_with(old)) not in tried:
-                            tried.append(old_views)
-                            with contextlib.suppress(duckdb.Error):
-                                _define(database, old_views)
-                                text, texts = _begin(database, statement, show)
-                                break
-                    else:
-                        raise
-                    _define(database, {} if show else views)
-                    effect = ", so they compare as text" if {TIMES, DECIMALS} & {*old} else ""
-                    print_error(
-                        f"a statement ran with {' and '.join(old)}{effect}. Cast the column that needs another type, "
-                        f"as in day::VARCHAR LIKE '2026%': {_reason(error)}"
-                    )
+                _interruptibly(database, partial(check_statement, database, statement.query, scans=scans, usage=usage))
+                text, texts = _begin(database, statement, show)
                 while text:
                     sys.stdout.buffer.write(text.encode())
                     text = _interruptibly(database, partial(next, texts, ""))
@@ -138,9 +118,12 @@ def _reason(error: Exception) -> str:
     return printable(" ".join(str(error).partition("\n\nLINE ")[0].split())).rstrip(".")
 
 
-def _define(database: DuckDBPyConnection, views: dict[str, str]) -> None:
+def _define(database: DuckDBPyConnection, scans: list[Scan], views: _Views) -> None:
+    database.execute("CREATE SCHEMA synod")
+    for scan in scans:
+        database.execute(f"CREATE VIEW {scan.name} AS {scan.select}")
     for name, select in views.items():
-        database.execute(f"CREATE OR REPLACE VIEW {identifier(name)} AS {select}")
+        database.execute(f"CREATE VIEW {identifier(name)} AS {select}")
 
 
 def _begin(
@@ -203,8 +186,8 @@ def _as_json(result: DuckDBPyRelation) -> Iterator[str]:
     yield "]}\n" if has_begun else '{"rows": []}\n'
 
 
-def _write_tables(snapshot: Snapshot, directory: Path, sql: str) -> tuple[_Views, Callable[[tuple[str, ...]], _Views]]:
-    """Write the rows to files. Return the query that defines each table, and what returns them for a fallback."""
+def _write_tables(snapshot: Snapshot, directory: Path, usage: Usage) -> tuple[list[Scan], _Views]:
+    """Write the rows to files. Return the scans of those files, and the query that defines each table."""
     # A key belongs to the most specific shape: literal text comes before `{}`, and that before `{path}`.
     shapes = sorted(
         snapshot.shapes, key=lambda shape: shape.replace("{}", "\U0010fffe").replace("{path}", "\U0010ffff")
@@ -242,25 +225,17 @@ def _write_tables(snapshot: Snapshot, directory: Path, sql: str) -> tuple[_Views
     wanted = ["_".join(each).lower() or "keys" for each in words]
     names = _distinct(["state", "calls", *wanted])
     for shape, usual, name in zip(shapes, wanted, names[2:], strict=True):
-        if name != usual and re.search(rf"\b{usual}\b", sql, re.IGNORECASE):
+        if name != usual and re.search(rf"\b{usual}\b", usage.sql, re.IGNORECASE):
             print_error(printable(f"the records {shape} are in the table {name}, because the name {usual} is taken"))
     stored = [path for path, reader in zip(paths, readers, strict=False) if not reader.models]
-    common = [_scan([*stored, paths[-2]], _STATE_COLUMNS), _scan(paths[-1:], _CALL_COLUMNS)]
-    usages = [Usage(sql) for _ in shapes]
-
-    def views_for(usages: Iterable[Usage]) -> _Views:
-        return dict(zip(names, [*common, *map(_typed, paths, columns, readers, usages, strict=False)], strict=True))
-
-    views = views_for(usages)
-    for name, reader, usage in zip(names[2:], readers, usages, strict=True):
-        for warning in (*reader.warnings(), *usage.warnings) if name in sql.lower() else ():
+    scans = [_scan("state", [*stored, paths[-2]], _STATE_COLUMNS), _scan("calls", paths[-1:], _CALL_COLUMNS)]
+    views = {name: f"FROM {scan.name}" for name, scan in zip(names[:2], scans, strict=True)}
+    for name, path, column, reader in zip(names[2:], paths, columns, readers, strict=False):
+        scans.append(_scan(name, [path], _STATE_COLUMNS))
+        views[name], renamed = _typed(f"FROM {scans[-1].name}", column, reader, usage)
+        for warning in (*reader.warnings(), *renamed) if name in usage.sql.lower() else ():
             print_error(printable(f"{name}: {warning}"))
-    if any(usage.has_padded for usage in usages) and re.search("json", sql, re.IGNORECASE):
-        print_error(
-            "this query selects a member with a dot, so JSON functions see the members of all rows in each such object. "
-            "Select the member with ->> instead"
-        )
-    return views, lambda old: views_for(itertools.repeat(Usage(sql, old)))
+    return scans, views
 
 
 def _write(file: IO[bytes], line: bytes) -> None:
@@ -269,16 +244,21 @@ def _write(file: IO[bytes], line: bytes) -> None:
     file.write(line)
 
 
-def _scan(paths: Iterable[Path], columns: str) -> str:
+def _scan(table: str, paths: Iterable[Path], columns: dict[str, str]) -> Scan:
     files = ", ".join(_literal(str(path)) for path in paths)
-    return f"FROM read_json([{files}], format='newline_delimited', hive_partitioning=false, columns={columns})"
+    types = ", ".join(f"{identifier(name)}: '{kind}'" for name, kind in columns.items())
+    nulls = ", ".join(f"NULL::{kind} AS {identifier(name)}" for name, kind in columns.items())
+    return Scan(
+        f"memory.synod.{identifier(table)}",
+        f"FROM read_json([{files}], format='newline_delimited', hive_partitioning=false, columns={{{types}}})",
+        f"SELECT {nulls}",
+    )
 
 
-def _typed(path: Path, states: Column, reader: ModelReader, usage: Usage) -> str:
-    """Return the query for the keys of a shape. The details of a model's fields are left out, as a model does."""
-    scan = _scan([path], _STATE_COLUMNS)
+def _typed(scan: str, states: Column, reader: ModelReader, usage: Usage) -> tuple[str, list[str]]:
+    """Return the query for the keys of a shape, and notes on renamed columns. Like a model, it omits the details of fields."""
     if not states.fields:  # no keys, or too many fields
-        return f"{scan} SELECT key, state"
+        return f"{scan} SELECT key, state", []
     fields = {
         name: column
         for name, column in states.fields.items()
@@ -286,16 +266,21 @@ def _typed(path: Path, states: Column, reader: ModelReader, usage: Usage) -> str
         and not (name.endswith(DETAILS_SUFFIX) and name.removesuffix(DETAILS_SUFFIX) in states.fields)
     }
     names = _distinct(["key", *(printable(name) or "_" for name in fields)])
-    usage.warnings += [
+    renamed = [
         f"the field {field!r} is in the column {name}, because its own name is taken or invalid in SQL"
         for field, name in zip(fields, names[1:], strict=True)
         if name != field
     ]
     pointers = ", ".join(_literal("/" + name.replace("~", "~0").replace("/", "~1")) for name in fields)
-    types = (column.sql_type(usage, name, has_model=bool(reader.models)) for name, column in fields.items())
-    values = (f"from_json(fields[{number}], {_literal(json.dumps(kind))})" for number, kind in enumerate(types, 1))
+    values, unknown = [], reader.unknown_columns()
+    for number, (name, column) in enumerate(fields.items(), start=1):
+        value = f"from_json(fields[{number}], {_literal(json.dumps(column.sql_type(usage, name)))})"
+        if name in unknown:  # only a query that uses the column computes it
+            error = f"{printable(unknown[name])}. Store the values with Table.migrate, or query the table state"
+            value = f"CASE WHEN key IS NULL THEN {value} ELSE error({_literal(error)}) END"
+        values.append(value)
     listed = ", ".join(f"{value} AS {identifier(name)}" for value, name in zip(["key", *values], names, strict=True))
-    return f"FROM ({scan} SELECT key, json_extract(state, [{pointers}]::VARCHAR[]) AS fields) SELECT {listed}"
+    return f"FROM ({scan} SELECT key, json_extract(state, [{pointers}]::VARCHAR[]) AS fields) SELECT {listed}", renamed
 
 
 def _distinct(names: list[str]) -> list[str]:
