@@ -61,10 +61,9 @@ def test_autogenerate_leaves_the_tables_alone_without_configuration(sqlite, tmp_
         with synod.fenced(db, key="a", token=1):
             db.execute("CREATE TABLE synod_members (name)")
         db.executescript("CREATE TABLE synod_state (name); CREATE INDEX synod_state_expiry ON synod_state (name)")
+    path = os.pathsep.join([str(tmp_path), *filter(None, [os.environ.get("PYTHONPATH")])])
     command = [sys.executable, "-W", "error", "-c", AUTOGENERATE, f"sqlite:///{sqlite}"]
-    done = subprocess.run(
-        command, env=os.environ | {"PYTHONPATH": str(tmp_path)}, capture_output=True, text=True, check=False
-    )
+    done = subprocess.run(command, env=os.environ | {"PYTHONPATH": path}, capture_output=True, text=True, check=False)
     assert done.stdout.split() == ["items", "synod_members"], done.stderr
 
 

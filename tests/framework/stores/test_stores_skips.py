@@ -240,3 +240,23 @@ def test_one_name_for_all_passes_of_a_loop_drops_no_item(db):
     with pytest.raises(LocalProtocolError, match="variable item"):
         add("xy")
     assert names(db) == "x"
+
+
+def test_statistics_that_a_step_keeps_are_not_its_item(db):
+    class Importer:
+        def __init__(self):
+            self.counts, self.seen = {"rows": 0}, []
+
+        def run(self, items):
+            seen = self.seen
+            for item in items:
+                with synod.fenced(db, final=False):
+                    db.execute("INSERT OR REPLACE INTO items VALUES (?, 1)", [item])
+                    self.counts["rows"] += 1
+                    seen.append(item)
+
+    importer = Importer()
+    for items in ("x", "xy"):
+        with attempt():
+            importer.run(items)
+    assert names(db) == "xy"

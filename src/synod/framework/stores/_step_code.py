@@ -26,6 +26,8 @@ class BlockCode:
 
     inputs: frozenset[str]
     """The variables that the body reads, except for those that only the body assigns."""
+    changed: frozenset[str]
+    """The variables that the body may change in place, as with `results.append(row)` or `counts[name] += 1`."""
     attributes: frozenset[str]
     """The attributes that the body reads, of any object."""
     output: str
@@ -69,6 +71,7 @@ def code_at(function: CodeType, line: int) -> BlockCode | None:
     assigned_outside = _names(outside, ast.Store) | {node.arg for node in outside if isinstance(node, ast.arg)}
     return BlockCode(
         inputs=frozenset(_names(inside, ast.Load) - (_names(inside, ast.Store) - assigned_outside)),
+        changed=frozenset(_changed(inside)),
         attributes=frozenset(node.attr for node in _attributes(inside, ast.Load)),
         output=_output(block, inside, outside),
         reads_write=_reads_write(block, line, everything),
@@ -102,6 +105,13 @@ def _names(nodes: list[ast.AST], use: type[ast.expr_context]) -> set[str]:
 
 def _attributes(nodes: list[ast.AST], use: type[ast.expr_context]) -> list[ast.Attribute]:
     return [node for node in nodes if isinstance(node, ast.Attribute) and isinstance(node.ctx, use)]
+
+
+def _changed(nodes: list[ast.AST]) -> Iterator[str]:
+    for node in nodes:
+        match node:
+            case ast.Expr(ast.Call(ast.Attribute(ast.Name(name)))) | ast.Subscript(ast.Name(name), ctx=ast.Store()):
+                yield name
 
 
 def _returned(nodes: list[ast.AST]) -> list[ast.AST]:

@@ -1,7 +1,8 @@
 """Digests of the variables that an unnamed step reads. They show whether a retry has reached the step with the same item.
 
 A digest must be equal in another process, so it covers only data. An object of an ORM counts as its primary key, because the earlier
-attempt has changed its other columns. No property is evaluated, since that could run a query.
+attempt has changed its other columns. Of other objects only the scalar fields count, because an object such as `self` may hold
+caches and statistics. No property is evaluated, since that could run a query.
 """
 
 from __future__ import annotations
@@ -36,8 +37,10 @@ def digest_inputs(callers: list[tuple[FrameType, BlockCode]]) -> dict[str, str]:
     found: dict[str, list[object]] = {}
     for frame, code in callers:
         variables = frame.f_locals
-        for name in code.inputs:
-            if name in variables and (data := _data_of(variables[name], code.attributes, _DEPTH_MAX)) is not None:
+        for name in code.inputs & {*variables}:
+            if name in code.changed and issubclass(type(variables[name]), list | dict | set | deque):
+                continue  # it collects results or counts, and is no item
+            if (data := _data_of(variables[name], code.attributes, _DEPTH_MAX)) is not None:
                 found.setdefault(name, []).append(data)
     return {name: hashlib.sha256(ascii(data).encode()).hexdigest()[:16] for name, data in found.items()}
 
@@ -60,7 +63,7 @@ def _data_of(value: Any, attributes: frozenset[str], depth: int) -> object:  # n
         return [len(value), *(_data_of(part, attributes, depth - 1) for part in parts)]
     if (key := _primary_key(value)) is not None:
         return [kind.__name__, _data_of(key, attributes, _DEPTH_MAX)]
-    fields = [(name, _data_of(field, attributes, depth - 1)) for name, field in _fields(value, attributes)]
+    fields = [(name, _data_of(field, attributes, 0)) for name, field in _fields(value, attributes)]
     return [field for field in fields if field[1] is not None] or None
 
 

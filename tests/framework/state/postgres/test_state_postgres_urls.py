@@ -95,6 +95,7 @@ async def test_an_untrusted_server_is_rejected(show, server, monkeypatch, query)
 
 
 async def test_a_root_certificate_is_checked_without_an_sslmode(show):
+    assert not DatabaseUrl("postgresql://db/shop?sslrootcert=root.pem").only_prefers_tls()
     assert await show(HOSTED + "sslrootcert={server}/root.pem") == "3s"
     with pytest.raises(synod.NotApplied, match="certificate verify failed"):
         await show(HOSTED + "sslrootcert={server}/other.pem")

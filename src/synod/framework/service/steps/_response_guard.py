@@ -97,9 +97,8 @@ class ResponseGuard:
             ConnectionError: the client has stopped reading, and must not hold the key any longer.
             Problem: the response would report success for a write that is not stored.
         """
-        if (self._success or self._run.unsettled_blocks) and not is_settled and (success := self._success_for(message)):
-            for released in success.take(message):
-                await self.send(released, is_settled=True)
+        if (self._success or self._run.unsettled_blocks) and not is_settled:
+            await self._send_when_true(message)
             return
         kind = message["type"]
         if kind == "http.response.start":
@@ -137,10 +136,11 @@ class ResponseGuard:
             except TimeoutError:
                 raise ConnectionError(f"the client read nothing of its response for {PAUSE_S:g} s") from None
 
-    def _success_for(self, message: Message) -> HeldSuccess | None:
+    async def _send_when_true(self, message: Message) -> None:
         if self._success is None and not self.is_over and message.get("status", self.status or 400) < 400:
             self._success = HeldSuccess(self._scope, self._run.unsettled_blocks, is_begun=self._is_begun)
-        return self._success
+        for released in [message] if self._success is None else self._success.take(message):
+            await self.send(released, is_settled=True)
 
     @property
     def is_unchecked(self) -> bool:
