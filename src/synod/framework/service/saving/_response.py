@@ -95,7 +95,6 @@ class SavingResponse:
         "attempt",
         "deferral",
         "has_ended",
-        "has_orm_write",
         "hides_changes",
         "is_aborted",
         "is_begun",
@@ -132,8 +131,6 @@ class SavingResponse:
         self.view_failure: ViewFailure | None = None
         self.hides_changes = False
         """Whether changes were discarded behind a status below 400."""
-        self.has_orm_write = False
-        """Whether the request has written to a database of Django, which no restart undoes."""
         self.sql: HeldSql | None = None
         """What the attempt has written through Django's ORM."""
         self.view_status = 0
@@ -317,7 +314,7 @@ class SavingResponse:
         saves, attempt, run = self.saves, self.attempt, self.run
         if not saves.copies or run is None:
             return
-        has_sql = self.has_orm_write or (self.sql is not None and self.sql.is_pending)
+        has_sql = self.sql is not None and self.sql.is_pending
         has_effects = has_sql or self.has_applied or bool(saves.calls) or (attempt is not None and attempt.has_changes)
         own = saves.state.copy if isinstance(saves.state, KeyState) else None
         try:
