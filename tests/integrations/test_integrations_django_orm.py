@@ -29,6 +29,8 @@ from framework.django_urls import urlconf
 from framework.state.state_databases import server, url
 from synod.framework.service import _service
 
+pytestmark = pytest.mark.slow
+
 in_both_databases = pytest.mark.parametrize("database", ["sqlite", "postgresql"], indirect=True)
 in_both_servers = pytest.mark.parametrize("shop", ["asgi", "wsgi"], indirect=True)
 

@@ -76,7 +76,7 @@ class Theater:
         (await self.seats.add(Seat(1))).price = self.price
 
     async def mail(self, *_):
-        self.ran.append((await self.seats.get(1)).price)
+        self.ran.append(await self.seats.get(1))
 
     def fastapi(self, middleware):
         api = fastapi.FastAPI()
@@ -111,7 +111,7 @@ class Theater:
         def book():
             self.seats.blocking.add(Seat(1)).price = self.price
             response = flask.Response("booked")
-            response.call_on_close(lambda: self.ran.append(self.seats.blocking.get(1).price))
+            response.call_on_close(lambda: self.ran.append(self.seats.blocking.get(1)))
             return response
 
         def buffering(environ, start_response, inner=api.wsgi_app):
@@ -144,7 +144,7 @@ async def test_a_task_runs_only_for_the_attempt_that_is_saved(synod_cell, framew
         assert (await theater.post(), theater.ran) == (500, [])
         theater.price = 5
         synod_cell.restart_transactions()
-        assert (await theater.post(), theater.ran) == (200, [5])
+        assert (await theater.post(), theater.ran) == (200, [Seat(1, 5)])
 
 
 @pytest.mark.parametrize("framework", ["fastapi", "litestar"])
