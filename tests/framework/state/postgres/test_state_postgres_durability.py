@@ -13,7 +13,7 @@ from client.client_systems import wait_until
 from framework.state.postgres.postgres_cluster import primary, url_of
 from framework.state.postgres.postgres_world import ONE, REQUEST, TWO, Unaware, opened, put
 from framework.stores.postgres_server import programs
-from synod.framework.state.postgres import _postgres_durability, _postgres_pool
+from synod.framework.state.postgres import PostgresRows, _postgres_durability, _postgres_pool
 
 pytestmark = [pytest.mark.requires("postgres"), pytest.mark.slow]
 
@@ -157,3 +157,10 @@ async def test_a_new_database_refuses_to_drop_the_tables(primary, opened):
     for (table,) in tables:
         with pytest.raises(psycopg.errors.DependentObjectsStillExist):
             primary.sql(f"DROP TABLE {table}")
+
+
+async def test_the_tables_of_a_move_or_an_import_are_protected_before_any_instance_starts(primary, url):
+    with contextlib.closing(_postgres_pool.Database(url)) as database:
+        await PostgresRows(database, "", "shop").ensure_id()
+    with pytest.raises(psycopg.errors.DependentObjectsStillExist):
+        primary.sql("DROP TABLE synod_state")
