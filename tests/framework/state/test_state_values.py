@@ -193,18 +193,15 @@ def test_a_class_that_minds_unknown_fields_gets_a_warning_instead_of_details(ext
     assert "Visit.due comes back without its time zone" in caplog.text
 
 
-@each_way
-def test_a_violated_constraint_of_a_dataclass_is_logged_once(through, caplog):
+def test_a_state_that_violates_a_constraint_of_its_dataclass_is_refused():
     model = as_dataclass(list[pydantic.NonNegativeInt])
-    through(model([0]))
-    assert not caplog.text
-    assert [through(model([count])).item for count in (-1, -2)] == [[-1], [-2]]
-    assert caplog.text.count("Holder.item violates") == 1
+    assert through_state(model([0])).item == [0]
+    with pytest.raises(synod.UserError, match="item: Input should be greater"):
+        through_state(model([-1]))
 
 
-@pytest.mark.parametrize(("kind", "value"), [(pydantic.PositiveInt, -1), (dict[str, int], Counter(a=1))])
-def test_plain_arguments_are_checked_too(kind, value, caplog):
-    assert through_argument(value, kind) == value
+def test_plain_arguments_are_checked_too(caplog):
+    assert through_argument(Counter(a=1), dict[str, int]) == Counter(a=1)
     assert "echo.value" in caplog.text
 
 

@@ -247,10 +247,11 @@ async def test_blocking_code_migrates_and_logs_its_progress(options, place, capl
 async def test_two_releases_with_different_fields_and_indexes_share_a_table(options, library):
     class Newer(BaseModel):
         name: str
+        credit: int = 0
+        tags: list[str] = []
         plan: str = "free"
         token: UUID = Field(default_factory=uuid4)
 
-    await library.put(Member(name="ann", credit=5), Member(name="bob"))
     app, newer = release(options, Newer, index=["plan"])
 
     @app.transaction
@@ -262,6 +263,7 @@ async def test_two_releases_with_different_fields_and_indexes_share_a_table(opti
         (await library.members.get("ann")).credit -= 1
 
     async with app:
+        await library.put(Member(name="ann", credit=5), Member(name="bob"))
         assert await newer.count(plan="free") == 2
         token = await upgrade()
         await library.transact(spend)
@@ -270,7 +272,7 @@ async def test_two_releases_with_different_fields_and_indexes_share_a_table(opti
         assert (
             await newer.find(plan="paid")
             == await newer.find(token=token)
-            == [Newer(name="ann", plan="paid", token=token)]
+            == [Newer(name="ann", credit=3, plan="paid", token=token)]
         )
         assert await newer.migrate(lambda data: data.setdefault("token", uuid4())) == 1
         assert await newer.get("bob") == await newer.get("bob")

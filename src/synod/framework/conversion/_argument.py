@@ -32,7 +32,8 @@ class Argument:
         self._function = function
         self._name = name
         self._is_annotated = annotation is not None
-        self._constraint = Constraint(function, name, annotation)
+        # A result is converted when its function has run, which is too late to refuse it.
+        self._constraint = Constraint(function, name, None if name == "result" else annotation)
 
     def dump(self, value: object) -> tuple[Any, Details]:
         """Return the JSON form and the details of a value that `json.dumps` rejects, or raise `Mismatch`."""
@@ -42,7 +43,7 @@ class Argument:
 
         def restore(loaded: object) -> object:
             loaded = with_details(loaded, self._function, self._name, details)
-            self._constraint.check(loaded)
+            self._check_constraint(loaded)
             return loaded
 
         return checked_form(value, form, self.kind, place, owner=self._function, restore=restore), details
@@ -80,7 +81,11 @@ class Argument:
                 received = self.load_plain(received)
                 for problem in differences(value, received, self._function, self._name):
                     warn_once(*problem)
-        self._constraint.check(received)
+        self._check_constraint(received)
+
+    def _check_constraint(self, value: object) -> None:
+        if violations := self._constraint.violations(value):
+            raise Mismatch((self._name,), violations[0][1])
 
     def _members(self, pairs: list[tuple[str, object]]) -> dict[str, object]:
         members = dict(pairs)

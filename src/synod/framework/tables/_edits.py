@@ -6,7 +6,7 @@ import hashlib
 from typing import Any
 
 from synod.base import UserError
-from synod.framework.conversion import DETAILS_SUFFIX, dump, load
+from synod.framework.conversion import DETAILS_SUFFIX, dump, has_violations, load
 from synod.framework.state.commit import Commit, Versioned
 from synod.framework.state.models import EMPTY, check_size, decode, encode, origins
 
@@ -18,7 +18,10 @@ from ._unique import Taken, stored_claims
 
 
 def edited_record(schema: Schema, key: str, data: dict[str, Any]) -> bytes:
-    """Return the state that a transaction would save for these fields. Raise `Mismatch` or `UserError` if they do not fit."""
+    """Return the state that a transaction would save for these fields. Raise `Mismatch` or `UserError` if they do not fit.
+
+    The fields may violate a dataclass's constraints, because only the caller knows whether the stored record does so too.
+    """
     filled = {**data}
     schema.fill_ids(key, filled)
     if other := [name for name in data if filled[name] != data[name]]:
@@ -26,9 +29,10 @@ def edited_record(schema: Schema, key: str, data: dict[str, Any]) -> bytes:
     if completed := schema.load_completed(key, encode(key, filled)):
         check_size(key, len(completed[0]))
         return completed[0]
-    record = Record(schema, key, Versioned(EMPTY))
-    record.put(load(filled, schema.model))
-    saved, form = decode(state := record.change() or EMPTY), dump(record.value)
+    value = load(filled, schema.model)
+    record = Record(schema, key, Versioned(encode(key, filled) if has_violations(dump(value), schema.model) else EMPTY))
+    record.put(value)
+    saved, form = decode(state := record.change() or record.versioned.state), dump(record.value)
     objects, has_others = {id(part): raw for part, raw in origins(form, saved)}, False
     for part, raw in origins(form, filled):  # another release may need the members that this one lacks
         known = {*part, *(name for names in part.spellings.values() for name in names)}

@@ -19,7 +19,7 @@ from synod.base import UserError
 from synod.client import rng_here
 from synod.framework._loops import on_loop
 from synod.framework._pace import RECORD_BYTES, Pace
-from synod.framework.conversion import Mismatch, dump, is_model, load
+from synod.framework.conversion import Mismatch, check_constraints, dump, is_model, load
 from synod.framework.state import StateMismatch
 from synod.framework.state.bulk import Progress
 from synod.framework.state.commit import Collision, is_same_state
@@ -222,7 +222,7 @@ class Migration:
                     "place and return None, or return the whole record. To delete the record, call data.clear()."
                 )
             if (completed := schema.load_completed(key, after := encode(key, form))) is None:
-                load(decode(after), schema.model)
+                check_constraints(dump(load(decode(after), schema.model)), schema.model, stored=decode(before))
         except Mismatch as cause:
             raise StateMismatch(
                 f"the record {key} still does not fit {schema.name}: {cause}. This batch was not saved. Make the "

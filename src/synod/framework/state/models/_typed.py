@@ -21,7 +21,7 @@ from decimal import Decimal
 from typing import Any, TypeVar, cast
 
 from synod.base import UserError
-from synod.framework.conversion import DumpedModel, Mismatch, checked_dump, dump, is_model, load
+from synod.framework.conversion import DumpedModel, Mismatch, check_constraints, checked_dump, dump, is_model, load
 from synod.framework.state import StateMismatch, unsaved
 
 from ._defaults import Defaults, fields_of, warn_of_renames
@@ -251,6 +251,7 @@ class ModelView:
             check_size(self._key, size)
         try:
             known = checked_dump(self.value, model, before=self._form if seen else None)
+            check_constraints(known, model, stored=self._seen)
             wanted = with_unknown_fields(known, before=self._form, stored=seen, keeps_spellings=keeps_spellings)
             wanted = self._copy(wanted)
             self._drop_migrated(wanted, known)
