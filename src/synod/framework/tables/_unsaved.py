@@ -90,7 +90,8 @@ class Watches:
 
     def remove(self, watch: Watch) -> None:
         """End a watch."""
-        watch.leave_all()
+        if watch.works:
+            watch.leave_all()
         watch.is_over = True
         self._offered.pop(watch, None)
         if self._by_id.get(watch.id) is watch:
