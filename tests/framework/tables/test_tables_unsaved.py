@@ -160,6 +160,21 @@ async def test_a_sent_record_that_put_saves_and_other_arguments_are_not_logged(d
     assert desk.warnings == []
 
 
+async def test_a_task_may_change_a_sent_record_and_send_it_on(desk):
+    @desk.app.transaction
+    async def save(ticket: Ticket):
+        await desk.tickets.put(ticket)
+
+    @desk.app.task
+    async def close(ticket: Ticket):
+        ticket.events.append("closed")
+        save.send(ticket)
+
+    async with desk.app:
+        await desk.run(close, Ticket(id=1))
+        assert await desk.tickets.find() == [Ticket(id=1, events=["closed"])]
+
+
 async def test_an_attempt_that_fails_before_its_put_is_not_logged(desk):
     failures = [ConnectionError()]
 
