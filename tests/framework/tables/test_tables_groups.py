@@ -195,7 +195,6 @@ async def test_the_fields_of_an_id_have_groups(options):
 
 @in_both
 async def test_an_integer_keeps_all_its_digits(options):
-    """Filters take these for None."""
     model = model_of("pydantic", {"id": int, "size": int, "limit": int | None, "sizes": list[int]})
     sizes = [2**63, -(2**63), 10**200, 10**200 + 1]
     things = [model(id=n, size=size, limit=size, sizes=[size]) for n, size in enumerate(sizes)]
