@@ -89,11 +89,11 @@ def _warn_of_skipped_validator(model: type, name: str) -> None:
     )
 
 
-def encoded_text(model: Any, name: str, value: object, *, is_filter: bool = False) -> str | None:
+def encoded_text(model: Any, name: str, value: object, *, must_match: bool = False) -> str | None:
     """Return the text that a field stores for a text, if its serializer encodes that and its validator decodes it again.
 
     Raises:
-        UserError: the text is for a filter, and differs at each save, as with a salt.
+        UserError: the text must match a stored one, but differs at each save, as with a salt.
     """
     if type(value) is not str or name not in [field for _, field in fields_with_serializers(model)]:
         return None
@@ -107,9 +107,9 @@ def encoded_text(model: Any, name: str, value: object, *, is_filter: bool = Fals
         return None
     if text != record.get("second"):
         advice = "Store a hash of the value in a field of its own, and use that"
-        if is_filter:
+        if must_match:
             raise UserError(
-                f"{model.__name__}.{name} is encoded differently at each save, so no filter can find it. {advice}."
+                f"{model.__name__}.{name} is encoded differently at each save, so filters and unique= would miss it. {advice}."
             )
         warn_once(model, name, f"is encoded differently at each save, so unique= misses it. {advice}")
     return text

@@ -119,8 +119,8 @@ def refusal(query, *words):
 def test_types_and_defaults_are_those_of_the_model(source, cell, replica, request):
     url = request.getfixturevalue("url") if source == "postgres" else None
     where = ("--database", url) if url else ()
-    load(ORDERS, *where)
     publish(table=Order, state=url or True)
+    load(ORDERS, *where)
     if source == "backup":
         run("backup", "monday.synod", "--cell", replica.hosts)
         where = ("--from", "monday.synod")
