@@ -29,6 +29,8 @@ class Block:
     token: int
     id: str | None
     fingerprint: str | None
+    sender: str | None
+    """The `Run.sender` of the request that provided the idempotency key."""
     is_final: bool
     """Whether this block completes the request. The blocks before it are the request's steps."""
     step: str | None
@@ -82,6 +84,11 @@ class Block:
         if self.step is not None:
             return f"{self.id}{_SEPARATOR}@={self.step}"
         return step_id.replace(f"{self.id}{_SEPARATOR}#", f"{self.id}{_SEPARATOR}@", 1)
+
+    @property
+    def sender_id(self) -> str:
+        """The id under which the `sender` of the request is recorded."""
+        return f"{self.id}{_SEPARATOR}sender"
 
     def note_of(self, step_id: str) -> str:
         """Return the entry for a step in `Run.answered`. A request can have steps for several keys."""

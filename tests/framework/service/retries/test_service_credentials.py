@@ -3,12 +3,15 @@
 # ruff: noqa: F401, F811 -- pytest collects the imported fixtures
 
 import asyncio
+import contextlib
 import runpy
+import sqlite3
 import uuid
 
 import pytest
-from fastapi import FastAPI, Response
+from fastapi import FastAPI, Request, Response
 
+import synod
 from framework.service_kinds import both_kinds
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options
@@ -89,6 +92,34 @@ def test_only_a_random_key_lets_a_token_change(key, is_random):
     assert (caller_of([(b"x-auth-token", b"new"), (b"x-user", b"ann")], key) == first) == is_random
     assert caller_of([(b"x-auth-token", b"old"), (b"x-user", b"bob")], key) != first
     assert caller_of([(b"x-user", b"ann")], key) != first
+
+
+@pytest.mark.parametrize("header", ["authorization", "x-auth-token"])
+async def test_a_fenced_answer_goes_only_to_its_caller(synod_cell, header):
+    """With a random key, the caller may refresh its token."""
+    api = FastAPI()
+    service = synod.Service("shop", api, key="/shows/{show}", fenced=True)
+
+    @api.post("/shows/{show}/tickets")
+    async def book(request: Request):
+        with synod.fenced(db) as write:
+            if not write.is_repeat:
+                db.execute("INSERT INTO tickets VALUES (?)", [request.headers[header]])
+                write.answer = request.headers[header]
+        return write.answer
+
+    async def post(key, token):
+        return await client.post("/shows/1/tickets", headers=once(key) | {header: token})
+
+    with contextlib.closing(sqlite3.connect(":memory:")) as db:
+        db.execute("CREATE TABLE tickets (guest)")
+        async with serving(service) as client:
+            assert (await post("1", "ann")).json() == "ann"
+            assert problem(await post("1", "bob")) == (422, "perhaps")
+            assert (await post("1", "ann")).json() == "ann"
+            key = str(uuid.uuid4())
+            assert (await post(key, "old")).json() == (await post(key, "refreshed")).json() == "old"
+        assert db.execute("SELECT guest FROM tickets").fetchall() == [("ann",), ("old",)]
 
 
 async def test_this_version_and_0_11_0_replay_the_records_of_each_other():

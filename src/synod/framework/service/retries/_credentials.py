@@ -60,6 +60,17 @@ def caller_of(headers: Iterable[tuple[bytes, bytes]], idempotency_key: str) -> s
     return _hash(idempotency_key, credentials)
 
 
+def sender_of(headers: Iterable[tuple[bytes, bytes]], idempotency_key: str) -> str | None:
+    """Return a hash of all credentials of a request, or None if nobody else can guess its idempotency key.
+
+    This guards the answers of `synod.fenced`, which outlive a login token, and whose retries pass the application's login.
+    """
+    if idempotency_key.startswith(GENERATED_KEY_PREFIX) or _RANDOM_UUID.search(idempotency_key):
+        return None
+    credentials = [(name, value) for name, value in headers if name in _STANDARD or _is_custom_credential(name)]
+    return _hash(idempotency_key, credentials)
+
+
 @lru_cache(maxsize=1024)
 def _is_custom_credential(name: bytes) -> bool:
     if name in _STANDARD or _PER_ATTEMPT.search(name):

@@ -11,6 +11,8 @@ from synod.framework.http.asgi import Problem, Scope, idempotency_key_of
 from synod.framework.service.kinds import Write
 from synod.framework.shards import KEY_BYTES_MAX, NO_IDS, RunIds
 
+from ._credentials import sender_of
+
 _BOUNDARY: Final = re.compile(rb'multipart/.*;\s*boundary=(?:"([^"]+)"|([^\s;"]+))', re.IGNORECASE)
 
 
@@ -35,7 +37,8 @@ def ids_of(write: Write) -> RunIds:
             break
     for part in parts:
         digest.update(part)
-    return RunIds(key, digest.hexdigest(), chain)
+    sender = sender_of(write.headers, key) if write.kind == "request" else None
+    return RunIds(key, digest.hexdigest(), chain, sender)
 
 
 def hide_automatic_key(scope: Scope) -> None:
