@@ -6,13 +6,17 @@ import contextlib
 import dataclasses
 from typing import Annotated, TypedDict
 
+import fastapi
 import pytest
+from click.testing import CliRunner
 from pydantic import AfterValidator, BeforeValidator, Field, NonNegativeInt, PositiveInt
+from starlette.testclient import TestClient
 
 import synod
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options
 from framework.tables.library_world import in_both, in_cell
+from synod.tools.cli.state._command import state
 
 
 @dataclasses.dataclass
@@ -98,6 +102,28 @@ async def test_an_old_violation_stays_usable_and_excuses_no_other(options):
         await change(balance=0)
         with pytest.raises(synod.UserError, match="balance"):
             await change(balance=-1)
+
+
+@in_cell
+def test_an_edit_adds_no_violation_but_an_import_restores_an_old_one(options, tmp_path):
+    def command(*words, code=0):
+        result = CliRunner().invoke(state, ["bank", *words], catch_exceptions=False)
+        assert result.exit_code == code, result.output
+        return result.stderr if code else result.stdout
+
+    app, old = (synod.Service("bank", fastapi.FastAPI(), **options) for _ in range(2))
+    accounts = app.table("/accounts/{id}", Account).blocking
+    old.table("/accounts/{id}", OldAccount)
+    with TestClient(old):
+        command("/accounts/1", "--set", '{"balance": -20, "lines": []}')
+    with TestClient(app):
+        (export := tmp_path / "bank.jsonl").write_text(command("--export"))
+        command("/accounts/1", "--set", '{"balance": -20, "email": "ann"}')
+        assert accounts.get(1) == Account(1, -20, "ann")
+        assert "balance: Input should be greater" in command("/accounts/2", "--set", '{"balance": -1}', code=2)
+        accounts.migrate(lambda data: data.clear())
+        command("--import", str(export))
+        assert accounts.find() == [Account(1, -20)]
 
 
 @in_cell
