@@ -1,6 +1,6 @@
 """Fails a script that uses blocking tables, and has lost a change. Such a script has no block whose end could raise the error.
 
-An exit handler cannot set the exit status, and `os._exit` would skip the other handlers and the buffers of open files. But Python
+An exit handler cannot set the exit status, and an immediate exit would skip other handlers and the buffers of open files. But Python
 exits with status 120 if it cannot flush a standard stream, which it tries after all handlers. See the manual of `sys.exit`.
 """
 
