@@ -31,4 +31,5 @@ def test_another_spelling_of_a_unique_value_is_refused(synod_cell):
 
     set_user("ann", 0, card=CARD)
     assert "card must be unique" in set_user("bob", 2, card=CARD.upper())
-    assert "cannot be compared" in set_user("bob", 2, card=CARD.replace("6", "7"), number=2**63)
+    set_user("bob", 0, card=CARD.replace("6", "7"), number=2**63)
+    assert "number must be unique" in set_user("cat", 2, card=CARD.replace("6", "8"), number=2**63)
