@@ -73,7 +73,7 @@ def test_a_command_during_a_delivery_keeps_that_attempt_from_saving(shop, option
     with ThreadPoolExecutor() as pool:
         delivery = pool.submit(shop.deliver, meanwhile=lambda: (running.set(), changed.wait(60)))
         assert running.wait(60)
-        assert ("can lose or repeat" in shop("--export").stderr) == (shop.url is None)  # PostgreSQL has snapshots
+        assert shop("--export").stderr == ""
         shop("--calls", option, FIRST)
         changed.set()
     assert delivery.result() == applied

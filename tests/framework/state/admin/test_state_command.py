@@ -33,7 +33,7 @@ def test_it_lists_shows_and_reads_state(run, synod_cell):
     with shop() as client:
         client.post("/items/a", headers={"Idempotency-Key": "one"})
         assert run("shop").stdout == example(page("operations/grow"), "show").partition("\n")[2]
-        assert "not as a snapshot" in run("shop", "--export").stderr
+        assert run("shop", "--export").stderr == ""
     assert run("shop", "/items/a").stdout == '{"stock":1}\n'
     assert "no record with the key" in run("shop", "/items/b", code=1).stderr
     assert "The names with data are: shop" in run("shpo", "--delete", "--yes", code=1).stderr
