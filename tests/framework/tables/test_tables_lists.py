@@ -315,7 +315,7 @@ async def test_a_sum_refuses_a_record_whose_value_only_the_model_knows(options):
         for attempt in lambda: renamed.lines.sum("amount"), lambda: renamed.transact(sum_beside_a_read):
             with pytest.raises(synod.UserError, match=r"without that field.*Table\.migrate"):
                 await attempt()
-    async with (new := with_lines(options, New)).app:
+    async with (new := with_lines(options, New)).app.connect():  # an instance would refuse to start
         await add(new, New(id=3, units=5, fee=None))
         for name in "gross", "fee":
             with pytest.raises(synod.UserError, match=r"without that field.*Table\.migrate"):
