@@ -25,8 +25,6 @@ from synod.framework.service.saving import current_response
 from ._patch import Patch
 from ._starlette import has_own_views
 
-_UTILS: Final = "fastapi.dependencies.utils"
-
 _held: Final[dict[AsyncExitStack | None, list[Callable[[], Awaitable[None]]]]] = {}
 """For each stack of a write's dependencies that is open, what sends the response that waits for it."""
 
@@ -67,11 +65,18 @@ def _hold_response(respond: Any) -> Any:
 
 
 def _solves_with(*, old_name: bool) -> bool:
-    return has_own_views() and hasattr(importlib.import_module(_UTILS), "solve_generator") == old_name
+    return (
+        has_own_views()
+        and hasattr(importlib.import_module("fastapi.dependencies.utils"), "solve_generator") == old_name
+    )
 
 
 PATCHES: Final = (
-    Patch("state", f"{_UTILS}:_solve_generator", _note_dependency, partial(_solves_with, old_name=False)),
-    Patch("state", f"{_UTILS}:solve_generator", _note_dependency, partial(_solves_with, old_name=True)),
+    Patch(
+        "state", "fastapi.dependencies.utils:_solve_generator", _note_dependency, partial(_solves_with, old_name=False)
+    ),
+    Patch(
+        "state", "fastapi.dependencies.utils:solve_generator", _note_dependency, partial(_solves_with, old_name=True)
+    ),
     Patch("state", "starlette.responses:Response.__call__", _hold_response),
 )

@@ -158,8 +158,13 @@ def ambiguities(rules: Sequence[RouteRule], listed: Sequence[RouteRule]) -> list
                 f"confirm that with key={rule.key!r}. {_WHERE}"
             )
             break
-    unnamed = [ours[0] for ours in by_shape.values() if not any(rule.is_named for rule in ours)]
-    return messages + [
+    return messages + _versioned_keys(by_shape)
+
+
+def _versioned_keys(by_shape: dict[str, list[RouteRule]]) -> list[str]:
+    """Return a message for each key that has a version as a parameter, unless a route has named it."""
+    unnamed = [rules[0] for rules in by_shape.values() if not any(rule.is_named for rule in rules)]
+    return [
         f"{rule.route} has a different key for each version. If the versions change the same data, give it "
         f"key={(found[1] or '') + found[2]!r}. If they do not, confirm that with key={rule.key!r}. {_WHERE}"
         for rule in unnamed
