@@ -233,7 +233,15 @@ async def test_an_ignored_retry_saves_no_id_in_state(db):
 
 @pytest.mark.parametrize(
     ("route", "status"),
-    [("inside", 409), ("header", 409), ("after", 200), ("equal", 200), ("constant", 200), ("empty", 204)],
+    [
+        ("inside", 409),
+        ("header", 409),
+        ("after", 200),
+        ("equal", 200),
+        ("constant", 200),
+        ("helper", 200),
+        ("empty", 204),
+    ],
 )
 def test_only_a_retry_whose_response_could_be_wrong_is_refused(db, route, status):
     api = Flask(__name__)
@@ -271,6 +279,15 @@ def test_only_a_retry_whose_response_could_be_wrong_is_refused(db, route, status
         with synod.fenced(db):
             insert()
         return jsonify({"ok": True})
+
+    def save():
+        with synod.fenced(db):
+            insert()
+
+    @api.post("/items/<sku>/helper")
+    def helper(sku):
+        save()
+        return {"saved": True}
 
     @api.post("/items/<sku>/empty")
     def empty(sku):

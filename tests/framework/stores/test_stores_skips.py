@@ -1,7 +1,9 @@
 """A retry skips a recorded block only if that drops no write, and if nothing builds on the writes that it discards."""
 
 import contextlib
+import datetime as dt
 import sqlite3
+import time
 import uuid
 from dataclasses import dataclass
 
@@ -260,3 +262,91 @@ def test_statistics_that_a_step_keeps_are_not_its_item(db):
         with attempt():
             importer.run(items)
     assert names(db) == "xy"
+
+
+def test_the_time_and_the_random_id_of_a_pass_are_not_its_item(db):
+    def task(items):
+        started = dt.datetime.now(dt.UTC).isoformat()
+        for item in items:
+            now = time.time()
+            reference = str(uuid.uuid4())
+            with synod.fenced(db):
+                insert(db, f"{started} {now} {reference} {item}")
+
+    with attempt(is_call=True):
+        task("x")
+    with attempt(is_call=True), pytest.raises(LocalProtocolError, match="variable item"):
+        task("y")
+    with attempt(is_call=True):
+        task("xy")
+    assert sorted(name[-1] for (name,) in db.execute("SELECT name FROM items WHERE stock = 1")) == ["x", "y"]
+
+
+def test_a_random_id_for_all_passes_must_not_change(db):
+    def task(items):
+        batch = uuid.uuid4().hex
+        for item in items:
+            with synod.fenced(db):
+                insert(db, batch + item)
+
+    with attempt(is_call=True):
+        task("x")
+    with attempt(is_call=True), pytest.raises(LocalProtocolError, match="variable batch"):
+        task("xy")
+
+
+def test_the_last_item_of_a_loop_in_a_caller_is_not_skipped(db):
+    """Each attempt passes the block once."""
+    with attempt(is_call=True):
+        in_helper(db, "x")
+    with attempt(is_call=True), pytest.raises(LocalProtocolError, match="variable item"):
+        in_helper(db, "y")
+
+
+def test_a_loop_that_tries_a_helper_again_has_no_items(db):
+    replies = iter("xy")
+
+    def store():
+        reply = next(replies)
+        with synod.fenced(db):
+            insert(db, reply)
+
+    for _ in range(2):
+        with attempt(is_call=True):
+            store()
+    assert names(db) == "x"
+
+
+@pytest.mark.parametrize("step", [None, "parent"])
+def test_no_block_refers_to_a_random_id_that_is_not_stored(db, step):
+    def task(*, fails):
+        parent = uuid.uuid4().hex
+        with synod.fenced(db, step=step):
+            insert(db, parent)
+        if not fails:
+            with synod.fenced(db):
+                insert(db, f"child of {parent}")
+
+    with attempt(is_call=True):
+        task(fails=True)
+    with attempt(is_call=True), pytest.raises(LocalProtocolError, match=r"variable parent.*write\.answer"):
+        task(fails=False)
+    assert "child" not in names(db)
+
+
+def test_a_task_passes_its_random_id_on_in_the_answer(db):
+    def task(*, fails):
+        with synod.fenced(db) as parent:
+            if not parent.was_applied:
+                parent.answer = uuid.uuid4().hex
+                insert(db, parent.answer)
+        if not fails:
+            with synod.fenced(db):
+                insert(db, f"x{parent.answer}")
+        return parent.answer
+
+    with attempt(is_call=True):
+        first = task(fails=True)
+    with attempt(is_call=True):
+        task(fails=False)
+    assert names(db) == f"{first}x{first}"

@@ -22,7 +22,9 @@ class BlockStatus:
     is_noticed: bool = False
     """Whether the handler has read anything that tells it about the earlier attempt."""
     constants: tuple[object, ...] = ()
-    """If `has_discarded`, the literals that the block's function returns. They cannot stem from the discarded writes."""
+    """If `has_discarded`, the literals that the block's function and its callers return. They cannot stem from the discarded writes."""
+    output: str = ""
+    """If `has_discarded`, a value that the block hands on without `write.answer`, as words for a message; or empty."""
 
     @property
     def is_ignored(self) -> bool:

@@ -10,7 +10,7 @@ from typing import Final
 
 from synod.framework.shards import AUTOMATIC_KEY_PREFIX, Run, is_creation_key
 
-from ._step_code import BlockCode
+from ._step_code import BlockCode, Place
 
 _SEPARATOR: Final = "\x1f"
 """Separates an idempotency key from a step in `synod_answers.id`. HTTP does not allow this character in a header."""
@@ -46,6 +46,8 @@ class Block:
     """The function that contains the block."""
     line: int
     module: str
+    places: tuple[Place, ...]
+    """Where the application's code is, from the block's function outward. Empty without an idempotency key."""
     is_numbered: bool
     """Whether the block's id does not name its item: it is an unnamed step, a step with a literal name in a loop, or one of
     possibly several final blocks."""

@@ -11,6 +11,8 @@ import ast
 import contextlib
 import functools
 import linecache
+import re
+import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from types import CodeType, FrameType
@@ -18,6 +20,13 @@ from typing import Final
 
 _FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Module)
 _LOOPS: Final = (ast.For, ast.AsyncFor, ast.While)
+_COMPREHENSIONS: Final = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
+
+_CLOCKS: Final = re.compile(r"(\w+\.)*(now|utcnow|today|time_ns|monotonic|perf_counter)|(time\.)?time")
+_RANDOM_IDS: Final = re.compile(r"(\w+\.)*(uuid[1467]|token_hex|token_urlsafe)")
+
+Place = tuple[CodeType, int]
+"""A function, and the line that it is running."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -25,20 +34,18 @@ class BlockCode:
     """The facts about one `with` statement."""
 
     inputs: frozenset[str]
-    """The variables that the body reads, except for those that only the body assigns."""
+    """The variables that the body reads, except for those that only the body assigns, the time, and each pass's random ID."""
     changed: frozenset[str]
     """The variables that the body may change in place, as with `results.append(row)` or `counts[name] += 1`."""
     attributes: frozenset[str]
     """The attributes that the body reads, of any object."""
     output: str
-    """A value that the body computes and that is used after it, as words for a message; or empty."""
+    """A value that the body computes, or a random ID that it reads, which is used after it, as words for a message; or empty."""
     reads_write: bool
     """Whether the function reads the variable after `as`."""
     is_in_loop: bool
     is_wrapper: bool
     """Whether the body yields, as that of a context manager around `synod.fenced` does."""
-    constants: tuple[object, ...]
-    """The literals in the function's `return` statements."""
 
 
 def callers(frame: FrameType | None) -> Iterator[tuple[FrameType, BlockCode]]:
@@ -56,28 +63,74 @@ def _is_contextlib(frame: FrameType | None) -> bool:
     return frame is not None and frame.f_globals is vars(contextlib)
 
 
+def places_of(frame: FrameType | None) -> Iterator[Place]:
+    """Yield a frame's place, and those of its callers up to the first library, whose loops and results say nothing."""
+    own = frame and _package_of(frame)
+    while frame is not None:
+        package, code = _package_of(frame), frame.f_code
+        is_library = package == "synod" or package in sys.stdlib_module_names or "-packages" in code.co_filename
+        if not _is_contextlib(frame):
+            if is_library and package != own:
+                return
+            yield code, frame.f_lineno
+        frame = frame.f_back
+
+
+def _package_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
+
+
+def passes_item(place: Place) -> bool:
+    """Return whether a line is in a loop, and passes a variable that the loop assigns to a function."""
+    around = _around(place)
+    assigned = _names(_nodes(node for node in around if isinstance(node, _LOOPS + _COMPREHENSIONS)), ast.Store)
+    return bool(assigned & _names(_nodes(node for node in around if isinstance(node, ast.Call)), ast.Load))
+
+
+def returned_constants(place: Place) -> list[object]:
+    """Return the literals in the `return` statements of a function."""
+    return [*_constants(_returned(_nodes(_around(place)[:1])))]
+
+
+@functools.lru_cache(maxsize=256)
+def _around(place: Place) -> list[ast.AST]:
+    """Return the function that has a line, and its statements and expressions that have the line."""
+    function, line = place
+    tree = _tree_of(function)
+    nodes = (node for node in ast.walk(tree) if isinstance(node, ast.stmt | ast.expr))
+    around: list[ast.AST] = [tree, *(node for node in nodes if node.lineno <= line <= _last_line(node))]
+    return around[max(index for index, node in enumerate(around) if isinstance(node, _FUNCTIONS)) :]
+
+
+def _tree_of(function: CodeType) -> ast.Module:
+    try:
+        return ast.parse("".join(linecache.getlines(function.co_filename)))
+    except SyntaxError:  # a deployment has replaced the file
+        return ast.Module([], [])
+
+
 @functools.lru_cache(maxsize=1024)
 def code_at(function: CodeType, line: int) -> BlockCode | None:
     """Return the facts about the `with` statement at a line, or None if there is none or the source is not available."""
-    try:
-        path = _path_to(ast.parse("".join(linecache.getlines(function.co_filename))), line)
-    except SyntaxError:  # a deployment has replaced the file
-        return None
+    path = _path_to(_tree_of(function), line)
     if not path or not isinstance(block := path[-1], ast.With | ast.AsyncWith):
         return None
     start = max(index for index, node in enumerate(path) if isinstance(node, _FUNCTIONS))
     inside, everything = _nodes(block.body), _nodes([path[start]])
     outside = [*{*everything} - {*inside}]
     assigned_outside = _names(outside, ast.Store) | {node.arg for node in outside if isinstance(node, ast.arg)}
+    inputs = _names(inside, ast.Load) - (_names(inside, ast.Store) - assigned_outside)
+    loops = [node for node in path[start:] if isinstance(node, _LOOPS)]
+    random_ids = inputs & _generated(everything, _RANDOM_IDS)
+    own_ids = random_ids & _names(_nodes(loops[-1:]), ast.Store) if loops else random_ids
     return BlockCode(
-        inputs=frozenset(_names(inside, ast.Load) - (_names(inside, ast.Store) - assigned_outside)),
+        inputs=frozenset(inputs - own_ids - _generated(everything, _CLOCKS)),
         changed=frozenset(_changed(inside)),
         attributes=frozenset(node.attr for node in _attributes(inside, ast.Load)),
-        output=_output(block, inside, outside),
+        output=_output(block, inside, outside, random_ids),
         reads_write=_reads_write(block, line, everything),
-        is_in_loop=any(isinstance(node, _LOOPS) for node in path[start:]),
+        is_in_loop=bool(loops),
         is_wrapper=any(isinstance(node, ast.Yield) for node in inside),
-        constants=tuple(_constants(_returned(everything))),
     )
 
 
@@ -114,16 +167,41 @@ def _changed(nodes: list[ast.AST]) -> Iterator[str]:
                 yield name
 
 
+def _generated(nodes: list[ast.AST], functions: re.Pattern[str]) -> set[str]:
+    """Return the variables that are assigned nothing but the results of these functions."""
+    targets: list[ast.AST] = []
+    for node in nodes:
+        match node:
+            case ast.Assign([target], value) | ast.AnnAssign(target, _, ast.expr() as value):
+                targets += [target] if _is_result(value, functions) else []
+    arguments = {node.arg for node in nodes if isinstance(node, ast.arg)}
+    return _names(targets, ast.Store) - _names([node for node in nodes if node not in targets], ast.Store) - arguments
+
+
+def _is_result(node: ast.expr, functions: re.Pattern[str]) -> bool:
+    """Return whether an expression calls one of these functions and at most converts the result, as `uuid4().hex` does."""
+    match node:
+        case ast.Call(function) if functions.fullmatch(ast.unparse(function)):
+            return True
+        case ast.Call(ast.Name("str" | "int"), [value]) | ast.Attribute(value) | ast.Subscript(value):
+            return _is_result(value, functions)
+        case ast.Call(ast.Attribute(value), arguments, keywords):
+            return not _names(_nodes([*arguments, *keywords]), ast.Load) and _is_result(value, functions)
+    return False
+
+
 def _returned(nodes: list[ast.AST]) -> list[ast.AST]:
     return [node.value for node in nodes if isinstance(node, ast.Return) and node.value is not None]
 
 
-def _output(block: ast.With | ast.AsyncWith, inside: list[ast.AST], outside: list[ast.AST]) -> str:
+def _output(
+    block: ast.With | ast.AsyncWith, inside: list[ast.AST], outside: list[ast.AST], random_ids: set[str]
+) -> str:
     if _names(_nodes(_returned(inside)), ast.Load):
         return "the value that it returns"
     later = [node for node in outside if isinstance(node, ast.Name) and node.lineno > _last_line(block)]
     counted = {node.target for node in inside if isinstance(node, ast.AugAssign)}
-    assigned = _names([node for node in inside if node not in counted], ast.Store)
+    assigned = _names([node for node in inside if node not in counted], ast.Store) | random_ids
     for node in sorted(later, key=lambda name: (name.lineno, not isinstance(name.ctx, ast.Load), name.col_offset)):
         if node.id in assigned and isinstance(node.ctx, ast.Load):
             return f"the variable {node.id}"

@@ -86,7 +86,7 @@ class Write(Generic[Answer]):
         or is larger than 1 MiB of JSON, rolls the write back.
 
         If a retry writes again, and neither reads the stored result nor assigns an equal one, its response could name rows
-        that were never stored. The caller then gets 409, unless the response is empty or a literal of the block's function.
+        that were never stored. The caller then gets 409, unless the response is empty or a literal in the handler.
         """
         self._outcome.status.is_noticed |= not self._outcome.is_assigned
         answer: Answer = self._outcome.answer

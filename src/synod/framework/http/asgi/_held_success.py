@@ -30,6 +30,7 @@ _HEADERS_WITHOUT_DATA: Final = (
     *(b"access-control-", b"allow", b"cache-control", b"content-language", b"content-length", b"content-type"),
     *(b"content-security-policy", b"cross-origin-", b"date", b"referrer-policy", b"server", b"vary"),
     *(b"strict-transport-security", b"synod-", b"x-content-type-options", b"x-frame-options"),
+    b"call-",  # synod's own, in the response of a keyed function
 )
 """The beginnings of names. Any other header, such as `Location`, may name a row that was not stored."""
 
