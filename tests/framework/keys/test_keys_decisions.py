@@ -158,7 +158,7 @@ class Board:
 
 
 @contextlib.asynccontextmanager
-async def teams(path, value, *, view=None, mark=lambda handler: handler, reads=False, store=True):
+async def teams(path, value, *, view=None, mark=lambda handler: handler, reads=False, store=True, model=Team):
     """Store the team "Bakery", and then `value` at a path. Yield the error of `set_state`, if any, and the team's name."""
     api, errors = FastAPI(), []
     app = synod.Service("teams", api, key="/teams/{team}", state=store)
@@ -167,7 +167,7 @@ async def teams(path, value, *, view=None, mark=lambda handler: handler, reads=F
 
     @api.put("/teams/{team}")
     async def found(team: str):
-        synod.set_state(Team(name="Bakery"))
+        synod.set_state(model(name="Bakery"))
 
     @api.post(path)
     @mark
@@ -213,6 +213,11 @@ async def test_a_part_does_not_replace_its_resource(path, view, value):
 async def test_a_route_can_replace_its_own_resource(path, value, options):
     async with teams(path, value, **options) as outcome:
         assert outcome == ("", "Oven")
+
+
+async def test_a_part_with_fewer_fields_does_not_replace_its_resource():
+    async with teams(PROJECT, Team(name="Oven"), model=Board) as (error, name):
+        assert (name, "would replace the data of that key" in error) == ("Bakery", True)
 
 
 async def test_a_part_with_its_own_key_is_stored_beside_its_resource(store):

@@ -6,7 +6,7 @@ read the state as that class, and if there is this evidence:
 
     the key has a view or a table    the class is unrelated to their models, and the route has an ID of its own, or the
                                      object overwrites a stored field
-    the key has neither              the route has an ID of its own, and the object both overwrites a field and adds one
+    the key has neither              the route has an ID of its own, and the object overwrites a field, and adds or lacks one
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from synod.base import UserError
 from synod.framework.service.kinds import Write
 from synod.framework.service.routes import PARAMETER, KeyTable, stored_shape
-from synod.framework.state.models import WorkingCopy
+from synod.framework.state.models import EMPTY, WorkingCopy
 from synod.framework.state.queries import ViewSpec
 
 
@@ -46,8 +46,10 @@ class ForeignModels:
         before = dict(trial.data)
         trial.replace(value)
         overwrites = any(trial.data.get(name) != stored for name, stored in before.items())
-        adds = bool(trial.data.keys() - before.keys())
-        if (has_id or overwrites) if declared else (overwrites and adds):
+        alone = WorkingCopy(copy.key, EMPTY, can_save=False)
+        alone.replace(value)
+        has_other_fields = alone.data.keys() != before.keys()
+        if (has_id or overwrites) if declared else (overwrites and has_other_fields):
             raise UserError(
                 f"set_state changed nothing: {rule.route} has the key {rule.key}, so its {model.__name__} would replace "
                 "the data of that key. If it is a resource of its own, give the route its own key with "
