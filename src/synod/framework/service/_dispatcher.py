@@ -271,6 +271,7 @@ class Dispatcher:
             write.needs_owner = not (self._has_tables and mark is KEYLESS_WRITE)
             key, mark = keys.key_for_creation(write, instance), mark.keyed
         write.key, write.keyed, write.app, write.max_body_bytes = key, mark, self._app, self._max_body_bytes
+        write.declared_headers = keys.table.headers
         if not is_published:
             keys.adapt_unpublished(write, path, instance)
         app = scope[APP_IN_SCOPE] if APP_IN_SCOPE in scope else self._app

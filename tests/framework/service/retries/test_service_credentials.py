@@ -4,12 +4,18 @@
 
 import asyncio
 import contextlib
+import itertools
 import runpy
 import sqlite3
 import uuid
+from typing import Annotated
 
+import litestar
 import pytest
-from fastapi import FastAPI, Request, Response
+from fastapi import Depends, FastAPI, Header, Request, Response
+from fastapi.security import APIKeyHeader
+from litestar.params import HeaderParameter
+from pydantic import BaseModel
 
 import synod
 from framework.service_kinds import both_kinds
@@ -24,7 +30,8 @@ from synod.framework.service.retries import Fingerprint, StoredResponse, caller_
 CREDENTIALS = (
     "x-auth-token x-access-token apikey api-key x-user-id x-userid remote-user x-forwarded-email x-auth-request-user "
     "x-tenant x-org-id x-customer-id x-client-id x-ssl-client-s-dn x-forwarded-client-cert x-session-id x_auth_token "
-    "cf-access-jwt-assertion x-ms-client-principal-id x-amzn-oidc-identity ocp-apim-subscription-key proxy-authorization"
+    "cf-access-jwt-assertion x-ms-client-principal-id x-amzn-oidc-identity ocp-apim-subscription-key proxy-authorization "
+    "x-realtime-token x-uid"
 )
 
 PER_ATTEMPT = (
@@ -75,6 +82,66 @@ async def test_another_caller_is_not_told_that_its_request_was_applied(kind, opt
             await client.post("/items/a", headers=once() | {"x-user": user}) for user in ("ann", "ann", "bob")
         ]
     assert (problem(retry), problem(bob)) == ((409, "yes"), (422, "perhaps"))
+
+
+class Guest(BaseModel):
+    x_guest: str = ""
+
+
+def fastapi_game(move):
+    def guest(guest: Annotated[Guest, Header()]): ...
+
+    api = FastAPI(dependencies=[Depends(guest), Depends(APIKeyHeader(name="X-Badge", auto_error=False))])
+
+    @api.post("/games/{game}")
+    async def play(x_player: Annotated[str, Header()] = "", x_forwarded_for: Annotated[str, Header()] = ""):
+        return await move()
+
+    return api
+
+
+def litestar_game(move):
+    @litestar.post("/games/{game:str}")
+    async def play(player: Annotated[str, HeaderParameter(name="X-Player")] = "") -> int:
+        return await move()
+
+    return litestar.Litestar([play], logging_config=None)
+
+
+@pytest.mark.parametrize("storage", ["state", "table", "fenced"])
+@pytest.mark.parametrize(
+    ("game", "header"),
+    [(fastapi_game, "x-player"), (fastapi_game, "x-badge"), (fastapi_game, "x-guest"), (litestar_game, "x-player")],
+)
+async def test_a_header_that_a_route_declares_identifies_the_caller(synod_cell, game, header, storage):
+    """Its name does not show that. With a random key, it may change."""
+    moves = itertools.count(1)
+
+    async def move():
+        if storage == "fenced":
+            with synod.fenced(db) as write:
+                write.answer = write.answer or next(moves)
+            return write.answer
+        number = next(moves)
+        if storage == "state":
+            synod.state()["move"] = number
+        else:
+            await guests.put(Guest(x_guest=str(number)))
+        return number
+
+    async def post(key, player):
+        headers = once(key) | {header: player, "x-forwarded-for": uuid.uuid4().hex}
+        return await client.post("/games/1", headers=headers)
+
+    options = {} if storage == "table" else {"key": "/games/{game}", storage: True}
+    service = synod.Service("games", game(move), **options)
+    guests = service.table("/guests/{x_guest}", Guest) if storage == "table" else None
+    with contextlib.closing(sqlite3.connect(":memory:")) as db:
+        async with serving(service) as client:
+            ann, bob, retry = [await post("1", player) for player in ("ann", "bob", "ann")]
+            assert (ann.json(), bob.status_code, retry.json()) == (1, 422, 1)
+            key = str(uuid.uuid4())
+            assert [(await post(key, player)).json() for player in ("old", "refreshed")] == [2, 2]
 
 
 @pytest.mark.parametrize(

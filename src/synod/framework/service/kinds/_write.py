@@ -95,6 +95,8 @@ class Write:
 
     # -- a request
     app: App | None = None
+    declared_headers: frozenset[bytes] = frozenset()
+    """The headers that the application's routes take. They may identify the caller."""
     route_counts: list[float] | None = None
     """Where its restarts are counted."""
 

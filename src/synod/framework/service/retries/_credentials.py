@@ -1,13 +1,14 @@
 """Tells the callers of a request apart. A replay skips the application and its login, so it must go to the same caller.
 
 Headers differ between the attempts of one caller too: gateways add their own, and a client signs each attempt. So only
-credentials are compared, and their names say which headers those are.
+credentials are compared, and their names and the declarations of the routes say which headers those are.
 
     header                                        a retry must have
     --------------------------------------------  ------------------------------------------------------------------
     Authorization, Cookie, X-API-Key              the same value
     X-User-ID, X-Tenant, X-Client-Cert, ...       the same value
     X-Auth-Token, X-Session, ...                  the same value, or any value if the idempotency key is a random UUID
+    another header that a route declares          the same value, or anything if the idempotency key is a random UUID
 
 Nobody can guess a random UUID, so its sender may refresh a token between two attempts. If a header is mistaken for a
 credential, a retry gets 422, and the write is still applied once.
@@ -17,7 +18,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from functools import lru_cache
 from typing import Final
 
@@ -28,12 +29,12 @@ _STANDARD: Final = frozenset({b"authorization", b"cookie", b"x-api-key"})
 _TOKEN: Final = re.compile(rb"token|jwt|session|assertion|auth(orization|entication)?$")
 _IDENTITY: Final = re.compile(
     rb"auth(?!ority)|key|secret|passw|credential|cert|access|-[cd]n$|(client|app|device|shop|store)(.?id)?$"
-    rb"|user|email|login|identity|principal|subject|caller|actor|owner|member|customer|account|role"
+    rb"|user|email|login|identity|principal|subject|caller|actor|owner|member|customer|account|role|\buid$|\bsub$"
     rb"|tenant|org|company|team|workspace|project|merchant|partner"
 )
 _PER_ATTEMPT: Final = re.compile(
-    rb"^sec-|idempotency|user-agent|[cx]srf|captcha|signature|nonce|time|\bdate$|\bip$"
-    rb"|request.?id|trace|correlation|attempt|retry"
+    rb"^sec-|idempotency|user-agent|[cx]srf|captcha|signature|nonce|timestamp|\btime|\bdate$|\bip$"
+    rb"|request.?id|trace|correlation|attempt|retry|forwarded(-for)?$|^(host|via|content-.*)$"
 )
 
 _RANDOM_UUID: Final = re.compile(
@@ -48,34 +49,35 @@ def fingerprint_of(request_hash: str, headers: Iterable[tuple[bytes, bytes]]) ->
     return _hash(request_hash, [(name, value) for name, value in headers if name in _STANDARD])
 
 
-def caller_of(headers: Iterable[tuple[bytes, bytes]], idempotency_key: str) -> str:
-    """Return a hash of the other credentials of a request; empty if it has none."""
+def caller_of(headers: Iterable[tuple[bytes, bytes]], idempotency_key: str, declared: Container[bytes] = ()) -> str:
+    """Return a hash of the other credentials of a request; empty if it has none. The routes take the `declared` headers."""
     if idempotency_key.startswith(GENERATED_KEY_PREFIX):  # only synod's own retries know this key
         return ""
-    credentials = [(name, value) for name, value in headers if _is_custom_credential(name)]
-    if not credentials:
-        return ""
-    if _RANDOM_UUID.search(idempotency_key):
-        credentials = [(name, b"" if _TOKEN.search(name) else value) for name, value in credentials]
-    return _hash(idempotency_key, credentials)
+    credentials = [(name, value) for name, value in headers if _is_custom_credential(name, name in declared)]
+    if credentials and _RANDOM_UUID.search(idempotency_key):
+        named = [(name, value) for name, value in credentials if _is_custom_credential(name, False)]
+        credentials = [(name, b"" if _TOKEN.search(name) else value) for name, value in named]
+    return _hash(idempotency_key, credentials) if credentials else ""
 
 
-def sender_of(headers: Iterable[tuple[bytes, bytes]], idempotency_key: str) -> str | None:
+def sender_of(headers: Iterable[tuple[bytes, bytes]], idempotency_key: str, declared: Container[bytes]) -> str | None:
     """Return a hash of all credentials of a request, or None if nobody else can guess its idempotency key.
 
     This guards the answers of `synod.fenced`, which outlive a login token, and whose retries pass the application's login.
     """
     if idempotency_key.startswith(GENERATED_KEY_PREFIX) or _RANDOM_UUID.search(idempotency_key):
         return None
-    credentials = [(name, value) for name, value in headers if name in _STANDARD or _is_custom_credential(name)]
+    credentials = [
+        (name, value) for name, value in headers if name in _STANDARD or _is_custom_credential(name, name in declared)
+    ]
     return _hash(idempotency_key, credentials)
 
 
 @lru_cache(maxsize=1024)
-def _is_custom_credential(name: bytes) -> bool:
+def _is_custom_credential(name: bytes, is_declared: bool, /) -> bool:
     if name in _STANDARD or _PER_ATTEMPT.search(name):
         return False
-    return bool(_TOKEN.search(name) or _IDENTITY.search(name))
+    return is_declared or bool(_TOKEN.search(name) or _IDENTITY.search(name))
 
 
 def _hash(text: str, headers: list[tuple[bytes, bytes]]) -> str:

@@ -33,7 +33,7 @@ class RetryRecord:
             whole=fingerprint_of(content, write.headers),
             request=short or content[:16],
             idempotency_key=run.idempotency_key,
-            caller=caller_of(write.headers, run.idempotency_key),
+            caller=caller_of(write.headers, run.idempotency_key, write.declared_headers),
         )
 
     def stored(self, entry: Entry) -> StoredResponse | None:
