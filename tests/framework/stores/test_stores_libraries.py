@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import gc
+import logging
 import sqlite3
 from collections.abc import Iterator
 from typing import Any
@@ -112,7 +114,17 @@ async def test_a_block_has_the_transaction_settings_of_psycopg(store: Store) -> 
             pytest.fail("the body ran")
 
 
+@pytest.fixture
+def collected(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Finalize a test's garbage while its own warning filters apply, instead of during a later test."""
+    # pytest keeps log records until the next test, and the traceback in the pool's record refers to the connection.
+    monkeypatch.setattr(logging.getLogger("sqlalchemy.pool.impl.NullPool"), "disabled", True)
+    yield
+    gc.collect()
+
+
 @each(Kind("psycopg"), Kind("asyncpg"), Kind("async-asyncpg-session"), Kind("pg8000-session"))
+@pytest.mark.usefixtures("collected")
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # pg8000 leaves a broken stream open
 async def test_the_idle_limit_can_be_set_and_is_named_in_the_error(
     store: Store, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
