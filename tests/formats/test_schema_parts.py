@@ -20,7 +20,7 @@ def user(address, field="floor"):
 @pytest.mark.parametrize("address", SPELLINGS, ids=lambda address: next(iter(address)))
 def test_every_reader_finds_a_nested_field(address):
     model = ModelSchema("/users/{id}", "/users/{}", False, "User", user(address))
-    assert dropped_fields(model.schema, user(address, "level")) == ["address.floor"]
+    assert [*map(str, dropped_fields(model.schema, user(address, "level")))] == ["address.floor"]
     assert "address.floor" in schema_validator(model.schema, trusts_code=False)(b'{"address":{"floor":"high"}}')
     assert ModelReader([model]).read("/users/1", {"address": {"floor": "3"}}) == {"address": {"floor": 3}}
     [warning] = review_members([model], "/users/1", b"{}", b'{"address":{"flor":3}}', is_import=True)

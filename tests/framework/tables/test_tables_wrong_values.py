@@ -5,7 +5,7 @@
 import dataclasses
 import datetime as dt
 from decimal import Decimal
-from typing import Annotated
+from typing import Annotated, Literal
 from uuid import UUID, uuid4
 
 import pytest
@@ -150,6 +150,19 @@ async def test_a_field_is_not_dropped_beside_a_release_that_depends_on_it(option
             await Bank(options, create_model("Wallet", __base__=old, credits=moved)).app.start()
     async with Bank(options, smaller).app:
         pass
+
+
+@in_cell
+async def test_a_member_of_a_union_is_removed_beside_a_running_release(options):
+    card = create_model("Card", kind=Literal["card"], number=str, holder=str)
+    check = create_model("Check", kind=Literal["check"], bank=str, holder=str)
+    shorter_card = create_model("Card", kind=Literal["card"], holder=str)
+    async with Bank(options, model(payment=card | check)).app:
+        with pytest.raises(synod.UserError, match=r"drops payment\.number from"):
+            await Bank(options, model(payment=shorter_card)).app.start()
+        async with (new := Bank(options, model(payment=card))).app:
+            await new.add(payment={"kind": "card", "number": "1", "holder": "ann"})
+            assert await new.wallets.count() == 1
 
 
 @in_cell

@@ -41,7 +41,7 @@ def dropped_fields(old: _Part, new: _Part) -> list[DroppedField]:
         if not before or not after or (pair := (*map(id, before), 0, *map(id, after))) in seen:
             return
         seen.add(pair)  # a model may contain itself
-        earlier, later = _fields(before), _fields(after)
+        earlier, later = _fields(_remaining(before, after)), _fields(after)
         known = {names[0] for names, _ in earlier}
         added = {names[0]: _types(field, new) for names, field in later if known.isdisjoint(names)}
         if later:
@@ -57,6 +57,20 @@ def dropped_fields(old: _Part, new: _Part) -> list[DroppedField]:
         yield from compare(_items(before), _items(after), outer)
 
     return list(dict.fromkeys(compare([old], [new], ())))
+
+
+def _remaining(before: list[_Part], after: list[_Part]) -> list[_Part]:
+    """Return the old members of a union without those that are removed. That narrows a type, and drops no field."""
+    earlier, later = ([part for part in parts if "properties" in part] for parts in (before, after))
+
+    def resemblance(part: _Part) -> tuple[int, int]:
+        fields = part["properties"]
+        shared = [
+            [fields[name] == field for name, field in other["properties"].items() if name in fields] for other in later
+        ]
+        return max((sum(matches), len(matches)) for matches in shared)
+
+    return sorted(earlier, key=resemblance)[-len(later) :] if 0 < len(later) < len(earlier) else earlier
 
 
 def _fields(parts: list[_Part]) -> list[_Field]:
