@@ -64,6 +64,21 @@ def test_half_of_a_transfer_fails(atomic):
     assert bank.post(transfer) == (500, STORED, STORED)
 
 
+@pytest.mark.parametrize("what", ["an item", "a number"])
+def test_half_of_a_transfer_fails_whatever_the_recipient_has(atomic, what):
+    async def transfer():
+        own, carl = synod.state(), await bank.app.state_of("/accounts/carl")
+        if what == "an item":
+            own["cards"] = []
+            carl.setdefault("cards", []).append("ace")
+        else:
+            own["balance"] -= 30
+            carl["balance"] = carl.get("balance", 0) + 30
+
+    bank = Bank(atomic)
+    assert bank.post(transfer) == (500, STORED, STORED)
+
+
 @pytest.mark.parametrize("use", ["hide", "label", "deep copy", "own state", "function"])
 def test_a_copy_may_build_a_response_or_be_passed_on(atomic, use):
     async def handler():

@@ -4,11 +4,12 @@
     ----------------------------------------------------------------  ---------------------------------------------------
     has called or sent a function, or changed a record or a database  succeeds: it may have passed the copy on
     has made the copy its own state                                   succeeds
-    that change is to a stored number                                 fails: this is half of a transfer
+    has changed a number in it, or added to a list                    fails: this is half of a transfer
     has changed its own state                                         succeeds: it may have built its response
     has used its own state, and only hidden values of the copy        succeeds: a repeated request finds nothing to change
     anything else                                                     fails
 
+A number or a list that the copy lacks counts as empty if the write's own state has it: the key may be a new recipient.
 A change that succeeds may still be a mistake, so it is logged once for each class.
 """
 
@@ -67,10 +68,13 @@ class Copy:
             return False
         if own is None or not own.is_used:
             return True
-        if isinstance(after, dict) and after and after.items() <= json.loads(own.encoded()).items():
-            return False
+        state = json.loads(own.encoded())
+        if isinstance(before, dict) and isinstance(after, dict):
+            if after and after.items() <= state.items():
+                return False
+            before = {name: type(state[name])() for name in after.keys() & state.keys()} | before
         changes = [*_changed_values(before, after)]
-        if any(_is_number(old) and _is_number(new) for old, new in changes):
+        if any(_is_transfer(old, new) for old, new in changes):
             return True
         return not own.has_unsaved_value and any(new not in (None, "") for _, new in changes)
 
@@ -89,6 +93,12 @@ def _changed_values(before: object, after: object) -> Iterator[tuple[object, obj
             yield from _changed_values(before.get(name), after.get(name))
     elif before != after:
         yield before, after
+
+
+def _is_transfer(old: object, new: object) -> bool:
+    if isinstance(old, list) and isinstance(new, list):
+        return len(new) > len(old)
+    return _is_number(old) and _is_number(new)
 
 
 def _is_number(value: object) -> bool:
