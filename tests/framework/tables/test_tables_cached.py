@@ -4,6 +4,8 @@
 
 import asyncio
 import contextlib
+import copy
+import pickle
 from dataclasses import dataclass, field
 
 import fastapi
@@ -16,7 +18,9 @@ from _waiting import wait_until
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, needing
 from synod.framework.service.instance._background import close_backgrounds
-from synod.framework.tables import _cached_records, _unsaved
+from synod.framework.tables import _unsaved
+
+pytestmark = pytest.mark.usefixtures("synod_cell")
 
 
 class Shop(BaseModel):
@@ -30,6 +34,14 @@ class SlottedShop:
     id: int
     visits: int = 0
     flags: dict[str, bool] = field(default_factory=dict)
+
+
+@dataclass
+class PlainShop:
+    id: int
+    visits: int = 0
+    flags: dict[str, bool] = field(default_factory=dict)
+    tags: list[str] | None = None
 
 
 class Mall:
@@ -73,13 +85,8 @@ class Mall:
         self.cached.visits = 1
 
 
-@pytest.fixture(autouse=True)
-def short_wait(synod_cell, monkeypatch):
-    monkeypatch.setattr(_cached_records, "_PUT_WAIT_S", 0.02)
-
-
 @pytest.mark.parametrize("store", ["cell", needing("postgres")])
-@pytest.mark.parametrize("model", [Shop, SlottedShop])
+@pytest.mark.parametrize("model", [Shop, SlottedShop, PlainShop])
 @pytest.mark.parametrize("change", [Mall.start_sale, Mall.count_visit])
 async def test_a_write_that_changes_a_cached_record_fails_each_time(request, store, model, change):
     async def handler():
@@ -158,42 +165,95 @@ async def test_a_write_may_update_a_record_together_with_its_cache():
         assert (await mall.request(put_cached)).status_code == 200
 
 
-@pytest.mark.parametrize("other", ["assigns", "puts soon", "puts late"])
-async def test_other_code_that_changes_a_record_during_a_write_loses_nothing_silently(monkeypatch, other):
-    has_begun, is_changed, has_ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
+@contextlib.asynccontextmanager
+async def during_write(mall, begin):
+    """Run the body while a write waits after `begin`. The yielded list then gets the write's status."""
+    has_begun, may_end, statuses = asyncio.Event(), asyncio.Event(), []
 
     async def handler():
+        await begin()
         has_begun.set()
-        await is_changed.wait()
-        has_ended.set()
+        await may_end.wait()
 
-    if other == "puts soon":
-        monkeypatch.setattr(_cached_records, "_PUT_WAIT_S", 60)
-    async with Mall().running() as mall:
-        write = asyncio.create_task(mall.request(handler))
-        await has_begun.wait()
-        await (mall.count_visit() if other == "assigns" else mall.start_sale())
-        is_changed.set()
-        await (has_ended.wait() if other == "puts soon" else write)
-        if other == "puts late":
-            with pytest.raises(synod.UserError, match="was undone"):
-                await mall.put(mall.cached)
-        else:
-            await mall.put(mall.cached)
-            assert await mall.shops.get(1) != Shop(id=1)
-        assert (await write).status_code == (500 if other == "puts late" else 200)
+    write = asyncio.create_task(mall.request(handler))
+    await has_begun.wait()
+    yield statuses
+    may_end.set()
+    statuses.append((await write).status_code)
 
 
-async def test_a_write_compares_no_record_that_the_program_has_dropped(monkeypatch):
+@pytest.mark.parametrize("model", [Shop, SlottedShop, PlainShop])
+@pytest.mark.parametrize("change", [Mall.start_sale, Mall.count_visit])
+@pytest.mark.parametrize("write_reads_it", [False, True])
+async def test_other_code_may_change_a_record_during_a_write_and_put_it_later(model, change, write_reads_it):
+    async def begin():
+        assert not write_reads_it or mall.cached.flags == {}
+
+    async with Mall(model).running() as mall:
+        async with during_write(mall, begin) as statuses:
+            await change(mall)
+        await mall.put(mall.cached)
+        assert (statuses, await mall.shops.get(1) != model(id=1)) == ([200], True)
+
+
+async def test_only_the_write_that_has_changed_a_cached_record_fails():
     async def read():
-        await mall.shops.find()
+        assert mall.cached.flags
 
+    async with Mall().running() as mall:
+        async with during_write(mall, mall.start_sale) as statuses:
+            assert (await mall.request(read)).status_code == 200
+        assert (statuses, mall.cached) == ([500], Shop(id=1))
+
+
+async def test_a_write_that_changes_a_cached_record_beside_a_read_fails():
+    async def read():
+        assert mall.cached.flags
+
+    async with Mall().running() as mall:
+        async with during_write(mall, mall.start_sale) as statuses:
+            assert (await mall.request(read, "GET")).status_code == 200
+        assert statuses == [500]
+
+
+async def test_a_record_cannot_be_put_after_its_change_was_undone():
+    async with Mall().running() as mall:
+        await mall.request(mall.start_sale)
+        with pytest.raises(synod.UserError, match="was undone"):
+            await mall.put(mall.cached)
+
+
+async def test_a_script_may_catch_the_error_of_the_function_that_was_to_save_its_change():
+    mall = Mall()
+
+    @mall.app.transaction
+    async def reject(shop):
+        raise ValueError(shop.visits)
+
+    async with mall.running():
+        shop = await mall.shops.get(1)
+        shop.visits = -1
+        with pytest.raises(ValueError, match="-1"):
+            await reject(shop)
+
+
+@pytest.mark.parametrize("model", [Shop, SlottedShop, PlainShop])
+async def test_the_class_of_a_cached_record_works_as_before(model):
+    async with Mall(model).running() as mall:
+        await mall.request(mall.start_sale)
+    shop = model(id=1, flags={"sale": True})
+    assert pickle.loads(pickle.dumps(shop)) == copy.deepcopy(shop) == copy.copy(shop) == shop
+    assert (hasattr(Shop, "flags"), PlainShop.tags, PlainShop(id=1).tags) == (False, None, None)
+    del shop.flags
+    assert not hasattr(shop, "flags")
+
+
+async def test_a_write_compares_no_record_that_it_does_not_read(monkeypatch):
     async def nothing():
         pass
 
     monkeypatch.setattr(_unsaved, "CHECK_S", 3600)
     async with Mall().running() as mall:
-        mall.cached = None
-        await mall.request(read, "GET")
-        await mall.request(nothing)
-        assert mall.app._instance.tables.engine.catalog.watches.cached() == []
+        with monkeypatch.context() as patch:
+            patch.delattr(_unsaved.Watch, "compare")
+            assert (await mall.request(nothing)).status_code == 200

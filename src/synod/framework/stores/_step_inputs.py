@@ -81,10 +81,11 @@ def _fields(value: object, attributes: frozenset[str]) -> list[tuple[str, object
         names = {field.name for field in dataclasses.fields(kind)}
     else:
         names = {*getattr(kind, "model_fields", ())} or {"id", *attributes}
+    is_model = dataclasses.is_dataclass(kind) or hasattr(kind, "model_fields")
     fields = []
     for name in sorted(names):
         field = inspect.getattr_static(value, name, dataclasses.MISSING)
-        if isinstance(field, MemberDescriptorType):  # a slot
+        if isinstance(field, MemberDescriptorType) or (is_model and inspect.isdatadescriptor(field)):  # as for a slot
             field = getattr(value, name, dataclasses.MISSING)
         if not callable(field):
             fields.append((name, field))

@@ -14,7 +14,7 @@
     the commit of a write that holds a key                   `_entry`
     changes that are applied only at the commit              `_deferred`
     records that nothing will save                           `_read_session`, `_unsaved`, `_watch`
-    those that a write finds in a cache                      `_cached_records`
+    those that a write finds in a cache                      `_cached_records`, `_field_reads`
     those of a task or another sent call                     `_sent_records`
     records that are older than their `unique=` or `ttl_s=`  `_duplicates`, `_lifetime_changes`
     changing all records                                     `_migration`

@@ -164,6 +164,9 @@ class _NewTransaction:
                 reads = self._caller if isinstance(self._caller, ReadSession) else None
                 transaction.close(is_committed=error is None, outer=reads)
                 self._arguments.finish()
+                if error is not None:  # it tells the caller that these records are not saved
+                    for record in self._arguments.records:
+                        self._engine.catalog.watches.accept(self._arguments.original(record))
                 return True
         except Collision:
             pass

@@ -7,7 +7,7 @@ models, and so shows their changes even after the program has dropped the record
 - shortly after it was handed out, and shortly after an assignment to a field
 - when the program drops it
 - when its work ends, or the instance or client closes
-- before and after a write, if it is cached (`_cached_records`)
+- when a write reads it, and after that write (`_cached_records`)
 
 Some code has no result that could fail, such as a background task after the response, or a job that never ends. So a change is
 also logged, unless a task has the record.
@@ -41,12 +41,9 @@ KEPT_BYTES_MAX: Final = 4 << 20
 """The JSON size of the older records for which something is kept. That needs a bound, because a class with slots has no weak
 references, and a copy keeps its record alive if a nested model refers back to the record."""
 
-CACHED_BYTES_MAX: Final = 256 << 10
-"""The size of the cached records that a write compares, which takes a few milliseconds."""
-
 _COMPARED_BYTES_PER_S: Final = 2 << 20
-_COMPARED_BYTES_MAX: Final = 32 << 20
-"""The rate and the burst of those comparisons. They keep a busy process with a large cache from spending its time on them."""
+_COMPARED_BYTES_MAX: Final = 8 << 20
+"""The rate and the burst at which writes compare cached records, so that a busy process does not spend its time on that."""
 
 _WARNING_PAUSE_S: Final = 60.0
 
@@ -54,11 +51,12 @@ _WARNING_PAUSE_S: Final = 60.0
 class Watches:
     """The watched records of one service. A process may have two engines, and one may save what the other has loaded.
 
-    `follow_assignments` is called once the program has kept a record.
+    `follow` is called once the program has kept a record, and starts the reports of assignments and reads.
     """
 
-    def __init__(self, service: str, follow_assignments: Callable[[], None]) -> None:
-        self._service, self.follow_assignments = service, follow_assignments
+    def __init__(self, service: str, follow: Callable[[], None]) -> None:
+        self._service, self._follow = service, follow
+        self._is_followed = False
         self._offered: dict[Watch, None] = {}
         self._budget_bytes, self._budget_at = float(_COMPARED_BYTES_MAX), 0.0
         self._by_id: dict[int, Watch] = {}
@@ -98,33 +96,35 @@ class Watches:
             self._by_id.pop(watch.id, None)
 
     def offer(self, watch: Watch) -> None:
-        """Let `cached` consider a record, unless it belongs to a running task or job, which may yet `put` it."""
+        """Let `drop_uncached` consider a record, unless it belongs to a running task or job, which may yet `put` it."""
         if not watch.works or watch.works[0].is_script:
             self._offered[watch] = None
 
-    def cached(self) -> list[Watch]:
-        """Compare and return the records that the program has kept. Under load, a large cache is returned only now and then."""
-        if not self._offered or not self._has_budget():
-            return []
-        cached = self.drop_uncached()
-        for watch in cached:
-            watch.compare()
-            self._budget_bytes -= 2 * watch.size  # the write compares it again
-        if cached:
-            self.follow_assignments()
-        return cached
+    def follow(self) -> None:
+        """Learn from now on who uses the records."""
+        self._follow()
+        self._is_followed = True
 
-    def _has_budget(self) -> bool:
+    def follow_if_cached(self) -> None:
+        """Do that if the program has kept a record. Other programs are spared the cost."""
+        if not self._is_followed and self._offered and self.drop_uncached():
+            self.follow()
+
+    def may_compare(self, watch: Watch) -> bool:
+        """Return whether a write can afford to compare a record twice. Under load, that holds for a large cache only now and then."""
         now = time.monotonic()
         earned, self._budget_at = (now - self._budget_at) * _COMPARED_BYTES_PER_S, now
         self._budget_bytes = min(self._budget_bytes + earned, _COMPARED_BYTES_MAX)
-        return self._budget_bytes > 0
+        if self._budget_bytes <= 0:
+            return False
+        self._budget_bytes -= 2 * watch.size
+        return True
 
     def drop_uncached(self) -> list[Watch]:
         """Return the oldest offered records that the program still has, and forget the other offers."""
         cached, size = [], 0
         for watch in [*self._offered]:
-            if size < CACHED_BYTES_MAX and watch.is_held:
+            if size < KEPT_BYTES_MAX and watch.is_held:
                 cached.append(watch)
                 size += watch.size
             elif watch.owner is None:
@@ -247,7 +247,7 @@ class UnsavedRecords:
             return
         self.report(watch)
         watch.follow(value)
-        self.watches.follow_assignments()
+        self.watches.follow()
         self._older.add(watch)
         self._kept_bytes += watch.size - self._kept_sizes.pop(watch, 0)
         self._kept_sizes[watch] = watch.size
@@ -272,7 +272,7 @@ class UnsavedRecords:
         watch.reference = None
 
     def close(self) -> None:
-        """Compare all records a last time. A cache outlives the client of a lifespan, so writes go on comparing it."""
+        """Compare all records a last time. A cache outlives the client of a lifespan, so it stays watched."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

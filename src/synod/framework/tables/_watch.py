@@ -17,6 +17,7 @@ from synod.framework.state.models import watch_assignments
 from ._schema import Schema
 
 if TYPE_CHECKING:
+    from ._cached_records import CachedRecords
     from ._unsaved import UnsavedRecords
 
 WATCH_BYTES: Final = 200
@@ -80,7 +81,8 @@ class Watch:
         base: the form in which it has nothing to save.
         latest: its form at the latest comparison.
         logged: its form at the latest warning.
-        assignments: how many were observed.
+        reader: the write or task that answers for a change inside the record.
+        is_comparing: whether the reads of its fields are those of `compare`.
         is_over: whether a transaction has taken the record, or nothing more can be learned about it.
         is_reverted: whether a change was undone that may have been meant for `put`.
     """
@@ -88,15 +90,16 @@ class Watch:
     __slots__ = (
         "__weakref__",
         "_key",
-        "assignments",
         "base",
         "id",
+        "is_comparing",
         "is_over",
         "is_reverted",
         "kept",
         "latest",
         "logged",
         "owner",
+        "reader",
         "reference",
         "schema",
         "works",
@@ -106,11 +109,11 @@ class Watch:
         self, schema: Schema, value: object, owner: UnsavedRecords | None = None, fingerprint: object = None
     ) -> None:
         self.schema, self.id, self.owner = schema, id(value), owner
-        self.is_over = self.is_reverted = False
+        self.is_over = self.is_reverted = self.is_comparing = False
         self.kept: object = value
         self.reference: weakref.ref[object] | None = None
         self.works: tuple[Work, ...] = ()
-        self.assignments = 0
+        self.reader: weakref.ref[CachedRecords] | None = None
         self._key: str | None = None
         self.base = self.latest = self.logged = fingerprint or schema.fingerprint(value)
 
@@ -138,7 +141,12 @@ class Watch:
         record = self.record
         if (value := self.kept if record is None else record) is None:
             return
-        if (latest := self.schema.fingerprint(value)) == self.base:
+        self.is_comparing = True
+        try:
+            latest = self.schema.fingerprint(value)
+        finally:
+            self.is_comparing = False
+        if latest == self.base:
             self.latest = self.base
         else:
             self.latest, self._key = latest, key_of(self.schema, value)
