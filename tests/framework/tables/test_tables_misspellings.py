@@ -55,6 +55,7 @@ def test_a_misspelled_field_is_refused(model):
     accounts, debit = bank(model)
     for name, value, field in [
         ("balence", 130, "balance"),
+        ("alance", 130, "balance"),
         ("balanc", Decimal(130), "balance"),
         ("balances", 130.0, "balance"),
         ("shiped_on", date(2030, 1, 1), "shipped_on"),
@@ -70,6 +71,7 @@ def test_a_misspelled_field_is_refused(model):
 def test_an_attribute_for_display_is_accepted(model):
     accounts, debit = bank(model)
     shown = [("liked", True), ("liked", None), ("address", "Leeds"), ("tag", "new"), ("balance_eur", 5), ("label", "")]
+    shown += [("unlikes", 2), ("imbalance", 2)]
     for name, value in shown:
         debit(name, value)
     assert accounts.get(1).balance == 70 - 30 * len(shown)

@@ -36,9 +36,11 @@ def _similar_fields(kind: type, name: str) -> list[ClassField]:
 
 
 def _are_related(name: str, field: str) -> bool:
-    """Whether the names differ by a word or a number, as `author_name` and `author`, or `address` and `address1`."""
+    """Whether the names differ by a word, a prefix or a number, as `author_name`, `coauthor` and `author1` do from `author`."""
+    shorter, longer = sorted((name, field), key=len)
+    has_prefix = longer[2:].endswith(shorter)  # one letter may be a slip
     has_other_number = name.rstrip("0123456789") == field.rstrip("0123456789")
-    return has_other_number or field.startswith(f"{name}_") or name.startswith(f"{field}_")
+    return has_prefix or has_other_number or longer.startswith(f"{shorter}_")
 
 
 def _could_hold(annotation: object, value: object) -> bool:
