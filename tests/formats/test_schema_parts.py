@@ -2,6 +2,7 @@
 
 import pytest
 
+from synod import UserError
 from synod.formats.state import ModelSchema, field_names, plain_parts
 from synod.framework.conversion import schema_validator
 from synod.framework.service.instance._dropped_fields import dropped_fields
@@ -23,8 +24,8 @@ def test_every_reader_finds_a_nested_field(address):
     assert [*map(str, dropped_fields(model.schema, user(address, "level")))] == ["address.floor"]
     assert "address.floor" in schema_validator(model.schema, trusts_code=False)(b'{"address":{"floor":"high"}}')
     assert ModelReader([model]).read("/users/1", {"address": {"floor": "3"}}) == {"address": {"floor": 3}}
-    [warning] = review_members([model], "/users/1", b"{}", b'{"address":{"flor":3}}', is_import=True)
-    assert "did you mean floor?" in warning
+    with pytest.raises(UserError, match="did you mean floor"):
+        review_members([model], "/users/1", b"{}", b'{"address":{"flor":3}}', is_import=True)
 
 
 def test_a_union_that_contains_itself_ends():
