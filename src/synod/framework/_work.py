@@ -16,7 +16,10 @@ from typing import Final, Protocol
 from synod.base import UserError
 
 _KEYS_MAX: Final = 1000
-"""For so many records, the work remembers what is stored. It remembers as many lost changes."""
+"""For so many records beyond those that it holds, the work remembers what is stored. It remembers as many lost changes."""
+
+_FORMS_MAX: Final = 4
+"""Of each record. A change that was saved is not lost by a later commit."""
 
 
 class UnsavedChange(UserError):
@@ -33,6 +36,10 @@ class Change(Protocol):
     @property
     def place(self) -> object:
         """The table and the key."""
+
+    @property
+    def before(self) -> object:
+        """The form without the change."""
 
     def is_in(self, form: object) -> bool:
         """Return whether a stored record has the changed values too, or is deleted."""
@@ -65,21 +72,30 @@ class Work:
         self.name, self.is_script, self.is_bounded = name, is_script, is_bounded
         self.is_running = True
         self.held: set[HeldRecord] = set()
-        self._stored: OrderedDict[object, object] = OrderedDict()
+        self._stored: OrderedDict[object, tuple[object, ...]] = OrderedDict()  # the newest form first
         self._lost: dict[object, Change] = {}
 
     def note_stored(self, place: object, form: object) -> None:
         """Note what the work has loaded or committed. It may have saved a change through another object of that record."""
-        self._stored.pop(place, None)
-        self._stored[place] = form
-        if len(self._stored) > _KEYS_MAX:
+        earlier = self._stored.pop(place, ())
+        self._stored[place] = earlier if earlier and earlier[0] == form else (form, *earlier)[:_FORMS_MAX]
+        if len(self._stored) > _KEYS_MAX + len(self.held):
             self._stored.popitem(last=False)
         if (change := self._lost.get(place)) is not None and change.is_in(form):
             self._lost.pop(place, None)
 
+    def knows(self, place: object) -> bool:
+        """Return whether the work has recently loaded or committed a record."""
+        return place in self._stored
+
     def has_stored(self, change: Change) -> bool:
-        """Return whether the work has seen the changed values in the store."""
-        return change.is_in(self._stored.get(change.place))
+        """Return whether the work has seen the changed values in the store, since it has loaded the record."""
+        for form in self._stored.get(change.place, ()):
+            if change.is_in(form):
+                return True
+            if form == change.before:
+                break
+        return False
 
     def note_change(self, change: Change) -> None:
         """Note a change to an object that can no longer be passed to `put`."""

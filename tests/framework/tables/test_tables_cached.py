@@ -17,6 +17,7 @@ import synod
 from _waiting import wait_until
 from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, needing
+from synod.framework import _work
 from synod.framework.service.instance._background import close_backgrounds
 from synod.framework.tables import _unsaved
 
@@ -235,6 +236,36 @@ async def test_a_script_may_catch_the_error_of_the_function_that_was_to_save_its
         shop.visits = -1
         with pytest.raises(ValueError, match="-1"):
             await reject(shop)
+
+
+async def test_a_script_may_save_its_change_through_a_request_of_its_own_service():
+    async with Mall().running() as mall:
+        shop = await mall.shops.get(1)
+        shop.visits = 5
+        assert (await mall.request(lambda: mall.shops.put(Shop(id=1, visits=5)))).status_code == 200
+
+
+@pytest.mark.parametrize("is_saved_since", [True, False])
+async def test_a_change_counts_as_saved_only_by_a_commit_after_its_load(is_saved_since):
+    with contextlib.nullcontext() if is_saved_since else pytest.raises(synod.UserError, match="was not saved"):
+        async with Mall().running() as mall:
+            await mall.put(Shop(id=1, visits=1))
+            shop = await mall.shops.get(1)
+            shop.visits = 0
+            if is_saved_since:
+                await mall.put(Shop(id=1, visits=0))
+            await mall.put(Shop(id=1, visits=2))
+
+
+async def test_a_script_may_save_many_changes_through_other_objects(monkeypatch):
+    monkeypatch.setattr(_work, "_KEYS_MAX", 2)
+    async with Mall().running() as mall:
+        for number in range(2, 7):
+            await mall.put(Shop(id=number))
+        for shop in (shops := await mall.shops.find()):
+            shop.visits = 9
+            await mall.put(Shop(id=shop.id, visits=9))
+        assert len(shops) == 6
 
 
 @pytest.mark.parametrize("model", [Shop, SlottedShop, PlainShop])

@@ -52,11 +52,15 @@ class Watches:
     """The watched records of one service. A process may have two engines, and one may save what the other has loaded.
 
     `follow` is called once the program has kept a record, and starts the reports of assignments and reads.
+
+    Attributes:
+        script: the latest one that has loaded a record.
     """
 
     def __init__(self, service: str, follow: Callable[[], None]) -> None:
         self._service, self._follow = service, follow
         self._is_followed = False
+        self.script: Work | None = None
         self._offered: dict[Watch, None] = {}
         self._budget_bytes, self._budget_at = float(_COMPARED_BYTES_MAX), 0.0
         self._by_id: dict[int, Watch] = {}
@@ -174,9 +178,19 @@ class UnsavedRecords:
         if (work := self.work) is not None:
             watch.join(work)
             work.note_stored((schema, key_of(schema, value)), watch.base)
+        if (script := self.watches.script) is not work and script is not None and script.is_running:
+            self._tell_script(script, watch, value)
+        if work is not None and work.is_script:
+            self.watches.script = work
         self.watches.add(watch)
         self.watches.offer(watch)
         self.look_soon(watch, value)
+
+    @staticmethod
+    def _tell_script(script: Work, watch: Watch, value: object) -> None:
+        """A script may save its change through a request or a task that its own process serves, as a test does."""
+        if script.knows(place := (watch.schema, key_of(watch.schema, value))):
+            script.note_stored(place, watch.base)
 
     def references_for(self, watch: Watch) -> int:
         """Return how many references to a record wait for its next comparisons."""

@@ -127,13 +127,13 @@ def state(model: type[T] | None = None) -> T | dict[str, Any]:
     - If the stored state or your change does not fit the class, nothing is saved, and the error names the key and the
       field. That includes a value that would come back as another type, such as a date in a plain `dict`, or an
       instance of a subclass of the annotated class.
-    - Validators run at every load, so they must leave their own results unchanged, and must not depend on the time. A
-      plain dataclass only warns about a violated constraint.
+    - Validators run at every load, so they must leave their own results unchanged, and must not depend on the time.
     - For a `datetime` in the field `due`, the name of its time zone is stored in `due.details`.
     - A loaded pydantic model does not remember which fields were set, so `exclude_unset` needs a dict.
     - Change list items in place, because a replaced item can lose the stored fields that its class does not declare.
     - To add a field, give it a default. To rename a pydantic field, keep its stored name as the first of its
-      `AliasChoices`. Without that alias, the field shows its default.
+      `AliasChoices`. Without that alias, the field shows its default. If `Service.view` declares the class, such a
+      release is refused instead.
 
     To change the stored name of a field too, first deploy a release that writes both names and reads the old one. Then
     deploy a release that reads the new name and falls back to the old one. Finally, copy the field in the remaining
