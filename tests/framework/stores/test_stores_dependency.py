@@ -239,6 +239,9 @@ async def test_an_ignored_retry_saves_no_id_in_state(db):
         ("after", 200),
         ("equal", 200),
         ("constant", 200),
+        ("keywords", 200),
+        ("content", 200),
+        ("computed", 409),
         ("helper", 200),
         ("empty", 204),
     ],
@@ -280,9 +283,23 @@ def test_only_a_retry_whose_response_could_be_wrong_is_refused(db, route, status
             insert()
         return jsonify({"ok": True})
 
+    @api.post("/items/<sku>/keywords")
+    def keywords(sku):
+        save()
+        return jsonify(ok=True)
+
+    @api.post("/items/<sku>/content")
+    def content(sku):
+        save()
+        return api.make_response(rv={"ok": True})
+
+    @api.post("/items/<sku>/computed")
+    def computed(sku):
+        return jsonify(ok=True, id=save())
+
     def save():
         with synod.fenced(db):
-            insert()
+            return insert()
 
     @api.post("/items/<sku>/helper")
     def helper(sku):

@@ -222,7 +222,9 @@ def _constants(nodes: Iterable[ast.AST]) -> Iterator[object]:
     """Yield the expressions that are literals, and the literal arguments of a call such as `jsonify({"ok": True})`."""
     for node in nodes:
         if isinstance(node, ast.Call):
-            yield from _constants(node.args)
+            values = [keyword.value for keyword in node.keywords]
+            as_dict = ast.Dict([ast.Constant(keyword.arg) for keyword in node.keywords], values)  # jsonify(ok=True)
+            yield from _constants([*node.args, as_dict, *(value for value in values if isinstance(value, ast.Dict))])
         elif isinstance(node, ast.Tuple):
             yield from _constants(node.elts[:1])  # Flask's body and status
         elif isinstance(node, ast.expr):
