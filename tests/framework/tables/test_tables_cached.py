@@ -47,7 +47,7 @@ class PlainShop:
 
 class Mall:
     def __init__(self, model=Shop, **options):
-        api = fastapi.FastAPI()
+        self.api = api = fastapi.FastAPI()
         self.app = app = synod.Service("mall", api, **options)
         self.shops, self.model = app.table("/shops/{id}", model), model
         self.cached = self._handler = None
@@ -65,19 +65,18 @@ class Mall:
     @contextlib.asynccontextmanager
     async def running(self):
         """The first request fills the cache."""
-
-        async def load():
-            self.cached = await self.shops.get(1)
-
         async with self.app:
             await self.put(self.model(id=1))
-            await self.request(load, "GET")
+            await self.request(self.load, "GET")
             yield self
 
     async def request(self, handler, method="POST"):
         self._handler = handler
         async with httpx.AsyncClient(transport=httpx.ASGITransport(self.app), base_url="http://mall") as client:
             return await client.request(method, "/")
+
+    async def load(self):
+        self.cached = await self.shops.get(1)
 
     async def start_sale(self):
         self.cached.flags["sale"] = True
@@ -147,6 +146,23 @@ async def test_a_task_that_changes_a_cached_record_is_set_aside(caplog, change):
         await mall.request(send)
         await wait_until(lambda: "was set aside" in caplog.text)
         assert "a record of /shops/{id}" in caplog.text
+
+
+@pytest.mark.parametrize("is_saved", [False, True])
+async def test_a_websocket_that_changes_a_value_inside_a_cached_record_fails_unless_it_saves_it(is_saved):
+    mall = Mall()
+
+    @mall.api.websocket("/")
+    async def talk(_socket: fastapi.WebSocket):
+        await mall.start_sale()
+        if is_saved:
+            await mall.put(Shop(id=1, flags={"sale": True}))
+
+    scope = {"type": "websocket", "path": "/", "headers": [], "query_string": b""}
+    async with mall.running():
+        await mall.request(mall.load)  # the first write finds the cache
+        with contextlib.nullcontext() if is_saved else pytest.raises(synod.UserError, match="a WebSocket changed"):
+            await mall.app(scope, asyncio.Queue().get, asyncio.Queue().put)
 
 
 async def test_a_write_may_update_a_record_together_with_its_cache():

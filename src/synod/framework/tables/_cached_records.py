@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable, Collection
+from typing import Final
 
 from synod.framework._work import UnsavedChange, Work
 from synod.framework.state import unsaved
@@ -23,12 +24,15 @@ from synod.framework.state import unsaved
 from ._unsaved import Watches
 from ._watch import Difference, Watch
 
+_READ_MAX: Final = 10_000
+"""A job may never end, so it keeps only so many of the records that it has read."""
+
 type _Before = tuple[object, object]
 """A record, which the write may drop, and its earlier form."""
 
 
 class CachedRecords:
-    """The records outside a transaction that one write or task has used. All its attempts share this object. Any thread may use it.
+    """The records outside a transaction that one write or `Work` has used. All its attempts share this object, in any thread.
 
     Args:
         watches: those of the service.
@@ -54,6 +58,8 @@ class CachedRecords:
             watch.compare()
             self._read[watch] = watch.record, watch.latest
             watch.reader = weakref.ref(self)
+            if len(self._read) > _READ_MAX:
+                self.end_read(next(iter(self._read)))
 
     def end_read(self, watch: Watch, *, is_own_change: bool = True) -> None:
         """Stop answering for them. Without `is_own_change`, other code has just assigned a field."""
@@ -62,6 +68,13 @@ class CachedRecords:
             watch.compare()
             if watch.latest != before[1]:
                 self._changed.setdefault(watch, before)
+
+    def leave(self, work: Work) -> None:
+        """Tell a job or a WebSocket of its changes, because it ends. They may be old, so they are not undone."""
+        for watch in [*self._read]:
+            self.end_read(watch)
+        for watch in [*self._changed]:
+            watch.leave(work)
 
     @property
     def is_empty(self) -> bool:

@@ -24,7 +24,7 @@ async def watching_sent_call(catalog: Catalog, name: str, arguments: Iterable[ob
     for watch in received:
         catalog.watches.add(watch)
     if (transaction := catalog.transaction()) is None:
-        cached = catalog.sent_calls[work] = CachedRecords(catalog.watches, work)
+        cached = catalog.cached_of[work] = CachedRecords(catalog.watches, work)
         for watch in received:
             watch.join(work)
     elif records := [watch.record for watch in received]:
@@ -35,7 +35,6 @@ async def watching_sent_call(catalog: Catalog, name: str, arguments: Iterable[ob
             if cached is not None and (error := await cached.check(lambda _, change: work.has_stored(change))):
                 raise error
     finally:
-        catalog.sent_calls.pop(work, None)
         for watch in received:
             catalog.watches.remove(watch)
 
