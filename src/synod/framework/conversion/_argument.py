@@ -11,7 +11,7 @@ from typing import Any
 from ._compare import differences, dropped_fields
 from ._constraints import Constraint
 from ._details import Details, details_of, with_details
-from ._dump import PLAIN, CollidingKeys, Mismatch, dump
+from ._dump import PLAIN, CollidingKeys, Mismatch, are_plain, dump
 from ._load import load
 from ._round_trip import checked_form
 from ._warnings import warn_once
@@ -73,11 +73,13 @@ class Argument:
 
     def check_plain(self, value: object) -> None:
         """Check a value that `json.dumps` accepts. Raise `Mismatch` if a part would be lost, and warn of other changes."""
-        received = value if type(value) in PLAIN else json.loads(json.dumps(value), object_pairs_hook=self._members)
         if not self._is_annotated:
+            self._check_keys(value)
             return
+        received = value if type(value) in PLAIN else json.loads(json.dumps(value))
         with contextlib.suppress(RecursionError):  # JSON may be nested more deeply than a comparison can follow
             if received is not value and repr(received) != repr(value):  # mere lists and dicts need no conversion
+                self._check_keys(value)
                 received = self.load_plain(received)
                 for problem in differences(value, received, self._function, self._name):
                     warn_once(*problem)
@@ -86,6 +88,10 @@ class Argument:
     def _check_constraint(self, value: object) -> None:
         if violations := self._constraint.violations(value):
             raise Mismatch((self._name,), violations[0][1])
+
+    def _check_keys(self, value: object) -> None:
+        if type(value) not in PLAIN and not (isinstance(value, list | tuple) and are_plain(value)):
+            json.loads(json.dumps(value), object_pairs_hook=self._members)
 
     def _members(self, pairs: list[tuple[str, object]]) -> dict[str, object]:
         members = dict(pairs)
