@@ -15,6 +15,7 @@ from framework.tables.library_world import in_both
 from framework.tables.lookup_fields import DECLARED_LIMITS, FALLBACKS, SPELLINGS, UNDECLARED_LIMITS, after, known
 from synod import Lookup
 from synod.framework.conversion import field_value
+from synod.framework.state import BadQuery
 
 
 class Row:
@@ -37,7 +38,14 @@ class Row:
         try:
             found = [await self._count(self._given)]
         except synod.UserError as error:
-            return "undecided" if "item: Annotated[..., synod.Lookup.VALIDATED]" in str(error) else "refused"
+            if "item: Annotated[..., synod.Lookup.VALIDATED]" not in str(error):
+                return "refused"
+            with pytest.raises(BadQuery, match="Lookup"):  # a visitor's value gets 400
+                await self._count(self._given)
+            if self._by_id is not None:
+                with pytest.raises(BadQuery, match="Lookup"):
+                    await self._by_id.get(self._given)
+            return "undecided"
         if self._by_id is not None:
             await transact(self._by_id.put, self._model(item=self._given))
             found += [await self._by_id.get(self._given), await transact(self._by_id.delete, self._given)]

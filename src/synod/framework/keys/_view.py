@@ -131,17 +131,17 @@ class View(Generic[T]):
         self, filters: dict[str, object], order_by: str, limit: int | str, after: str | None
     ) -> tuple[list[Any], Query]:
         """Return the rows of a page and one more. If one has a long value, the order of the index is not enough."""
-        rows, query = await self._fetch(filters, lambda query: query.page(order_by, limit, after))
+        rows, query = await self._fetch(filters, order_by, lambda query: query.page(order_by, limit, after))
         if not any(is_long(value) for row in rows for value in row[2:]):
             return rows, query
         if len(rows) > query.limit:
             last = rows[-1][2]
             rows, query = await self._fetch(
-                filters, lambda query: query.page(order_by, limit, after, is_exact=True, last=last)
+                filters, order_by, lambda query: query.page(order_by, limit, after, is_exact=True, last=last)
             )
             if len(rows) > query.limit:  # otherwise, keys have gone in between
                 return rows, query
-        return await self._fetch(filters, lambda query: query.page(order_by, limit, after, is_exact=True))
+        return await self._fetch(filters, order_by, lambda query: query.page(order_by, limit, after, is_exact=True))
 
     def _check_item(self, key: str, item: T, state: str) -> None:
         for name in self._spec.changed_by_loading(json.loads(state), item):
@@ -169,15 +169,17 @@ class View(Generic[T]):
             UserError: The service has not started.
             NotApplied: The store did not respond, or the view is still loading.
         """
-        rows, _ = await self._fetch(filters, Query.count)
+        rows, _ = await self._fetch(filters, "", Query.count)
         return int(rows[0][0])
 
-    async def _fetch(self, filters: dict[str, object], sql_of: Callable[[Query], str]) -> tuple[list[Any], Query]:
+    async def _fetch(
+        self, filters: dict[str, object], order_by: str, sql_of: Callable[[Query], str]
+    ) -> tuple[list[Any], Query]:
         instance = await self._instance()
 
         async def fetch() -> tuple[list[Any], Query]:
             engine = instance.views().engine
-            if (dialect := engine.dialects.get(spec := self._spec.queried)) is None:
+            if (dialect := engine.dialects.get(spec := self._spec.queried(filters, order_by))) is None:
                 raise UserError("this view was declared after the first list. Declare all views at module level.")
             query = Query(spec, dialect, filters)
             sql = sql_of(query)

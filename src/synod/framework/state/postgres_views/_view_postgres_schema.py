@@ -17,21 +17,23 @@ The indexes of 0.11.0 have other columns for integers, Decimals and times of day
 columns need the functions `synod_v4_*`, and indexes with other names. Building those can take hours, or need an operator.
 
 Without indexes, the queries of a large table would time out. So an instance keeps using the previous columns and their indexes
-until the new ones are complete, like the instances of 0.11.0 beside it. A small table needs no index. A script always uses the
-current columns, because a slow script is better than an inexact one.
+until the new ones are complete, except for fields with values that those would misplace (`_misjudged_values`). A small table
+needs no index. A script always uses the current columns, because it may be slow.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
+from contextvars import Context
 from typing import Final, NamedTuple
 
 from synod.base import UserError
 from synod.framework.state.postgres import CREATE_TABLE, PostgresRows, build, count_idle, renew
 from synod.framework.state.queries import Index, ViewSpec
 
+from ._misjudged_values import MisjudgedValues
 from ._view_postgres_sql import CREATE_FUNCTIONS, index_of, indexes_of
 
 _VERSION_MIN: Final = 14
@@ -121,6 +123,7 @@ class QuerySchema:
         name: the service's name in the database.
         is_installed: whether queries work. They may still be slow, because indexes are missing.
         is_upgrading: whether queries use the columns and indexes of 0.11.0.
+        lacks_functions: whether the functions of the current columns could not be created.
         has_indexes: whether all current indexes are valid.
     """
 
@@ -136,23 +139,33 @@ class QuerySchema:
         # For each view: the fields of each index, with its name.
         self._index_names = {spec: _index_names(spec, self.name) for spec in [*specs, *previous]}
 
+        self._misjudged_values = MisjudgedValues(specs, rows)
+        self._search: asyncio.Task[None] | None = None
         self._valid_index_names: set[str] = set()
-        self.is_installed = self.is_upgrading = self.has_indexes = False
+        self.is_installed = self.is_upgrading = self.lacks_functions = self.has_indexes = False
 
     def valid_indexes(self, spec: ViewSpec) -> list[Index]:
         """Return the indexes that the queries of a view can use."""
         return [fields for fields, name in self._index_names[spec].items() if name in self._valid_index_names]
 
-    def _set_upgrading(self, specs: Collection[ViewSpec]) -> None:
+    async def _set_upgrading(self, specs: Sequence[ViewSpec]) -> None:
         """Let the queries of these views use their previous columns, and those of all others their current ones."""
-        if not self._is_script:
-            self.is_upgrading = bool(specs)
-            for spec in self._specs:
-                spec.is_upgrading = spec in specs
+        if not self.is_upgrading:
+            await self._misjudged_values.search_page(specs)  # it finds common values before any query relies on that
+        self.is_upgrading = bool(specs)
+        for spec in self._specs:
+            spec.is_upgrading = spec in specs
+        if specs and (self._search is None or self._search.done()):
+            self._search = asyncio.create_task(self._misjudged_values.run(self._specs), context=Context())
 
     def end_upgrade(self) -> None:
         """Let all queries use the current columns."""
-        self._set_upgrading(())
+        self.is_upgrading = False
+        for spec in self._specs:
+            spec.is_upgrading = False
+        if self._search is not None:
+            self._search.cancel()
+            self._search = None
 
     async def install(self, *, is_minimal: bool = False) -> UserError | None:
         """Create the functions and `synod_state_views` if they are missing, and note which indexes are valid.
@@ -183,10 +196,11 @@ class QuerySchema:
 
         self._valid_index_names = set(catalog.valid_index_names)
         self.has_indexes = self._valid_index_names.issuperset(self._current_indexes)
-        if creation_error is not None:
-            self._set_upgrading(self._specs)
-        elif catalog.table_bytes > _SCANNED_BYTES_MAX:
-            self._set_upgrading([*filter(self._lacks_replacement, self._specs)])
+        self.lacks_functions = creation_error is not None
+        if self.lacks_functions:
+            await self._set_upgrading(self._specs)
+        elif catalog.table_bytes > _SCANNED_BYTES_MAX and not self._is_script:
+            await self._set_upgrading([*filter(self._lacks_replacement, self._specs)])
         else:
             self.end_upgrade()
         self.is_installed = True

@@ -41,7 +41,7 @@ _UNFINISHED: Final = (
 
 def _warn(schema: QuerySchema, reason: str) -> None:
     if schema.is_upgrading:
-        effect = "still use the indexes of 0.11.0, which misjudge very large numbers and times with offsets"
+        effect = "still use the indexes of 0.11.0, and are slow or fail where they meet very large numbers or times with offsets"
     elif schema.is_installed:
         effect = "are slow without their indexes"
     else:

@@ -42,6 +42,9 @@ TEXT_KINDS: Final = ("text", *SORT_KEYS)
 PREVIOUS_KINDS: Final = {"integer": "int", "decimal": "float", "clock": "text"}
 """The kinds that the indexes of 0.11.0 have instead: 64 bits, the nearest float, and the text of a time."""
 
+OFFSET: Final = "[+-](?!00:00$)"
+"""Finds the offset of a time of day, unless it is that of UTC."""
+
 NONE: Final[dict[str, Any]] = {
     **dict.fromkeys(TEXT_KINDS, ""),
     "int": -(2**63),
@@ -192,6 +195,15 @@ class Column(NamedTuple):
     def previous(self) -> Column:
         """Return the column that the indexes of 0.11.0 have for its field."""
         return self._replace(kind=PREVIOUS_KINDS.get(self.kind, self.kind), is_rounded=self.kind == "decimal")
+
+    def is_misjudged(self, form: object) -> bool:
+        """Return whether its `previous` column would misplace a JSON form. `misjudged_values_of` in PostgreSQL must agree."""
+        if self.kind == "clock":
+            return isinstance(form, str) and re.search(OFFSET, form) is not None
+        if self.kind not in PREVIOUS_KINDS or (exact := exact_value(self.kind, form)) == NONE[self.kind]:
+            return False
+        kind = PREVIOUS_KINDS[self.kind]
+        return bool((value := column_value(kind, form)) == NONE[kind] or exact_value(self.kind, value) != exact)
 
     def of(self, state: dict[str, Any]) -> Any:  # noqa: ANN401 -- its type depends on the kind
         """Return its value in a state."""

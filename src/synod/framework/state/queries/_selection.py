@@ -88,7 +88,7 @@ class Selection:
         *,
         from_caller: bool = False,
     ) -> None:
-        self.spec = spec = spec.queried
+        self.spec = spec = spec.queried(filters, order_by)
         self.conditions = [
             condition
             for argument, given in filters.items()
@@ -136,6 +136,8 @@ class Selection:
 
     def has_buckets(self, rows: Sequence[tuple[str, bytes]]) -> bool:
         """Return whether the engines may have misplaced any of some keys and their states."""
+        if not rows:
+            return False
         for name in self._may_be_long:
             if _may_have_long_value(self.spec.columns[name], rows):
                 return any(self.bucket(key, state) for key, state in rows)
@@ -197,12 +199,23 @@ def _may_be_long(column: Column) -> bool:
 
 def _may_have_long_value(column: Column, rows: Sequence[tuple[str, bytes]]) -> bool:
     """Rule out most results at a fraction of the cost of `Selection.bucket`."""
+    keys, states = zip(*rows, strict=True)
     if column.segment:  # a surrogate takes nine characters
-        return any(len(key) > _SHORT_DIGITS_MAX or not key.isascii() for key, _ in rows)
+        return max(map(len, keys)) > _SHORT_DIGITS_MAX or not "".join(keys).isascii()
+    if len(str(column.default)) > _SHORT_DIGITS_MAX:
+        return True
     if column.kind == "text":
-        return any(is_long(column.of(decode(state))) for _, state in rows)
-    digits = b"".join([state for _, state in rows]).translate(_AS_ZEROS)
-    return b"0" * _SHORT_DIGITS_MAX in digits or len(str(column.default)) > _SHORT_DIGITS_MAX
+        suspects = filter(_unless_short_text(column.names).search, states)
+        return any(is_long(column.of(decode(state))) for state in suspects)
+    return b"0" * _SHORT_DIGITS_MAX in b"".join(states).translate(_AS_ZEROS)
+
+
+@functools.cache
+def _unless_short_text(names: tuple[str, ...]) -> re.Pattern[bytes]:
+    """Return a pattern for the states in which a member with one of these names may be a long text."""
+    if not all(name.isascii() and name.isidentifier() for name in names):  # JSON has several spellings for it
+        return re.compile(b"")
+    return re.compile(rf'"(?:{"|".join(names)})"(?!:null|:"[^"\\]{{0,{TEXT_MAX}}}")'.encode())
 
 
 def _negated(value: str | float) -> bytes | float:

@@ -20,6 +20,7 @@ from synod.framework.conversion import (
     stored_bytes,
     stored_fields,
 )
+from synod.framework.state.models import EMPTY, decode
 
 from ._columns import Column, bases_of, column_of, plain_column
 from ._spellings import respell, respell_text
@@ -154,6 +155,12 @@ class TableSpec(ViewSpec):
             column = self.columns[name]
             for key, state in zip(keys, states, strict=True):
                 state[column.names[0]] = _id_form(column, key)
+
+    def note_saved(self, key: str, state: bytes) -> None:
+        """Add to `misjudged` at once what this process has saved."""
+        if self.is_upgrading and state != EMPTY:
+            form_of = self.forms(key, decode(state))
+            self.misjudged.update(name for name, column in self.columns.items() if column.is_misjudged(form_of(name)))
 
     def value(self, name: str, form: object, *, is_new: bool = True) -> Hashable | None:
         """Return `unique_value` for a field of a record."""
