@@ -5,6 +5,7 @@
 import asyncio
 import contextlib
 import inspect
+import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
@@ -371,3 +372,108 @@ def test_other_frameworks_and_scripts_leave_one_row_for_each_call(synod_cell, da
         else:
             assert {response.status_code for response in pool.map(http.post, [f"/{caller}"] * 4)} == {200}
     assert database.count() == 8
+
+
+@pytest.mark.parametrize("database", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("caller", ["view without tables", "view", "function"])
+def test_attempts_that_update_two_rows_in_opposite_orders_both_succeed(shop, database, caller):
+    uses_table = caller != "view without tables"
+    shop.bill("first", id=101, number=100)
+    shop.bill("second", id=102, number=200)
+    orders, both_have_locks = [(101, 102), (102, 101)], threading.Barrier(2, timeout=30)
+
+    def view():
+        if uses_table:
+            shop.count()
+        is_first_attempt = bool(orders)
+        first, second = orders.pop() if is_first_attempt else (101, 102)
+        database.filter(id=first).update(number=models.F("number") + 1)
+        if is_first_attempt:
+            both_have_locks.wait()
+        database.filter(id=second).update(number=models.F("number") + 1)
+
+    with ThreadPoolExecutor(2) as pool:
+        if caller == "function":
+            function = shop.app.transaction(view)
+            assert [*pool.map(apart, [function] * 2)] == [None, None]
+        else:
+            assert [response.status_code for response in pool.map(shop.post, [view] * 2)] == [200, 200]
+    assert sorted(database.values_list("number", flat=True)) == [102, 202]
+    assert shop.tally.blocking.get() == (Tally(2) if uses_table else None)
+    assert uses_table or shop.runs == 2
+
+
+def test_a_write_to_sqlite_reads_no_other_rows(shop, database):
+    database.bulk_create(database.model(name="old", parent_id=1, id=number) for number in range(1, 5001))
+    steps = []
+
+    def view():
+        connection.ensure_connection()
+        connection.connection.set_progress_handler(lambda: steps.append(1), 1)
+        invoice = database.create(name="new", parent_id=1)
+        with transaction.atomic():
+            invoice.save()
+        invoice.delete()
+
+    assert shop.post(view).status_code == 200
+    assert 0 < len(steps) < 5000
+
+
+def test_code_outside_an_attempt_waits_for_its_lock_in_sqlite(shop, database):
+    has_begun, upserts = threading.Event(), []
+
+    def upsert():  # it reads before it writes
+        with contextlib.closing(connection):
+            connection.ensure_connection()
+            connection.connection.set_trace_callback(
+                lambda sql: sql.startswith(("BEGIN IMMEDIATE", "INSERT")) and has_begun.set()
+            )
+            database.update_or_create(name="visit")
+
+    def view():
+        shop.bill("tea")
+        upserts.append(Context().run(pool.submit, upsert))
+        assert has_begun.wait(30)
+
+    with ThreadPoolExecutor(1) as pool:
+        assert shop.post(view).status_code == 200
+    upserts[0].result()
+    assert shop.names() == ["tea", "visit"]
+
+
+@in_both_databases
+@pytest.mark.parametrize("block", [contextlib.nullcontext, transaction.atomic])
+def test_an_instance_that_a_lost_attempt_has_saved_overwrites_no_other_row(shop, database, synod_cell, block):
+    kept, attempts = database.model(name="kept"), []
+
+    @shop.app.transaction
+    def place():
+        if attempts:
+            apart(lambda: shop.bill("of another buyer"))
+        attempts.append(1)
+        shop.count()
+        with block():
+            kept.save()
+
+    synod_cell.restart_transactions()
+    place()
+    assert shop.names() == ["kept", "of another buyer"]
+
+
+@in_both_databases
+def test_the_instances_among_the_arguments_are_rolled_back_with_their_rows(shop, database, synod_cell):
+    account = database.create(name="account", number=100)
+    draft, new = database.create(name="draft"), database.model(name="new", parent=account)
+
+    @shop.app.transaction
+    def charge(invoices):
+        shop.count()
+        invoices["new"].parent.number -= 10
+        invoices["new"].parent.save()
+        invoices["new"].save(force_insert=True)
+        invoices["draft"].delete()
+
+    synod_cell.restart_transactions()
+    charge({"new": new, "draft": draft})
+    assert (account.number, database.get(name="account").number) == (90, 90)
+    assert (shop.names(), database.get(name="new").id) == (["account", "new"], new.id)

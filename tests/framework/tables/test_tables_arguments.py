@@ -123,6 +123,19 @@ async def test_only_the_winners_dict_and_list_show_a_booking(synod_cell, size):
     assert all(map(operator.is_, results, orders, strict=True))
 
 
+async def test_a_large_argument_does_not_hide_the_contents_of_a_small_one(synod_cell):
+    shop, prices, order = Shop(Order), [{"cents": cents} for cents in range(12_000)], {"notes": []}
+
+    async def book(_prices, order):
+        await shop.table.put(Order(id=1))
+        order["notes"].append("confirmed")
+
+    synod_cell.restart_transactions()
+    async with shop.app.connect():
+        await shop.transact(book, prices, order)
+    assert order == {"notes": ["confirmed"]}
+
+
 async def test_calls_that_share_a_counter_a_queue_and_a_log_lose_no_change(synod_cell):
     shop, counts, queue, log = Shop(Order), {"done": 0}, [*range(20)], []
 

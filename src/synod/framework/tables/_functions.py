@@ -34,9 +34,9 @@ from ._engine import Engine
 from ._given_records import DoubtfulChange
 from ._phase import Phase
 from ._read_session import ReadSession
-from ._transaction import ENDINGS, Mark, Nesting, Transaction
+from ._transaction import ENDINGS, Mark, Nesting, Restart, Transaction
 from .contention import Contention
-from .orm import HeldSql, Hook
+from .orm import HeldSql, Hook, Instances
 from .snapshots import Arguments
 
 T = TypeVar("T")
@@ -71,6 +71,8 @@ class _NewTransaction:
         self._contention: Contention | None = None  # remembers lost conflicts from one attempt to the next
         self._is_test_restart_due = bool(forced_restarts) and not is_hook
         self._sql: HeldSql | None = None  # what the current attempt has written through Django's ORM
+        self._instances: Instances | None = None
+        self._is_deadlocked = False  # in Django's database
         self._has_retried_doubtful_change = False
         arguments.observe(self._is_in_current_attempt)
 
@@ -112,15 +114,22 @@ class _NewTransaction:
     def call(self, function: Callable[..., T]) -> T:
         if not HeldSql.is_wanted():
             return function(*self._arguments.args, **self._arguments.kwargs)
-        self._sql = HeldSql(hook_caller(self._engine))
-        with self._sql:
+        with self._hold_sql():
             return function(*self._arguments.args, **self._arguments.kwargs)
 
     def call_async(self, function: Callable[..., Awaitable[T]]) -> Awaitable[T]:
         if not HeldSql.is_wanted():
             return function(*self._arguments.args, **self._arguments.kwargs)
-        self._sql = HeldSql(hook_caller(self._engine))
-        return self._call_holding(self._sql, function)
+        return self._call_holding(self._hold_sql(), function)
+
+    def _hold_sql(self) -> HeldSql:
+        self._instances, self._is_deadlocked = Instances(self._arguments.others), False
+        self._sql = HeldSql(hook_caller(self._engine), self._stop_after_deadlock)
+        return self._sql
+
+    def _stop_after_deadlock(self) -> None:
+        self._is_deadlocked = True
+        raise Restart
 
     async def _call_holding(self, sql: HeldSql, function: Callable[..., Awaitable[T]]) -> T:
         with sql:
@@ -148,6 +157,8 @@ class _NewTransaction:
                 f"{self._arguments.function} cannot run again after a conflict, because Django's ORM has committed one of "
                 "its writes. No record was saved. Use the ORM in one thread at a time, or move the write into a task."
             )
+        if self._instances is not None and not is_final:
+            self._instances.restore(sql.written)
         return is_final
 
     async def _end(self, error: BaseException | None) -> bool:
@@ -159,7 +170,7 @@ class _NewTransaction:
             self._arguments.check_own_changes()
             if self._take_test_restart():
                 reason = "test"
-            elif await self._arguments.reserve():
+            elif not self._is_deadlocked and await self._arguments.reserve():
                 await _commit_or_reject(transaction, has_raised=error is not None)
                 reads = self._caller if isinstance(self._caller, ReadSession) else None
                 transaction.close(is_committed=error is None, outer=reads)

@@ -7,12 +7,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
-from synod.framework.tables.orm import CURRENT_SQL, HeldSql, HeldTransaction, Twin
+from synod.framework.tables.orm import CURRENT_SQL, HeldSql, HeldTransaction, Twin, prepare_sqlite
 
 from ._patch import Patch
-
-_SQLITE_TIMEOUT_MS: Final = 30_000
-"""Half of the default `run_s`. SQLite's 5 s assume that a lock lasts for a statement, but an attempt keeps it until its commit."""
 
 
 def _sql_of(connection: Any) -> HeldSql | None:
@@ -85,8 +82,8 @@ def _ensure_connection(ensure: Any) -> Any:
             held.detach()
         is_new = self.connection is None
         ensure(self)
-        if is_new and self.vendor == "sqlite" and "timeout" not in self.settings_dict["OPTIONS"]:
-            self.connection.execute(f"PRAGMA busy_timeout = {_SQLITE_TIMEOUT_MS}")
+        if is_new and self.vendor == "sqlite":
+            prepare_sqlite(self)
 
     return ensuring
 

@@ -15,8 +15,9 @@ import operator
 from collections.abc import Awaitable, Callable
 
 from synod.base import OutcomeUnknown
+from synod.framework._loops import running_loop, wait_on
 from synod.framework.http.asgi import layer_with
-from synod.framework.tables import Catalog, hook_caller
+from synod.framework.tables import Catalog, Phase, hook_caller
 from synod.framework.tables.orm import HeldSql
 
 from ._response import SavingResponse
@@ -41,8 +42,16 @@ async def holding_sql(call: Callable[[], Awaitable[None]], response: SavingRespo
         if is_repeatable and not progress.has_effects:
             run.has_written = True
 
+    async def lose() -> None:
+        if progress.phase is Phase.OPEN and progress.may_restart:
+            progress.restart("conflict")
+
+    def restart() -> None:
+        if transaction is not None and transaction.is_joined and running_loop() is None:
+            wait_on(transaction.engine.loop, lose())
+
     call_hook = operator.call if transaction is None else hook_caller(transaction.engine)
-    sql = response.sql = HeldSql(call_hook, may_restart, note_escape)
+    sql = response.sql = HeldSql(call_hook, restart, may_restart, note_escape)
     has_own_thread = layer_with(response.app, "get_response_async") is not None  # Django's handler
     with sql:
         async with contextlib.nullcontext() if has_own_thread else sql.own_thread():

@@ -2,6 +2,8 @@
 
     `_held_sql`          decides what happens to each statement, commit and hook of an attempt
     `_held_transaction`  one open transaction of one database
+    `_instances`         rolls back the model instances that a transaction function was given
+    `_sqlite`            lock waits, foreign keys and IDs in SQLite
     `_statements`        recognizes writes, and checks deferred constraints
 
 Start with `HeldSql`. `service.adapters` has the patches that call it. This package does not import Django.
@@ -11,5 +13,7 @@ from __future__ import annotations
 
 from ._held_sql import CURRENT_SQL, HeldSql, Hook
 from ._held_transaction import HeldTransaction, Twin
+from ._instances import Instances
+from ._sqlite import prepare_sqlite
 
-__all__ = ["CURRENT_SQL", "HeldSql", "HeldTransaction", "Hook", "Twin"]
+__all__ = ["CURRENT_SQL", "HeldSql", "HeldTransaction", "Hook", "Instances", "Twin", "prepare_sqlite"]

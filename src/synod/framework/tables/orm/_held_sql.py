@@ -10,6 +10,7 @@ Nobody knows at its first write whether a view will use a table later, so every 
     begins a block after that                        the block is a savepoint
     calls `on_commit`                                the hook waits for the true commit
     was in a transaction already, as in `TestCase`   the attempt is a savepoint
+    is the victim of a deadlock over held locks      the attempt restarts, or else it escapes and repeats the statement
 
 The threads of an attempt share one transaction for each database, so that each sees the rows of the others. If two of them
 need it at once, or if the attempt cannot restart any more, everything is committed, and the attempt has *escaped*.
@@ -33,7 +34,7 @@ from typing import Any, Final, TypeVar
 from synod.framework._loops import running_loop
 
 from ._held_transaction import HeldTransaction, Twin
-from ._statements import Write, check_constraints, write_of
+from ._statements import Write, check_constraints, is_deadlock, write_of
 
 T = TypeVar("T")
 
@@ -45,9 +46,6 @@ _log = logging.getLogger("synod.state")
 
 _VENDORS: Final = ("sqlite", "postgresql", "mysql")
 """They have `BEGIN` and `RELEASE SAVEPOINT`."""
-
-_ATTEMPT: Final = "synod_attempt"
-"""The savepoint of an attempt in its caller's transaction."""
 
 
 @dataclass
@@ -69,6 +67,7 @@ class HeldSql:
     """The SQL of one attempt. A `with` makes it current. Always call `end`, which may be repeated.
 
     Args:
+        restart: raises `Restart`, unless the code does not expect to run again.
         may_restart: returns whether the attempt can still be lost.
         note_escape: forbids its restart.
         transact: calls a hook after the attempt, so that the hook can still use tables and send tasks.
@@ -76,15 +75,18 @@ class HeldSql:
     Attributes:
         is_open: whether writes are still held.
         has_escaped: whether a write was committed before the end of the attempt.
+        written: the tables that the attempt has written.
     """
 
     def __init__(
         self,
         transact: Callable[[Hook], object],
+        restart: Callable[[], None],
         may_restart: Callable[[], bool] = lambda: True,
         note_escape: Callable[[], None] = lambda: None,
     ) -> None:
         self._transact, self._may_restart, self._note_escape = transact, may_restart, note_escape
+        self._restart = restart
         self._lock = threading.RLock()
         self._held: dict[object, HeldTransaction] = {}  # by database
         self._blocks: dict[Any, _Block] = {}  # by connection
@@ -93,6 +95,7 @@ class HeldSql:
         self._is_lost = False
         self._is_used = False
         self.has_escaped = False
+        self.written: set[str | None] = set()
 
     @staticmethod
     def is_wanted() -> bool:
@@ -129,6 +132,23 @@ class HeldSql:
         if not self.is_open and connection not in self._blocks:
             return execute()
         self._is_used, write = True, write_of(sql)
+        if write is not None:
+            self.written.add(write.table)
+        try:
+            return self._execute(cursor, write, execute)
+        except Exception as error:
+            if not (self.is_open and is_deadlock(error)):
+                raise
+            self._restart()
+            if not (connection.autocommit and self._held):
+                raise
+        with self._lock:  # without synod, the earlier statements would have released their locks
+            self._escape()
+        cursor.cursor = connection.create_cursor(getattr(cursor.cursor, "name", None))  # it may have been adopted
+        return execute()
+
+    def _execute(self, cursor: Any, write: Write | None, execute: Callable[[], T]) -> T:
+        connection = cursor.db
         if not connection.autocommit:
             self._prepare_in_block(cursor, write)
             return execute()
@@ -145,12 +165,12 @@ class HeldSql:
         if (block := self._blocks.get(connection)) is None:
             if connection.needs_rollback or not connection.features.uses_savepoints:
                 return
-            Twin(connection).run(connection.ops.savepoint_create_sql(_ATTEMPT))
+            Twin(connection).begin_attempt()
             block = self._blocks[connection] = _Block(callers_hooks=len(connection.run_on_commit))
         elif block.held is not None:
             block.held.adopt(cursor)
-        elif block.is_empty and write is None and _fails_to_upgrade(connection):
-            Twin(connection).run("COMMIT", "BEGIN IMMEDIATE")
+        elif block.is_empty and connection.vendor == "sqlite":
+            Twin(connection).begin_attempt()
         block.is_empty = False
         if write is not None:
             block.writes.add(write)
@@ -186,6 +206,7 @@ class HeldSql:
             block.writes.clear()
             if block.held is None:
                 commit()
+                block.is_empty = True
             else:
                 block.held.mark()
                 connection.run_commit_hooks_on_set_autocommit_on = True
@@ -201,6 +222,7 @@ class HeldSql:
                 block.held.return_to_mark()
                 connection.needs_rollback, connection.run_on_commit = False, []
                 return
+            block.is_empty = True
             if block.callers_hooks is not None:
                 del self._blocks[connection]
         roll_back()
@@ -304,7 +326,7 @@ class HeldSql:
                 if block.held is None:
                     del self._blocks[connection]
                     if block.callers_hooks is not None and self._is_lost:
-                        Twin(connection).run(connection.ops.savepoint_rollback_sql(_ATTEMPT))
+                        Twin(connection).undo_attempt()
                         del connection.run_on_commit[block.callers_hooks :]
             self._end_transactions()
         if self._is_lost:
@@ -350,16 +372,6 @@ def _database_of(connection: Any) -> object:
     if connection.vendor == "sqlite":
         return connection.alias if connection.is_in_memory_db() else ("sqlite", str(settings["NAME"]))
     return repr([settings.get(name) for name in ("ENGINE", "HOST", "PORT", "NAME", "USER", "OPTIONS", "TIME_ZONE")])
-
-
-def _fails_to_upgrade(connection: Any) -> bool:
-    """Return whether a block that reads first would fail at its first write, instead of waiting for another attempt's lock.
-
-    With `ATOMIC_REQUESTS`, the view holds its lock for as long without synod, and most blocks never write.
-    """
-    settings = connection.settings_dict
-    is_deferred = connection.vendor == "sqlite" and "transaction_mode" not in settings["OPTIONS"]
-    return is_deferred and not settings["ATOMIC_REQUESTS"]
 
 
 def _close_connections() -> None:

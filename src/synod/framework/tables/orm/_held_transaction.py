@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Callable, Collection
 from typing import Any, Final, TypeVar
 
+from ._sqlite import keeping_sequences
 from ._statements import Write, check_constraints
 
 T = TypeVar("T")
@@ -26,6 +27,9 @@ _IS_TWIN: Final = "synod_is_twin"
 
 _MARK: Final = "synod_mark"
 """The savepoint that stands for the latest commit."""
+
+_ATTEMPT: Final = "synod_attempt"
+"""The savepoint before the attempt's first statement in a transaction."""
 
 _lending: Final = threading.Lock()
 
@@ -52,6 +56,15 @@ class Twin:
             for statement in statements:
                 cursor.execute(statement)
 
+    def begin_attempt(self) -> None:
+        """Mark where the attempt begins in the open transaction."""
+        self.run(f"SAVEPOINT {_ATTEMPT}")
+
+    def undo_attempt(self) -> None:
+        """Undo the statements since `begin_attempt`, and leave the transaction open."""
+        with keeping_sequences(self.connection):
+            self.run(f"ROLLBACK TO SAVEPOINT {_ATTEMPT}")
+
 
 class HeldTransaction:
     """Takes over the open transaction of a connection, or begins one. Its caller serializes the calls of its methods.
@@ -67,6 +80,8 @@ class HeldTransaction:
         self._has_mark = False
         if connection.autocommit:
             self._twin.run("BEGIN")
+            if self.vendor == "sqlite":
+                self._twin.begin_attempt()
         setattr(connection, _HELD, self)
 
     @staticmethod
@@ -121,10 +136,13 @@ class HeldTransaction:
         try:
             if not is_lost:
                 self._twin.run("SELECT 1")  # PostgreSQL would confirm the COMMIT of an aborted transaction
+            elif self.vendor == "sqlite":
+                self._twin.undo_attempt()
+            commits = not is_lost or self.vendor == "sqlite"  # its sequences
             if twin.autocommit:
-                self._twin.run("ROLLBACK" if is_lost else "COMMIT")
+                self._twin.run("COMMIT" if commits else "ROLLBACK")
             else:
-                (twin.rollback if is_lost else twin.commit)()
+                (twin.commit if commits else twin.rollback)()
                 twin.set_autocommit(True)
         except Exception:
             self.detach()  # closing it rolls back

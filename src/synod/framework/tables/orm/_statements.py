@@ -11,6 +11,8 @@ from collections.abc import Collection
 from contextvars import Context
 from typing import Any, Final, NamedTuple
 
+from ._sqlite import may_have_violations
+
 _TEXTS: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|--[^\n]*|/\*.*?\*/""", re.DOTALL)
 """Strings, quoted names and comments."""
 
@@ -42,12 +44,20 @@ def write_of(sql: object) -> Write | None:
     return Write(None, is_insert=False) if _WRITE.search(_TEXTS.sub(" ", text)) else None
 
 
+def is_deadlock(error: Exception) -> bool:
+    """Return whether PostgreSQL has refused a statement to resolve a deadlock. The attributes are those of psycopg 3 and 2."""
+    return "40P01" in (getattr(error.__cause__, "sqlstate", None), getattr(error.__cause__, "pgcode", None))
+
+
 def check_constraints(connection: Any, writes: Collection[Write]) -> None:
     """Raise the `IntegrityError` that a commit of these writes would raise. Django defers its foreign keys."""
     if connection.vendor == "postgresql":
         connection.check_constraints()
-    elif connection.vendor == "sqlite" and (violations := _violations(connection, writes)):
-        if not connection.is_in_memory_db():  # a commit tolerates the violations that were stored earlier
+    elif connection.vendor == "sqlite" and may_have_violations(connection):
+        violations = _violations(connection, writes)
+        if (
+            violations and not connection.is_in_memory_db()
+        ):  # a commit tolerates the violations that were stored earlier
             violations -= Context().run(_committed_violations, connection, writes)  # outside the attempt
         if violations:
             raise sys.modules["django.db"].IntegrityError("FOREIGN KEY constraint failed")

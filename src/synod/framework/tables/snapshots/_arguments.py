@@ -46,7 +46,8 @@ T = TypeVar("T")
 _log = logging.getLogger("synod.state")
 
 _OBJECTS_MAX: Final = 10_000
-"""More than one commit holds. It bounds the cost of a call that gets a large lookup table, or a whole file and a position in it."""
+"""For each argument, and more than one commit holds. It bounds the cost of a call that gets a large lookup table,
+or a whole file and a position in it."""
 
 _COLLISIONS_MAX: Final = 8
 """Other calls cause one, because the next attempt has a reservation. More come from code that keeps changing the argument."""
@@ -102,7 +103,10 @@ class Arguments:
         return [change for change in self._at_call.changes() if id(change.value) not in self._loose]
 
     def _snapshot(self) -> Snapshot:
-        return Snapshot((*self.args, *self.kwargs.values()), with_others=False, objects_max=_OBJECTS_MAX)
+        snapshot = Snapshot((), with_others=False)
+        for value in (*self.args, *self.kwargs.values()):  # a large argument must not hide the contents of a small one
+            snapshot.add([value], with_others=False, objects_max=_OBJECTS_MAX)
+        return snapshot
 
     def observe(self, is_own: Callable[[], bool]) -> None:
         """Learn of assignments until `close`. `is_own` returns whether the calling code belongs to the current attempt."""
@@ -128,6 +132,11 @@ class Arguments:
     def collections(self) -> set[int]:
         """Return the IDs of the caller's lists, dicts and sets."""
         return {number for number, value in self._at_call.objects.items() if not is_model(type(value))}
+
+    @property
+    def others(self) -> list[object]:
+        """The objects of ordinary classes, which are neither copied nor restored here."""
+        return self._at_call.others
 
     @property
     def is_read_once(self) -> bool:

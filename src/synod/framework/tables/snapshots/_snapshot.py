@@ -89,6 +89,12 @@ class Snapshot:
         self.objects: dict[int, object] = {}
         self.others: list[object] = []
         self._groups: list[tuple[_Access, list[Any], list[Contents]]] = []
+        self.add(values, with_others=with_others, objects_max=objects_max)
+
+    def add(self, values: Iterable[object], *, with_others: bool, objects_max: int | None) -> None:
+        """Remember more values. The objects that the snapshot has already do not count toward `objects_max`."""
+        if objects_max is not None:
+            objects_max += len(self.objects)
         pending = deque([([*values], with_others)])
         while pending and len(self.objects) != objects_max:
             parts, may_enter_others = pending.popleft()
