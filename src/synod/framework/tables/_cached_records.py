@@ -81,7 +81,7 @@ class CachedRecords:
         """Whether there is nothing to check."""
         return not self._read and not self._changed
 
-    async def check(
+    def check(
         self, is_saved: Callable[[Watch, Difference], bool], *, except_ids: Collection[int] = ()
     ) -> UnsavedChange | None:
         """Return the error of the write. `is_saved` says whether a change reaches the store in another way."""

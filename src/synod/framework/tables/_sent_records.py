@@ -32,7 +32,7 @@ async def watching_sent_call(catalog: Catalog, name: str, arguments: Iterable[ob
     try:
         with checked_work(work):
             yield
-            if cached is not None and (error := await cached.check(lambda _, change: work.has_stored(change))):
+            if cached is not None and (error := cached.check(lambda _, change: work.has_stored(change))):
                 raise error
     finally:
         for watch in received:
