@@ -20,6 +20,7 @@ TESTED_THROUGH = {
     "framework/conversion": "test_state_models.py",
     "framework/key_locks": "test_system.py",
     "framework/picking": "test_system_named_nodes.py",
+    "integrations/alembic": "test_stores_protection.py",
     "tools/common": "test_cli_commands.py",
 }
 """Packages that tests use without naming them."""

@@ -28,9 +28,9 @@ def client_of(transport):
 
 @pytest.mark.parametrize(
     ("places", "replayed", "through_transport"),
-    [({"inside"}, 200, 401), ({"around"}, 401, 200), ({"inside", "around"}, 401, 401)],
+    [({"inside"}, 422, 401), ({"around"}, 401, 200), ({"inside", "around"}, 401, 401)],
 )
-async def test_a_custom_login_needs_a_check_in_both_places(synod_cell, places, replayed, through_transport):
+async def test_a_custom_login_needs_only_a_check_inside_the_application(synod_cell, places, replayed, through_transport):
     api = FastAPI()
     app = synod.Service("reports", api)
     reports = app.table("/reports/{name}", Report)
@@ -53,7 +53,7 @@ async def test_a_custom_login_needs_a_check_in_both_places(synod_cell, places, r
         assert (await public.post("/first", headers=retry)).status_code == replayed
         assert (await internal.post("/second")).status_code == through_transport
         for client, login in (public, {"X-Login": "bob"}), (internal, {}):
-            assert (await client.post("/first", headers=retry | login)).headers["Idempotent-Replayed"] == "true"
+            assert (await client.post("/first", headers=retry | login)).status_code == 422
 
 
 @pytest.mark.parametrize("has_key", [False, True])
