@@ -30,7 +30,7 @@ from synod.framework._pace import TURN_BYTES
 from synod.framework._work import Work, current_work
 
 from ._schema import Schema
-from ._watch import WATCH_BYTES, Watch, key_of
+from ._watch import WATCH_BYTES, Watch
 
 _log = logging.getLogger("synod.state")
 
@@ -171,26 +171,21 @@ class UnsavedRecords:
         """That of the calling code."""
         return current_work() or self.script
 
-    def add(self, schema: Schema, value: object, fingerprint: object = None) -> None:
+    def add(self, schema: Schema, key: str, value: object, fingerprint: object = None) -> None:
         """Notice if a record changes from now on."""
         self.forget(value)
-        watch = Watch(schema, value, self, fingerprint)
+        watch, place = Watch(schema, value, self, fingerprint), (schema, key)
         if (work := self.work) is not None:
             watch.join(work)
-            work.note_stored((schema, key_of(schema, value)), watch.base)
-        if (script := self.watches.script) is not work and script is not None and script.is_running:
-            self._tell_script(script, watch, value)
+            work.note_stored(place, watch.base)
+        script = self.watches.script
+        if script is not work and script is not None and script.is_running and script.knows(place):
+            script.note_stored(place, watch.base)  # it may save through a request of its own process, as a test does
         if work is not None and work.is_script:
             self.watches.script = work
         self.watches.add(watch)
         self.watches.offer(watch)
         self.look_soon(watch, value)
-
-    @staticmethod
-    def _tell_script(script: Work, watch: Watch, value: object) -> None:
-        """A script may save its change through a request or a task that its own process serves, as a test does."""
-        if script.knows(place := (watch.schema, key_of(watch.schema, value))):
-            script.note_stored(place, watch.base)
 
     def references_for(self, watch: Watch) -> int:
         """Return how many references to a record wait for its next comparisons."""
