@@ -45,6 +45,34 @@ class WithPartialIndex(Person, table=True):
     __table_args__ = (sqlalchemy.Index("active", "email", unique=True, postgresql_where=sqlalchemy.text("org = ''")),)
 
 
+class UnmappedColumn(Person):
+    email: str = Field("ann@example.com", sa_column=sqlalchemy.Column(sqlalchemy.String, unique=True))
+
+
+class UnmappedColumnOptions(Person):
+    email: str = Field("ann@example.com", sa_column_kwargs={"unique": True})
+
+
+class UnmappedConstraint(Person):
+    __table_args__ = (sqlalchemy.UniqueConstraint("other"), sqlalchemy.UniqueConstraint("org", "email"), {})
+
+
+class UnmappedIndex(Person):
+    __table_args__ = (sqlalchemy.Index("unmapped", "email", unique=True),)
+
+
+class UnmappedExpression(Person):
+    __table_args__ = (sqlalchemy.Index("lower", "org", sqlalchemy.text("lower(name)"), unique=True),)
+
+
+class BaseOfTable(Person):
+    __table_args__ = (sqlalchemy.UniqueConstraint("org", "email"), sqlalchemy.Index("of_base", "name"))
+
+
+class TableOfBase(BaseOfTable, table=True):
+    pass
+
+
 async def add_twice(options, model, **table):
     app = synod.Service("people", **options)
     people = app.table("/people/{id}", model, **table)
@@ -68,6 +96,11 @@ async def add_twice(options, model, **table):
         (WithColumn, {}, ("email",)),
         (WithConstraint, {}, ("org", "email")),
         (WithIndex, {}, ("email",)),
+        (UnmappedColumn, {}, ("email",)),
+        (UnmappedColumnOptions, {}, ("email",)),
+        (UnmappedConstraint, {}, ("org", "email")),
+        (UnmappedIndex, {}, ("email",)),
+        (BaseOfTable, {}, ("org", "email")),
     ],
 )
 async def test_a_duplicate_of_a_declared_field_is_refused(options, model, table, fields):
@@ -78,7 +111,13 @@ async def test_a_duplicate_of_a_declared_field_is_refused(options, model, table,
 
 @in_cell
 @pytest.mark.parametrize(
-    ("model", "table"), [(Marked, {"unique": []}), (Marked, {"unique": [("name", "email")]}), (WithPartialIndex, {})]
+    ("model", "table"),
+    [
+        (Marked, {"unique": []}),
+        (Marked, {"unique": [("name", "email")]}),
+        (WithPartialIndex, {}),
+        (UnmappedExpression, {}),
+    ],
 )
 async def test_the_table_decides_about_the_fields_that_it_names(options, model, table):
     assert await add_twice(options, model, **table) == 2
