@@ -21,6 +21,7 @@ import synod
 from _waiting import wait_until
 from framework.tables.random_programs import Line, Order, Refused
 from framework.tables.shop_world import Shop
+from synod.framework.tables.snapshots._collections import Reservation
 
 
 @dataclass
@@ -148,6 +149,20 @@ async def test_calls_that_share_a_counter_a_queue_and_a_log_lose_no_change(synod
         await asyncio.gather(*(shop.transact(work, counts, queue, log) for _ in range(20)))
         assert await shop.table.count() == 20
     assert (counts, queue, sorted(log)) == ({"done": 20}, [], [*range(20)])
+
+
+async def test_a_released_part_goes_to_the_oldest_call_that_still_waits():
+    first, gone, second, third = (Reservation() for _ in range(4))
+    await first.take({(0, "count")})
+    turns = [asyncio.create_task(one.take({(0, "count")}), eager_start=True) for one in (gone, second, third)]
+    turns[0].cancel()
+    gone.release()
+    first.release()
+    await turns[1]
+    assert not turns[2].done()
+    second.release()
+    await turns[2]
+    third.release()
 
 
 async def test_a_key_that_other_code_keeps_changing_saves_nothing(synod_cell):

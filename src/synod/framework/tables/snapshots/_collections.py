@@ -136,7 +136,8 @@ def _without(items: Contents, unwanted: Contents) -> list[Any]:
 
 
 _lock: Final = threading.RLock()  # the garbage collector may end a call at any moment
-_reserved: Final[dict[Part, Future[None]]] = {}
+_reserved: Final[set[Part]] = set()
+_waiting: Final[dict[Reservation, tuple[set[Part], Future[None]]]] = {}
 
 
 class Reservation:
@@ -144,24 +145,30 @@ class Reservation:
 
     def __init__(self) -> None:
         self._parts: set[Part] = set()
-        self._released = Future[None]()
 
     async def take(self, parts: set[Part]) -> None:
         """Reserve all parts at once. It holds none while it waits, so two calls cannot wait for each other."""
-        while True:
-            with _lock:
-                holders = (_reserved.get(part, self._released) for part in parts)
-                if (other := next((holder for holder in holders if holder is not self._released), None)) is None:
-                    self._parts |= parts
-                    _reserved.update(dict.fromkeys(parts, self._released))
-                    return
+        with _lock:
+            if _reserved.isdisjoint(parts - self._parts):
+                self._hold(parts)
+                return
             self.release()
-            await asyncio.shield(asyncio.wrap_future(other))
+            _waiting[self] = parts, (turn := Future[None]())
+        await asyncio.shield(asyncio.wrap_future(turn))
+
+    def _hold(self, parts: set[Part]) -> None:
+        self._parts |= parts
+        _reserved.update(parts)
 
     def release(self) -> None:
-        """Let the waiting calls continue."""
+        """Hand the parts to the calls that have waited longest. To wake all of them would take quadratic time."""
         with _lock:
-            for part in self._parts:
-                del _reserved[part]
-            released, self._released, self._parts = self._released, Future[None](), set()
-        released.set_result(None)
+            _waiting.pop(self, None)
+            if not self._parts:
+                return
+            _reserved.difference_update(self._parts)
+            self._parts = set()
+            for other, (parts, turn) in _waiting.copy().items():
+                if _reserved.isdisjoint(parts) and _waiting.pop(other, None) is not None:
+                    other._hold(parts)  # noqa: SLF001 -- the same class
+                    turn.set_result(None)

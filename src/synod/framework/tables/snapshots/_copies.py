@@ -27,17 +27,16 @@ class Copies:
     ) -> None:
         self._contents = snapshot.contents() | newer
         self._wanted = _with_containers(wanted, self._contents)
-        self._copies: dict[int, Any] = {}
-        self._originals: dict[int, Any] = {}
         mutable = [value for number in self._wanted if not isinstance(value := snapshot.objects[number], _IMMUTABLE)]
-        for value in mutable:  # all before any is filled, because they may contain each other
-            self._keep(value, copy.copy(value))
+        duplicates = [*map(copy.copy, mutable)]  # all before any is filled, because they may contain each other
+        self._copies = dict(zip(map(id, mutable), duplicates, strict=True))
+        self._originals = dict(zip(map(id, duplicates), mutable, strict=True))
         for value in mutable:
             if type(value) is types.SimpleNamespace:  # its dict cannot be replaced
                 self._keep(vars(value), vars(self.of(value)))
         for value in mutable:
-            contents = self._contents[id(value)]
-            if id(value) in changed or id(value) in newer or not self._wanted.isdisjoint(map(id, contents)):
+            contents = self._contents[number := id(value)]
+            if number in changed or number in newer or not self._wanted.isdisjoint(map(id, contents)):
                 write_contents(self.of(value), [*map(self.of, contents)])
 
     def _keep(self, value: object, duplicate: object) -> None:
@@ -46,9 +45,9 @@ class Copies:
 
     def of(self, value: object) -> Any:
         """Return the copy of an object, or the object itself if it needs none."""
-        if id(value) in self._wanted and id(value) not in self._copies:
-            self._keep(value, _rebuilt(value, [*map(self.of, self._contents[id(value)])]))
-        return self._copies.get(id(value), value)
+        if (number := id(value)) not in self._copies and number in self._wanted:
+            self._keep(value, _rebuilt(value, [*map(self.of, self._contents[number])]))
+        return self._copies.get(number, value)
 
     def original(self, value: object) -> Any:
         """Return what an object is a copy of, or the object itself."""
@@ -56,6 +55,8 @@ class Copies:
 
 
 def _with_containers(wanted: Collection[int], contents: dict[int, Contents]) -> set[int]:
+    if len(wanted) == len(contents):
+        return {*wanted}
     containers: dict[int, list[int]] = {}
     for number, parts in contents.items():
         for part in contents.keys() & map(id, parts):

@@ -175,6 +175,8 @@ def _access_of(kind: Any) -> _Access | None:
         return _Access(_read_items, _write_sequence)
     if issubclass(kind, set):
         return _Access(_read_items, _write_set)
+    if kind is dict:  # the copy is atomic, and another thread may change the dict
+        return _Access(lambda values: [(*one, *one.values()) for one in map(dict.copy, values)], _write_dict)
     if issubclass(kind, dict):
         return _Access(lambda values: [*map(_read_dict, values)], _write_dict)
     members = [member for base in kind.__mro__ for member in vars(base).values()]
