@@ -24,7 +24,8 @@ from framework.state.state_stores import few_shards, options
 from framework.state.state_world import once, problem, serving
 from framework.tables.library_world import in_both
 from releases import unpacked
-from synod.framework.http.asgi import Problem
+from synod.framework.http.asgi import Problem, Upload
+from synod.framework.service.kinds import Write
 from synod.framework.service.retries import Fingerprint, StoredResponse, caller_of, record_of, without_response
 
 CREDENTIALS = (
@@ -38,6 +39,13 @@ PER_ATTEMPT = (
     "user-agent traceparent x-request-id x-ms-client-request-id x-forwarded-for x-client-ip x-amz-cf-id x-csrftoken host "
     "x-signature x-auth-nonce x-auth-timestamp x-retry-count x-captcha-token sec-fetch-user x-envoy-attempt-count"
 )
+
+
+ORDER = "5e0c7a14-92bd-4c38-b6f1-0a9d3e72c845"
+
+
+def caller(headers, key):
+    return caller_of(Write("request", f"/orders/{ORDER}/pay", headers, Upload(None, b"")), key)
 
 
 def open_shop(kind, padding="", **options):
@@ -152,13 +160,15 @@ async def test_a_header_that_a_route_declares_identifies_the_caller(synod_cell, 
         (str(uuid.uuid5(uuid.NAMESPACE_OID, "order-1")), False),
         ("0b7e9a523c1d4f6e9a415d2c8e7f1b30" * 2, False),  # a SHA-256 of the request
         ("order-1", False),
+        (f"pay-{uuid.UUID(ORDER).hex}", False),
+        (f"{ORDER}:0b7e9a52-3c1d-4f6e-9a41-5d2c8e7f1b30", True),
     ],
 )
 def test_only_a_random_key_lets_a_token_change(key, is_random):
-    first = caller_of([(b"x-auth-token", b"old"), (b"x-user", b"ann")], key)
-    assert (caller_of([(b"x-auth-token", b"new"), (b"x-user", b"ann")], key) == first) == is_random
-    assert caller_of([(b"x-auth-token", b"old"), (b"x-user", b"bob")], key) != first
-    assert caller_of([(b"x-user", b"ann")], key) != first
+    first = caller([(b"x-auth-token", b"old"), (b"x-user", b"ann")], key)
+    assert (caller([(b"x-auth-token", b"new"), (b"x-user", b"ann")], key) == first) == is_random
+    assert caller([(b"x-auth-token", b"old"), (b"x-user", b"bob")], key) != first
+    assert caller([(b"x-user", b"ann")], key) != first
 
 
 @pytest.mark.parametrize("header", ["authorization", "x-auth-token"])
@@ -194,7 +204,7 @@ async def test_this_version_and_0_11_0_replay_the_records_of_each_other():
     path = unpacked("0.11.0") / "synod/framework/service/retries/_stored_response.py"
     old = runpy.run_path(str(path), run_name="synod.framework.service.retries.released")
     before = old["Fingerprint"]("whole", "request", "order-1")
-    now = Fingerprint(*before, caller_of([(b"x-auth-token", b"ann")], "order-1"))
+    now = Fingerprint(*before, caller([(b"x-auth-token", b"ann")], "order-1"))
     start, sent = {"status": 201, "headers": []}, asyncio.Queue()
     for record, fingerprint in (
         (old["StoredResponse"].of(record_of(now, start, b"body", 100), "order-1"), before),

@@ -147,7 +147,7 @@ class CallIds:
         if self.own:
             sender = self.own.sender
         else:
-            caller = caller_of(write.headers, self._idempotency_key, write.declared_headers)
+            caller = caller_of(write, self._idempotency_key)
             sender = fingerprint_of(self._request.body_hash + caller, write.headers)
         if run is None:  # no stored response keeps other users out, so equal arguments must not be enough
             request, arguments = _hash(write.method, write.path, write.query), arguments + sender

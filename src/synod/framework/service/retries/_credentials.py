@@ -10,18 +10,20 @@ credentials are compared, and their names and the declarations of the routes say
     X-Auth-Token, X-Session, ...                  the same value, or any value if the idempotency key is a random UUID
     another header that a route declares          the same value, or anything if the idempotency key is a random UUID
 
-Nobody can guess a random UUID, so its sender may refresh a token between two attempts. If a header is mistaken for a
-credential, a retry gets 422, and the write is still applied once.
+Nobody can guess a random UUID, so its sender may refresh a token between two attempts. A UUID that is also in the URL does
+not count, because others may know the ID of a resource. If a header is mistaken for a credential, a retry gets 422, and the write
+is still applied once.
 """
 
 from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Container, Iterable
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
 
+from synod.framework.service.kinds import Write
 from synod.framework.shards import GENERATED_KEY_PREFIX
 
 _STANDARD: Final = frozenset({b"authorization", b"cookie", b"x-api-key"})
@@ -49,28 +51,36 @@ def fingerprint_of(request_hash: str, headers: Iterable[tuple[bytes, bytes]]) ->
     return _hash(request_hash, [(name, value) for name, value in headers if name in _STANDARD])
 
 
-def caller_of(headers: Iterable[tuple[bytes, bytes]], idempotency_key: str, declared: Container[bytes] = ()) -> str:
-    """Return a hash of the other credentials of a request; empty if it has none. The routes take the `declared` headers."""
+def caller_of(write: Write, idempotency_key: str) -> str:
+    """Return a hash of the other credentials of a request; empty if it has none."""
     if idempotency_key.startswith(GENERATED_KEY_PREFIX):  # only synod's own retries know this key
         return ""
-    credentials = [(name, value) for name, value in headers if _is_custom_credential(name, name in declared)]
-    if credentials and _RANDOM_UUID.search(idempotency_key):
+    declared = write.declared_headers
+    credentials = [(name, value) for name, value in write.headers if _is_custom_credential(name, name in declared)]
+    if credentials and _is_unguessable(write, idempotency_key):
         named = [(name, value) for name, value in credentials if _is_custom_credential(name, False)]
         credentials = [(name, b"" if _TOKEN.search(name) else value) for name, value in named]
     return _hash(idempotency_key, credentials) if credentials else ""
 
 
-def sender_of(headers: Iterable[tuple[bytes, bytes]], idempotency_key: str, declared: Container[bytes]) -> str | None:
+def sender_of(write: Write, idempotency_key: str) -> str | None:
     """Return a hash of all credentials of a request, or None if nobody else can guess its idempotency key.
 
     This guards the answers of `synod.fenced`, which outlive a login token, and whose retries pass the application's login.
     """
-    if idempotency_key.startswith(GENERATED_KEY_PREFIX) or _RANDOM_UUID.search(idempotency_key):
+    if idempotency_key.startswith(GENERATED_KEY_PREFIX) or _is_unguessable(write, idempotency_key):
         return None
     credentials = [
-        (name, value) for name, value in headers if name in _STANDARD or _is_custom_credential(name, name in declared)
+        (name, value)
+        for name, value in write.headers
+        if name in _STANDARD or _is_custom_credential(name, name in write.declared_headers)
     ]
     return _hash(idempotency_key, credentials)
+
+
+def _is_unguessable(write: Write, idempotency_key: str) -> bool:
+    url = f"{write.path}?{write.query.decode('latin-1')}".lower().replace("-", "")
+    return any(found.lower().replace("-", "") not in url for found in _RANDOM_UUID.findall(idempotency_key))
 
 
 @lru_cache(maxsize=1024)

@@ -37,7 +37,7 @@ def ids_of(write: Write) -> RunIds:
             break
     for part in parts:
         digest.update(part)
-    sender = sender_of(write.headers, key, write.declared_headers) if write.kind == "request" else None
+    sender = sender_of(write, key) if write.kind == "request" else None
     return RunIds(key, digest.hexdigest(), chain, sender)
 
 

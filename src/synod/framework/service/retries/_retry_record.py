@@ -33,7 +33,7 @@ class RetryRecord:
             whole=fingerprint_of(content, write.headers),
             request=short or content[:16],
             idempotency_key=run.idempotency_key,
-            caller=caller_of(write.headers, run.idempotency_key, write.declared_headers),
+            caller=caller_of(write, run.idempotency_key),
         )
 
     def stored(self, entry: Entry) -> StoredResponse | None:
