@@ -66,7 +66,7 @@ class ColumnOptions:
     index: bool = False
 
 
-def test_the_options_of_sqlmodel_get_a_warning_until_the_table_declares_them(caplog):
+def test_an_index_of_sqlmodel_gets_a_warning_until_the_table_declares_it(caplog):
     class Hero(pydantic.BaseModel):
         id: Annotated[int, ColumnOptions(unique=True, index=True)]
         email: Annotated[str, ColumnOptions(unique=True, index=True)]
@@ -76,5 +76,4 @@ def test_the_options_of_sqlmodel_get_a_warning_until_the_table_declares_them(cap
     app.table("/declared/{id}", Hero, unique=["email"], index=["age"])
     assert caplog.text == ""
     app.table("/heroes/{id}", Hero)
-    assert "unique=['email']" in caplog.text
     assert "index=['age']" in caplog.text

@@ -146,8 +146,11 @@ async def test_a_blocking_fenced_block_on_the_event_loop_fails_without_load():
 
 
 async def test_teardown_holds_the_key_but_does_not_delay_the_response(world):
+    """A dependency that yields a database connection ends after the save."""
+
     async def dependency():
-        yield
+        with contextlib.closing(sqlite3.connect(":memory:")) as connection:
+            yield connection
         await wait_until(lambda: synod.current_run().turn.is_answered)
         world.log.append("teardown")
 

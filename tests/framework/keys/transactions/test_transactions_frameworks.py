@@ -323,7 +323,7 @@ import synod
 from fastapi import FastAPI
 
 api = FastAPI()
-app = synod.Service("shop", api, key="/items/{sku}", state=True, atomic=False, fenced=True)
+app = synod.Service("shop", api, key="/items/{sku}", state=True, fenced=True)
 
 @app.writes(key="/items/{sku}")
 async def add(sku: str):

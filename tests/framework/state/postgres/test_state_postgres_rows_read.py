@@ -38,7 +38,6 @@ def no_background_reads(monkeypatch):
         "service.instance._model_check.RECHECK_S",
         "state.postgres._call_report.REPORT_S",
         "state.postgres._postgres_store.CLEANUP_S",
-        "state.postgres_views._view_postgres._SAMPLE_S",
     ):
         monkeypatch.setattr(f"synod.framework.{interval}", 3600)
 

@@ -70,8 +70,12 @@ class Shop:
             listed = await self.stocks()
             synod.state(Item).stock += count
             if source:
-                await add(source, -count)
+                await take(source, count)
             return listed
+
+        @app.writes(key="/items/{sku}")
+        async def take(sku: str, count: int):
+            synod.state(Item).stock -= count
 
         @app.writes(key="/items/{sku}/notes/{number}")
         async def note(sku: str, number: int):
