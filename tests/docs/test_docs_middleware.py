@@ -30,7 +30,9 @@ def client_of(transport):
     ("places", "replayed", "through_transport"),
     [({"inside"}, 422, 401), ({"around"}, 401, 200), ({"inside", "around"}, 401, 401)],
 )
-async def test_a_custom_login_needs_only_a_check_inside_the_application(synod_cell, places, replayed, through_transport):
+async def test_a_custom_login_needs_only_a_check_inside_the_application(
+    synod_cell, places, replayed, through_transport
+):
     api = FastAPI()
     app = synod.Service("reports", api)
     reports = app.table("/reports/{name}", Report)
