@@ -124,6 +124,17 @@ async def test_a_misspelled_template_does_not_start():
             pass
 
 
+async def test_a_template_may_cover_a_part_of_a_general_route():
+    api = FastAPI()
+
+    @api.post("/{folder}/{name}")
+    async def upload(folder: str, name: str):
+        return synod.current_run().key
+
+    async with serving(synod.Service("files", api, key="/files/{name}")) as client:
+        assert (await client.post("/files/a")).json() == "/files/a"
+
+
 def test_the_template_of_a_table_raises_no_doubt_about_a_route():
     api = FastAPI()
     app = synod.Service("bank", api, key="/admin/accounts/{name}")

@@ -21,11 +21,11 @@ from synod.framework.service.routes import _paths as paths
 from ._key_aliases import ambiguities, misspellings
 from ._key_plan import is_write
 from ._key_table import KeyTable
-from ._route import RouteRule
+from ._route import Route, RouteRule
 
 
 def key_doubts(
-    table: KeyTable, functions: Sequence[RouteRule], *, listed: Sequence[RouteRule], unused: Sequence[str]
+    table: KeyTable, functions: Sequence[RouteRule], *, listed: Sequence[RouteRule], unused: Sequence[Route]
 ) -> list[str]:
     """Return a message for each doubt.
 
@@ -48,11 +48,15 @@ def key_doubts(
     ]
 
 
-def _missed_writes(table: KeyTable, unused: Sequence[str]) -> Iterator[str]:
-    """An unused template is harmless unless it may have been meant for a write that has no key."""
-    missed = [rule.route for rule in table.rules if is_write(rule) and not rule.mark and paths.names(rule.route.path)]
-    if missed:
-        for template in unused:
+def _missed_writes(table: KeyTable, unused: Sequence[Route]) -> Iterator[str]:
+    """An unused template is harmless unless it may have been meant for a write that has no key.
+
+    A template such as `/files/{name}` does give a key to some requests of a more general route, such as `/{folder}/{name}`.
+    """
+    unkeyed = [rule.route for rule in table.rules if is_write(rule) and not rule.mark and paths.names(rule.route.path)]
+    for template in unused:
+        requests = [paths.fill(template.path, values) for values in paths.samples(template.path)]
+        if missed := [route for route in unkeyed if not any(map(route.regex.match, requests))]:
             yield (
                 f"the key template {template} matches no route that writes, and {missed[0]} has no key. Correct the "
                 "template, or remove it. If the route needs no key, declare that with synod.unkeyed()."
