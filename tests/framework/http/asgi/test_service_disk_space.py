@@ -317,6 +317,7 @@ async def test_django_stores_any_body_and_a_form_twice(disk, serve, mount):
             app.mount(mount, django_app)
         service = await serve(app, state=True)
         assert (await Visitor(service, UNKEYED, 60).finish())[0] == 503
+        await wait_until(lambda: not disk.temporary_bytes, "Django's thread to let go of the refused body")
         assert (await Visitor(service, UNKEYED, 30).finish())[0] == 200
         assert (await Visitor(service, UNKEYED, 30, FORM).finish())[0] == 503
 
