@@ -75,18 +75,19 @@ class Work:
         self._stored: OrderedDict[object, tuple[object, ...]] = OrderedDict()  # the newest form first
         self._lost: dict[object, Change] = {}
 
-    def note_stored(self, place: object, form: object) -> None:
-        """Note what the work has loaded or committed. It may have saved a change through another object of that record."""
+    def note_stored(self, place: object, form: object, *, is_own: bool = True) -> None:
+        """Note what the work has loaded or committed. It may have saved a change through another object of that record.
+
+        What other code has seen counts only for a record that this work has recently used.
+        """
         earlier = self._stored.pop(place, ())
+        if not earlier and not is_own:
+            return
         self._stored[place] = earlier if earlier and earlier[0] == form else (form, *earlier)[:_FORMS_MAX]
         if len(self._stored) > _KEYS_MAX + len(self.held):
             self._stored.popitem(last=False)
         if (change := self._lost.get(place)) is not None and change.is_in(form):
             self._lost.pop(place, None)
-
-    def knows(self, place: object) -> bool:
-        """Return whether the work has recently loaded or committed a record."""
-        return place in self._stored
 
     def has_stored(self, change: Change) -> bool:
         """Return whether the work has seen the changed values in the store, since it has loaded the record."""

@@ -30,7 +30,7 @@ class Block:
     id: str | None
     fingerprint: str | None
     sender: str | None
-    """The `Run.sender` of the request that provided the idempotency key."""
+    """The result of `Run.sender` for the request that provided the idempotency key."""
     is_final: bool
     """Whether this block completes the request. The blocks before it are the request's steps."""
     step: str | None

@@ -175,12 +175,12 @@ class UnsavedRecords:
         """Notice if a record changes from now on."""
         self.forget(value)
         watch, place = Watch(schema, value, self, fingerprint), (schema, key)
-        if (work := self.work) is not None:
+        if (work := current_work() or self.script) is not None:
             watch.join(work)
             work.note_stored(place, watch.base)
         script = self.watches.script
-        if script is not work and script is not None and script.is_running and script.knows(place):
-            script.note_stored(place, watch.base)  # it may save through a request of its own process, as a test does
+        if script is not work and script is not None and script.is_running:
+            script.note_stored(place, watch.base, is_own=False)  # a test saves through a request to its own process
         if work is not None and work.is_script:
             self.watches.script = work
         self.watches.add(watch)

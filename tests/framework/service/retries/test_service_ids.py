@@ -28,7 +28,7 @@ class Sent(Upload):
 def ids(body: bytes, *, kind: str = "text/plain", key: str = "1", size: int = 1 << 16) -> RunIds:
     headers = [(b"idempotency-key", key.encode()), (b"content-type", kind.encode())]
     scope = {"method": "POST", "path": "/photos/1", "query_string": b"", "headers": headers}
-    return ids_of(Write("request", "/photos/1", headers, Sent(body, size), scope))
+    return ids_of(Write("request", "/photos/1", headers, Sent(body, size), scope))._replace(sender=None)
 
 
 def form(boundary: str, photo: bytes, *, quote: str = "", size: int = 1 << 16) -> RunIds:

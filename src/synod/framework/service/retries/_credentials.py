@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from functools import lru_cache
 from typing import Final
 
@@ -57,29 +57,29 @@ def caller_of(write: Write, idempotency_key: str) -> str:
         return ""
     declared = write.declared_headers
     credentials = [(name, value) for name, value in write.headers if _is_custom_credential(name, name in declared)]
-    if credentials and _is_unguessable(write, idempotency_key):
+    if credentials and _is_unguessable(idempotency_key, write.path, write.query):
         named = [(name, value) for name, value in credentials if _is_custom_credential(name, False)]
         credentials = [(name, b"" if _TOKEN.search(name) else value) for name, value in named]
     return _hash(idempotency_key, credentials) if credentials else ""
 
 
-def sender_of(write: Write, idempotency_key: str) -> str | None:
+def sender_of(
+    idempotency_key: str, path: str, query: bytes, headers: Iterable[tuple[bytes, bytes]], declared: Container[bytes]
+) -> str | None:
     """Return a hash of all credentials of a request, or None if nobody else can guess its idempotency key.
 
     This guards the answers of `synod.fenced`, which outlive a login token, and whose retries pass the application's login.
     """
-    if idempotency_key.startswith(GENERATED_KEY_PREFIX) or _is_unguessable(write, idempotency_key):
+    if idempotency_key.startswith(GENERATED_KEY_PREFIX) or _is_unguessable(idempotency_key, path, query):
         return None
     credentials = [
-        (name, value)
-        for name, value in write.headers
-        if name in _STANDARD or _is_custom_credential(name, name in write.declared_headers)
+        (name, value) for name, value in headers if name in _STANDARD or _is_custom_credential(name, name in declared)
     ]
     return _hash(idempotency_key, credentials)
 
 
-def _is_unguessable(write: Write, idempotency_key: str) -> bool:
-    url = f"{write.path}?{write.query.decode('latin-1')}".lower().replace("-", "")
+def _is_unguessable(idempotency_key: str, path: str, query: bytes) -> bool:
+    url = f"{path}?{query.decode('latin-1')}".lower().replace("-", "")
     return any(found.lower().replace("-", "") not in url for found in _RANDOM_UUID.findall(idempotency_key))
 
 

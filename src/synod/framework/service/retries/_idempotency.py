@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Iterable, Iterator
+from functools import partial
 from typing import Final
 
 from synod.framework.http.asgi import Problem, Scope, idempotency_key_of
@@ -37,7 +38,9 @@ def ids_of(write: Write) -> RunIds:
             break
     for part in parts:
         digest.update(part)
-    sender = sender_of(write, key) if write.kind == "request" else None
+    sender = None
+    if write.kind == "request":  # the write keeps these ids, so they must not refer to it
+        sender = partial(sender_of, key, write.path, write.query, write.headers, write.declared_headers)
     return RunIds(key, digest.hexdigest(), chain, sender)
 
 

@@ -192,17 +192,12 @@ class SavingResponse:
         is_restarted = self.attempt is not None and self.attempt.progress.restart_reason is not None
         return self.is_aborted or self._is_overruled or is_restarted
 
-    async def serve(self, handler: Callable[[Send], Awaitable[None]]) -> None:
-        """Call the application, and then its postponed tasks."""
-        postponed = self.postponed = []
-        try:
-            await handler(self.send)
-        finally:
-            self.postponed = None
-            if postponed:
-                async with contextlib.AsyncExitStack() as stack:  # each has something to close
-                    for task in reversed(postponed):
-                        stack.push_async_callback(task)
+    async def run_postponed(self) -> None:
+        """Run the tasks that have waited for the application to return."""
+        postponed, self.postponed = self.postponed or [], None
+        async with contextlib.AsyncExitStack() as stack:  # each has something to close
+            for task in reversed(postponed):
+                stack.push_async_callback(task)
 
     def note_raised(self, error: BaseException, status: int | None, route: object, *, has_begun: bool) -> None:
         """Save nothing more, unless the view has raised a response such as a redirect. See `ViewFailure.of`."""
@@ -276,7 +271,8 @@ class SavingResponse:
         if status < 400 and self.view_failure is None:
             if attempt is not None:
                 await attempt.seal()
-            self._check_copies()
+            if self.saves.copies:
+                self._check_copies()
         if status < 400 and (failure := self.view_failure) is not None:
             self.status, self.hides_changes = failure.status, self.has_changes
             self.saves.freeze()
@@ -312,7 +308,7 @@ class SavingResponse:
     def _check_copies(self) -> None:
         """Fail a write that has changed a result of `state_of` in place of the state."""
         saves, attempt, run = self.saves, self.attempt, self.run
-        if not saves.copies or run is None:
+        if run is None:
             return
         has_sql = self.sql is not None and self.sql.is_pending
         has_effects = has_sql or self.has_applied or bool(saves.calls) or (attempt is not None and attempt.has_changes)

@@ -110,7 +110,13 @@ class Storage:
                 entered = None if attempt is None else CURRENT_ATTEMPT.set(attempt)
                 before = CURRENT_RESPONSE.set(None if response.app is None else response)  # a function has no view
                 try:
-                    await response.serve(handler)
+                    response.postponed = []
+                    try:
+                        await handler(response.send)
+                    finally:
+                        if response.postponed:
+                            await response.run_postponed()
+                        response.postponed = None
                 finally:
                     CURRENT_RESPONSE.reset(before)
                     if streams:  # their `finally` blocks may still change something, and save it
