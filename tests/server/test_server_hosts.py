@@ -16,9 +16,9 @@ from starlette.requests import Request
 
 from _cells import SYNOD, config_document, synod, write_config
 from _waiting import PATIENCE_S, wait_for
-from synod.base import ConfigError, UserError
+from synod.base import Address, ConfigError, UserError
 from synod.runtime.resolver import Resolver
-from synod.server import Address, free_ports, listening_socket, load_config
+from synod.server import free_ports, listening_socket, load_config
 from synod.server._config import joining_config
 from synod.server.http import _operator
 

@@ -66,7 +66,6 @@ from ._environment import WrongEnvironment, check_environment, current_environme
 from ._errors import Unavailable
 from ._fork import ForkGuard
 from ._hold import Hold
-from ._hold_reaper import Leftover
 from ._hosts import PORT_DEFAULT, Hosts, is_local, parse_hosts, split_chroot
 from ._in_process import hosted_here
 from ._in_process import keep_running as keep_in_process_cell
@@ -83,11 +82,6 @@ from ._transaction import Transaction
 from ._watch import Change
 from ._watches import Watcher
 from ._with_block import Block, BlockingContext, Exit, WithBlock
-
-# Released names of classes that were renamed.
-Fired = WatchFired
-GivenCell = CellHandle
-Lapsed = LeaseExpired
 
 __all__ = [
     "ACL",
@@ -131,18 +125,14 @@ __all__ = [
     "Election",
     "Event",
     "Exit",
-    "Fired",
     "ForkGuard",
-    "GivenCell",
     "Hold",
     "Hosts",
     "Id",
     "InnerCell",
     "JobRecord",
-    "Lapsed",
     "Lease",
     "LeaseExpired",
-    "Leftover",
     "Limit",
     "Listener",
     "Lock",

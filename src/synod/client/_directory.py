@@ -254,6 +254,3 @@ async def renew_directory(cell: Cell, path: str, *, after_refusal: bool = False)
 def _has_no_number_left(stat: Stat) -> bool:
     """Whether 2^31 children were created in an empty directory. Its cversion has 32 bits, and counts them and their deletions."""
     return stat.cversion == 0 and stat.pzxid != stat.czxid
-
-
-Leavings = EmptyDirectories  # the released name in `synod.client.directories`

@@ -89,6 +89,3 @@ class HoldReaper:
 async def _quietly(delete: Callable[[], Coroutine[Any, Any, None]]) -> None:
     with contextlib.suppress(SynodError):  # the client is closed: the end of its session deletes the znode
         await delete()
-
-
-Leftover = HoldReaper  # the released name in `synod.client`

@@ -63,8 +63,6 @@ class EventQueue:
         self._events.append(event)
         self._has_events.set()
 
-    ring = put  # the released name
-
     async def wait(self) -> list[WatcherEvent]:
         """Wait for an event; returns all events since the last call."""
         await self._has_events.wait()
@@ -185,14 +183,3 @@ async def watch_for_deletion(
                     await backoff(cell, error)
                     continue
             lease.lose("its znode was deleted by an operator or another client")
-
-
-# Released names of `synod.client.waiting`.
-ANSWER_PATIENCE_S: Final = REPLY_GRACE_S
-FIRST_ANSWER_S: Final = FIRST_REPLY_S
-PASSING: Final = TRANSIENT_ERRORS
-Bell = EventQueue
-ask_again = backoff
-bell_at = event_queue
-to_its_end = shielded
-watch_over = watch_for_deletion

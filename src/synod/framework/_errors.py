@@ -19,5 +19,3 @@ class IdempotencyKeyReused(NotApplied):
             raise HTTPException(422) from None
         ```
     """
-
-    __module__ = "synod.framework.stores._transaction"  # the released name, which pickles contain

@@ -15,8 +15,6 @@ Third-party packages are imported lazily, so that a replica starts quickly.
 
 from __future__ import annotations
 
-from synod.base import Address, is_compiled  # programs that were written for 0.1.0 import them from here
-
 from ._config import Config, Limits, apply_override, config_keys, load_config, parse_config
 from ._config_help import CONFIG_HELP
 from ._disk_space import disk_space
@@ -29,7 +27,6 @@ from ._run import Server, event_loop, listening_socket, serve
 
 __all__ = [
     "CONFIG_HELP",
-    "Address",
     "Config",
     "Host",
     "Limits",
@@ -41,7 +38,6 @@ __all__ = [
     "disk_space",
     "event_loop",
     "free_ports",
-    "is_compiled",
     "listening_socket",
     "load_config",
     "log_to_stderr",

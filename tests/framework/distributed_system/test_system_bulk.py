@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import dataclasses
 import inspect
 import signal
 import threading
@@ -132,21 +131,6 @@ async def test_the_calls_need_named_nodes_and_bypass_no_subclass(twin, local_hos
                 await system.write_many({"a": 1})
             with pytest.raises(synod.UserError, match=reason):
                 await system.items()
-
-
-@pytest.mark.parametrize("name", ["items", "write_many"])
-def test_a_subclass_keeps_its_own_attribute(twin, name):
-    def subclass(*mixins, **attributes):
-        return type("Own", (twin, *mixins), {"__init__": lambda _: None, **attributes})
-
-    with_field = dataclasses.make_dataclass("WithField", [name, "required"], bases=(twin,))
-    delegating = subclass(__getattr__=lambda _, wanted: {name: "own"}[wanted])
-    for system in (with_field("own", 1), delegating(), subclass(type("Mixin", (), {name: "own"}))()):
-        assert getattr(system, name) == "own"
-    plain = subclass()
-    assert inspect.iscoroutinefunction(getattr(plain, name)) is (twin is synod.AsyncDistributedSystem)
-    with mock.patch.object(plain, name, "patched"):
-        assert getattr(plain(), name) == "patched"
 
 
 def test_the_calls_can_be_mocked_with_their_signatures(twin):

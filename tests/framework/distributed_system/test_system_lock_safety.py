@@ -108,7 +108,7 @@ async def test_a_lease_that_has_ended_unnoticed_counts_as_lost(hosts):
     """After a pause, the program continues before the client has seen the time."""
 
     def pause(value=0):
-        [held] = ours.system.locks.held()
+        [held] = ours.system._connection.locks.held()
         held._lock._lease._now = lambda: ours.cell.now() + 60 * SECOND
         return value
 

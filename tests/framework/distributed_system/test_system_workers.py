@@ -1,7 +1,6 @@
 """What a program of workers needs beside values: `system.cell`, watches through outages, and clear advice."""
 
 import asyncio
-import dataclasses
 import pickle
 import threading
 
@@ -36,24 +35,6 @@ async def test_closing_the_asyncio_client_does_not_break_its_system():
             await cell.detach()
         await system.write("k", 1)
     assert cell.is_closed
-
-
-async def test_a_subclass_keeps_its_own_cell(twin, local_hosts):
-    class Delegating(twin):
-        def __getattr__(self, name):
-            return {"cell": "delegated"}[name]
-
-    @dataclasses.dataclass(eq=False)
-    class WithField(twin):
-        names: list
-        cell: str
-        required: int
-
-        def __post_init__(self):
-            super().__init__(self.names, self.cell)
-
-    async with opened(Delegating, local_hosts) as delegating, opened(WithField, local_hosts, 1) as with_field:
-        assert (delegating.cell, with_field.cell) == ("delegated", local_hosts)
 
 
 @pytest.mark.slow

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import pickle
 import subprocess
 import sys
 
@@ -77,10 +76,3 @@ async def test_a_service_with_only_tables_imports_no_other_feature() -> None:
     imported = done.stdout.split()
     assert "synod.framework.tables" in imported
     assert [package for package in UNUSED if package in imported] == []
-
-
-def test_a_reused_idempotency_key_is_pickled_under_its_released_name() -> None:
-    """Task queues carry exceptions between releases during an upgrade."""
-    pickled = pickle.dumps(synod.IdempotencyKeyReused("reused"))
-    assert b"synod.framework.stores._transaction" in pickled
-    assert type(pickle.loads(pickled)) is synod.IdempotencyKeyReused

@@ -10,9 +10,9 @@ import pytest
 
 from _tls import serving
 from _waiting import PATIENCE_S
-from synod.base import Configuration, Member
+from synod.base import Address, Configuration, Member
 from synod.core.storage import Identity, MemoryFileSystem, StoreOptions, format_directory
-from synod.server import Address, Config, Server, free_ports
+from synod.server import Config, Server, free_ports
 
 
 async def started(*others):

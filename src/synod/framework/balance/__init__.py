@@ -17,9 +17,6 @@ from ._policies import POLICY_NAMES, make_policy, make_rule
 from ._rules import LeastInFlight, Random, Rendezvous, RoundRobin, Rule, TwoChoices, WeightedRoundRobin
 from ._view import WEIGHT_DEFAULT, WEIGHT_MAX, Endpoint, LoadReport, Outcome, View
 
-Lease = Pick
-"""The earlier name of `Pick`."""
-
 __all__ = [
     "POLICY_NAMES",
     "WEIGHT_DEFAULT",
@@ -30,7 +27,6 @@ __all__ = [
     "Health",
     "HealthOptions",
     "HealthState",
-    "Lease",
     "LeastInFlight",
     "LoadReport",
     "Member",

@@ -11,7 +11,6 @@ from typing import Any, Final, Generic, TypeVar
 from urllib.parse import unquote
 
 from synod.base import UserError
-from synod.framework._pickled_names import released_in
 from synod.framework.conversion import try_load_text
 from synod.framework.service.hosting import on_loop
 from synod.framework.service.instance import LocalInstance
@@ -33,7 +32,6 @@ _CHECKED_EVERY: Final = 251
 and then a sample. The step is a prime, so that the sample reaches every position of a page that is read repeatedly."""
 
 
-@released_in("synod.framework.service.owned_keys._view")
 @dataclass
 class Page(Generic[T]):
     """One page of a list, from `View.find`.

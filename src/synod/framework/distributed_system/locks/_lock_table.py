@@ -68,13 +68,10 @@ class AwaitableLockTable(LockTable):
 
     def __init__(self, locks: Locks, read: Callable[[], Awaitable[LockTable]]) -> None:
         super().__init__(own_locks(locks))
-        self._locks, self._read = locks, read
+        self._read = read
 
     def __await__(self) -> Generator[Any, None, LockTable]:
         return self._read().__await__()
-
-    def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - releases up to 0.3.0 returned the `Locks` itself
-        return getattr(object.__getattribute__(self, "_locks"), name)
 
     def __repr__(self) -> str:
         return f"{super().__repr__()}\n(this system only; `await system.locks` includes other processes)"

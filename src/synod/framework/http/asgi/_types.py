@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, MutableMapping
 from typing import Any, Final
 
-from synod.framework._pickled_names import released_in
-
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
 
@@ -22,7 +20,6 @@ LOAD_HEADER: Final = "endpoint-load-metrics"
 SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})  # RFC 9110 s9.2.1
 
 
-@released_in("synod.framework.service.asgi._types")
 def writes_by_method(scope: Scope) -> bool:
     """Whether the request's method may change something."""
     return scope["method"] not in SAFE_METHODS

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 from synod.base import SERVICES_PATH, UserError
-from synod.framework._pickled_names import released_in
 
 SERVICES: Final = SERVICES_PATH
 
@@ -28,7 +27,6 @@ def new_service_path(service: str) -> str:
     return path
 
 
-@released_in("synod.framework.service.registry._paths")
 def service_path(service: str) -> str:
     """The path below which the instances of a service are registered.
 

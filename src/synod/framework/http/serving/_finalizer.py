@@ -27,7 +27,6 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
-from synod.framework._pickled_names import released_in
 from synod.framework.http.asgi import App, Message, Receive, Scope, Send
 
 from ._access_log import is_access_logged, with_access_log
@@ -67,7 +66,6 @@ class ResponseFinalizer:
         return end if isinstance(end, cls) else cls(None)
 
 
-@released_in("synod.framework.service.hosting._finalizer")
 def with_true_end(app: App) -> App:
     """Return an application whose responses are corrected as in the table of this module.
 

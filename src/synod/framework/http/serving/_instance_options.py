@@ -12,7 +12,6 @@ import re
 from typing import Final
 
 from synod.base import UserError
-from synod.framework._pickled_names import released_in
 
 SESSION_TIMEOUT_VARIABLE: Final = "SYNOD_SESSION_TIMEOUT_MS"
 INTERNAL_PORTS_VARIABLE: Final = "SYNOD_INTERNAL_PORTS"
@@ -44,7 +43,6 @@ def session_timeout_of(given: int | None) -> int | None:
     return int(digits[1])
 
 
-@released_in("synod.framework.service.instance._instance_options")
 def internal_ports_of(given: str | int | range | None) -> range | None:
     """Return the ports at which an instance may listen: the argument, else `SYNOD_INTERNAL_PORTS`, else None for any port.
 

@@ -20,7 +20,6 @@ from typing import Final, Self
 
 from synod.client import Cell, Unavailable, waiting
 from synod.client.recipes import Cache
-from synod.framework._pickled_names import released_in
 from synod.framework.balance import Endpoint, MemberStatistics, View
 from synod.framework.http.registry import service_path
 
@@ -36,7 +35,6 @@ KEPT_S: Final = 60.0
 """How long the last view is kept: most partitions end sooner."""
 
 
-@released_in("synod.framework.service.transport._discovery")
 class Discovery:
     """Keep an up-to-date list of the registered instances of a service.
 

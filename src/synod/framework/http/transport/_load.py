@@ -21,7 +21,6 @@ import time
 from typing import Final
 
 from synod.base import SECOND, Micros
-from synod.framework._pickled_names import released_in
 from synod.framework.balance import LoadReport
 from synod.framework.http.asgi import LOAD_HEADER, App, Message, Receive, Scope, Send
 
@@ -32,7 +31,6 @@ _PAIR: Final = re.compile("[=:]")
 _CAPITAL: Final = re.compile("[A-Z]")
 
 
-@released_in("synod.framework.service.transport._load")
 class LoadMeter:
     """Requests in flight, requests and errors per second, and utilization, over the last full window.
 
@@ -85,7 +83,6 @@ class LoadMeter:
         self._requests = self._errors = 0
 
 
-@released_in("synod.framework.service.transport._load")
 def format_report(report: LoadReport) -> str:
     """The header's value."""
     return (
@@ -94,7 +91,6 @@ def format_report(report: LoadReport) -> str:
     )
 
 
-@released_in("synod.framework.service.transport._load")
 def parse_report(header: str | None) -> LoadReport | None:
     """Parse the header's value. None if it is missing or malformed: a report is only a hint."""
     if header is None or len(header) > REPORT_BYTES_MAX:
@@ -144,7 +140,6 @@ def _json_fields(text: str) -> dict[str, float]:
     }
 
 
-@released_in("synod.framework.service.transport._load")
 class LoadReports:
     """ASGI middleware that reports this instance's load to clients that use the `weighted` policy.
 

@@ -25,7 +25,6 @@ from types import ModuleType
 from typing import Any, Final
 
 from synod.base import UserError
-from synod.framework._pickled_names import released_in
 from synod.framework.balance import Outcome
 from synod.framework.http.peers import LOCAL_RESOURCE_ERRORS
 
@@ -152,7 +151,6 @@ def _is_own_shortage(failure: BaseException) -> bool:
     return False
 
 
-@released_in("synod.framework.service.transport._outcomes")
 def http_module() -> ModuleType:
     """The installed HTTP client library.
 

@@ -22,7 +22,6 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar
 from synod.base import Micros, SynodError, UserError, hook
 from synod.client import Cell, waiting
 from synod.client._internal import ForkGuard
-from synod.framework._pickled_names import released_in
 from synod.framework.balance import Balancer, NoEndpoint, Outcome, Pick
 from synod.framework.http.asgi import APPLIED_HEADER, LOAD_HEADER, SAFE_METHODS, Effects
 from synod.framework.picking import (
@@ -58,7 +57,6 @@ LOCATIONS: Final = ("location", "content-location")
 ORIGINS_MAX: Final = 1_000  # parsed addresses in the cache, which must not grow for months as instances come and go
 
 
-@released_in("synod.framework.service.transport._transport")
 class Transport(_Base):
     """A transport for `httpx2.AsyncClient` and `httpx.AsyncClient` that adds service discovery and load balancing.
 

@@ -6,11 +6,9 @@ import json
 from typing import Any
 
 from synod.base import NotApplied, OutcomeUnknown, SynodError
-from synod.framework._pickled_names import released_in
 from synod.framework.http.asgi import Message
 
 
-@released_in("synod.framework.service.owned_keys._functions")
 class CallFailed(SynodError):
     """A keyed function raised an exception. Its work may be incomplete.
 

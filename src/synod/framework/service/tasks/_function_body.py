@@ -10,11 +10,9 @@ from contextvars import copy_context
 from typing import Any
 
 from synod.base import UserError
-from synod.framework._pickled_names import released_in
 from synod.framework.tables import Restart
 
 
-@released_in("synod.framework.service.owned_keys._function_body")
 class FunctionExited(RuntimeError):
     """Replaces its cause, such as `SystemExit`, which would stop the event loop or pass every error handler."""
 

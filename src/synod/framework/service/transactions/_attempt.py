@@ -7,14 +7,12 @@ from contextvars import ContextVar
 from typing import Final, Protocol
 
 from synod.base import NotApplied
-from synod.framework._pickled_names import released_in
 from synod.framework.http.asgi import Send
 from synod.framework.tables import Transaction
 
 from ._progress import Progress
 
 
-@released_in("synod.framework.service.owned_keys.transactions._savepoint")
 class OwnKey(NotApplied):
     """A function needs a key that one of its callers is changing."""
 

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from typing import Any, TypeVar, overload
 
 from synod.base import UserError
-from synod.framework._pickled_names import released_in
 from synod.framework.shards import is_creation_key, run_if_any
 from synod.framework.state import unsaved
 from synod.framework.state.commit import Entry
@@ -88,7 +87,6 @@ def saves_of(key: str, loaded: Entry | bytes) -> Saves:
 def state() -> dict[str, Any]: ...
 @overload
 def state(model: type[T]) -> T: ...
-@released_in("synod.framework.keys.state._key_state")
 def state(model: type[T] | None = None) -> T | dict[str, Any]:
     """Return the stored data of the current request's key. It is `{}` for a new key.
 
@@ -166,7 +164,6 @@ def state(model: type[T] | None = None) -> T | dict[str, Any]:
     return copy.data if model is None else copy.model(model)
 
 
-@released_in("synod.framework.keys.state._key_state")
 def set_state(value: object) -> None:
     """Make an object the state of the current request's key, as if `synod.state(type(value))` had returned it.
 
@@ -196,7 +193,6 @@ def set_state(value: object) -> None:
     current.copy.replace(value)
 
 
-@released_in("synod.framework.keys.state._key_state")
 def renew_state() -> None:
     """Restart the `state_ttl_s` of the current request's key, without changing its state.
 
