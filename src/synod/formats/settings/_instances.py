@@ -21,7 +21,7 @@ class SettingsEntry(NamedTuple):
     Attributes:
         name: of the process.
         fields: the names of the fields of its class.
-        shape: None before version 0.3.0.
+        shape: of the class. 0.11.0 refuses dotted names while an entry lacks it.
         version: of the settings that it uses.
         refused: why it does not use the latest version.
         environment: None if the instance does not tell.

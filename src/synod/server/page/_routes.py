@@ -162,7 +162,7 @@ def page_routes(authorize: Authorize, shared: DashboardState) -> list[Route]:
                 {"error": "the znode does not exist, or you do not have permission to read it"}, 404, HEADERS
             )
         headers = {**HEADERS, "ETag": encoded.tag, "X-Time": str(view.wall_ms)}
-        # An older replica ignores the parameter, and would show another environment.
+        # Always sent: the commands of 0.11.0 refuse to show a chroot without this header.
         headers["X-Chroot"] = "missing" if view.is_chroot_missing else "understood"
         headers["X-Readable"] = json.dumps(view.status["readable"])
         if request.headers.get("if-none-match") == encoded.tag:
