@@ -18,7 +18,7 @@ from fastapi import FastAPI
 from fastapi.responses import JSONResponse, StreamingResponse
 
 import synod
-from synod.client import advance_wall
+from synod.client._internal import advance_wall
 
 from ._state_app import Setup
 

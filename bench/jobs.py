@@ -24,7 +24,9 @@ from typing import Any
 
 import synod
 from bench.peers import SynodCell
-from synod.client import Cell, JobRecord, claims
+from synod.client import Cell
+from synod.client._internal import claims
+from synod.formats.jobs import JobRecord
 from synod.wire import GetChildren, GetData, Multi, Request, SetData
 
 SESSION_MS = 2_000

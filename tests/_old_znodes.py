@@ -10,7 +10,8 @@ import pytest
 from synod.client import Cell
 from synod.core.tree import Tree
 from synod.framework.state.cell import CellCommits
-from synod.sim import Oracles, Plan, Simulation, Violation, check
+from synod.sim import Plan, Simulation, Violation, check
+from synod.tools.sim import Oracles
 from synod.wire import VERSION_ANY, Multi
 
 HIGHEST, LAST = 2**31 - 1, -2

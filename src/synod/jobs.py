@@ -1,4 +1,5 @@
 """Jobs that run in one of several processes: the public import path of `synod.framework.jobs`."""
 
-from synod.framework.jobs import *  # noqa: F403
-from synod.framework.jobs import __all__ as __all__
+from synod.framework.jobs import JobFailed, JobRun, Jobs, NeverDue, cron, every, leader, migrate_once, once
+
+__all__ = ["JobFailed", "JobRun", "Jobs", "NeverDue", "cron", "every", "leader", "migrate_once", "once"]

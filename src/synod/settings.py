@@ -1,4 +1,5 @@
 """Dynamic configuration: the public import path of `synod.framework.settings`."""
 
-from synod.framework.settings import *  # noqa: F403
-from synod.framework.settings import __all__ as __all__
+from synod.framework.settings import Editor, Invalid, Refused, Settings, SettingsChanged, Typed, Version, parse_file
+
+__all__ = ["Editor", "Invalid", "Refused", "Settings", "SettingsChanged", "Typed", "Version", "parse_file"]

@@ -1,4 +1,41 @@
 """The deterministic simulator: the public import path of `synod.tools.sim`."""
 
-from synod.tools.sim import *  # noqa: F403
-from synod.tools.sim import __all__ as __all__
+from synod.tools.sim import (
+    NEVER,
+    Attempt,
+    Found,
+    Holding,
+    Outcome,
+    Plan,
+    Process,
+    Seen,
+    Simulation,
+    Violation,
+    check,
+    exclusive,
+    explain,
+    linearizable,
+    run,
+    watches_ordered,
+    witnessed,
+)
+
+__all__ = [
+    "NEVER",
+    "Attempt",
+    "Found",
+    "Holding",
+    "Outcome",
+    "Plan",
+    "Process",
+    "Seen",
+    "Simulation",
+    "Violation",
+    "check",
+    "exclusive",
+    "explain",
+    "linearizable",
+    "run",
+    "watches_ordered",
+    "witnessed",
+]

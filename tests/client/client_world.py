@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 
 from synod import wire
-from synod.base import MILLISECOND, SECOND
-from synod.client import Address, Answer, Changed, LeaseExpired, Session, SessionOptions, WatchFired
+from synod.base import MILLISECOND, SECOND, Address
+from synod.client._internal import Answer, Changed, LeaseExpired, Session, SessionOptions, WatchFired
 
 TIMEOUT = 8 * SECOND
 LEASE = TIMEOUT - TIMEOUT // 16

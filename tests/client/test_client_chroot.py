@@ -10,7 +10,8 @@ import synod
 from _waiting import PATIENCE_S, wait_until
 from client.client_systems import Relay
 from synod.base import BadArguments, ConfigError, NodeExists, NoNode
-from synod.client import READ_ACL, Check, Create, Delete, SetData, parse_hosts, split_chroot
+from synod.client import READ_ACL, Check, Create, Delete, SetData
+from synod.client._internal import find_credentials, parse_hosts, split_chroot
 from synod.wire import GetEphemerals, take_children
 
 
@@ -168,7 +169,7 @@ def test_a_renewed_login_does_not_move_a_client_to_another_environment(tmp_path,
     login = tmp_path / "client.toml"
     login.write_text('cell = "127.0.0.1:1/prod"')
     monkeypatch.setenv("SYNOD_CONFIG", str(login))
-    found = synod.client.find_credentials()
+    found = find_credentials()
     for cell, expected in (("127.0.0.1:2/staging", "127.0.0.1:1/prod"), ("127.0.0.1:3/prod", "127.0.0.1:3/prod")):
         login.write_text(f'cell = "{cell}"')
         found.renew()

@@ -16,7 +16,8 @@ import synod
 from _certificates import replica_files
 from _tls import user_files
 from synod.base import ConfigError, NoAuth
-from synod.client import CREATOR_ACL, Cell, credentials_file, find_credentials
+from synod.client import CREATOR_ACL, Cell
+from synod.client._internal import credentials_file, find_credentials
 from synod.server import event_loop
 from synod.service import AsyncDistributedSystem, DistributedSystem, Request
 

@@ -10,7 +10,7 @@ import pytest
 import synod
 from _cells import synod as typed
 from synod.base import ConfigError
-from synod.client import credentials_in, find_credentials
+from synod.client._internal import credentials_in, find_credentials
 from synod.service import AsyncDistributedSystem
 
 EMPTY = {

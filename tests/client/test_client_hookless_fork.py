@@ -25,6 +25,7 @@ def register_unless_synod(register=os.register_at_fork, **hooks):
 
 os.register_at_fork = register_unless_synod
 import synod
+from synod.client._internal import close_process_cell
 
 def in_child(work):
     pid = os.fork()
@@ -60,7 +61,7 @@ PROGRAMS = {
             assert sessions == {synod.process_cell().session_id} != {cell.session_id}
 
         in_child(ask_together)
-        in_child(synod.client.close_process_cell)
+        in_child(close_process_cell)
         assert synod.process_cell() is cell and cell.exists("/")
     """,
     "locks": """

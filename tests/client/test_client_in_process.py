@@ -15,7 +15,8 @@ from dataclasses import make_dataclass
 import pytest
 
 import synod
-from synod.client import _in_process, connect_or_local, forget_in_process_cell
+from synod.client import _in_process, forget_in_process_cell
+from synod.client._internal import connect_or_local
 from synod.service import AsyncDistributedSystem
 
 

@@ -6,7 +6,8 @@ import pytest
 
 import synod
 from _waiting import PATIENCE_S
-from synod.client import _blocking, _hold, threads
+from synod.client import _blocking, _hold
+from synod.client._internal import threads
 
 STALL_S = 3_600
 

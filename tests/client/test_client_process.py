@@ -9,7 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import synod
-from synod.client import BlockingCell, Unavailable, _process_cell, close_process_cell
+from synod.client import BlockingCell, Unavailable, _process_cell
+from synod.client._internal import close_process_cell
 from synod.testing import CellFixture
 
 

@@ -10,6 +10,7 @@ from synod import wire
 from synod.base import (
     MILLISECOND,
     SECOND,
+    Address,
     AuthFailed,
     BadArguments,
     BadVersion,
@@ -22,7 +23,7 @@ from synod.base import (
     SessionExpired,
     UserError,
 )
-from synod.client import Address, Unavailable
+from synod.client import Unavailable
 from synod.client._keepalive import PING_SHARE, SILENCE_MIN
 from synod.client._session import CLOSE_TIME, REJECTED_TOKEN_PAUSE
 

@@ -29,7 +29,8 @@ from apscheduler.triggers.interval import IntervalTrigger
 from _waiting import PATIENCE_S, wait_for, wait_until
 from synod.apscheduler import SKIPPED, Once
 from synod.base import BadArguments, UserError
-from synod.client import JobRecord, WrongEnvironment
+from synod.client import WrongEnvironment
+from synod.formats.jobs import JobRecord
 from synod.integrations.apscheduler._once import _distance
 from synod.testing import CellFixture
 

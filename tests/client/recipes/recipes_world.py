@@ -24,7 +24,8 @@ from _waiting import wait_until
 from synod.client import Cell
 from synod.core.tree import _watches
 from synod.recipes import Barrier, Cache, Counter, DoubleBarrier, Election, Lock, Queue, RWLock, Semaphore
-from synod.sim import Outcome, Plan, Simulation, World, run
+from synod.sim import Outcome, Plan, Simulation, run
+from synod.tools.sim import World
 
 T = TypeVar("T")
 

@@ -9,7 +9,8 @@ import pytest
 from synod.base import DataDirError
 from synod.core.storage import Store
 from synod.server._status import why_not_ready
-from synod.sim import Plan, World
+from synod.sim import Plan
+from synod.tools.sim import World
 
 CALM = Plan.calm(replicas=3, clients=2)
 

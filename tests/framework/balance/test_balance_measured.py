@@ -10,8 +10,9 @@ from collections import Counter
 
 import pytest
 
-from synod.balance import Balancer, Endpoint, LoadReport, Outcome, PeakEwma, View, Weighted, make_policy
+from synod.balance import Balancer, Endpoint, LoadReport, Outcome, View, make_policy
 from synod.base import MILLISECOND, SECOND
+from synod.framework.balance import PeakEwma, Weighted
 
 
 def balancer(rule, **weights: int) -> Balancer:

@@ -12,19 +12,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from synod.balance import (
-    POLICY_NAMES,
-    Balancer,
-    Endpoint,
-    Outcome,
-    Pick,
-    Rendezvous,
-    Rule,
-    View,
-    make_policy,
-    make_rule,
-)
+from synod.balance import POLICY_NAMES, Balancer, Endpoint, Outcome, Pick, Rule, View, make_policy, make_rule
 from synod.base import BadArguments, UserError
+from synod.framework.balance import Rendezvous
 
 
 class FirstOfAll:

@@ -11,9 +11,11 @@ import pytest
 from _waiting import wait_until
 from framework.http.transport.http_world import answer_of, instance_of, manual_timeout
 from synod import AsyncDistributedSystem, Request
-from synod.balance import Outcome, Rendezvous
+from synod.balance import Outcome
+from synod.framework.balance import Rendezvous
 from synod.framework.distributed_system.nodes import Nodes
-from synod.service import NodeFailed, NodeLost, NodeRefused, lock_path
+from synod.framework.key_locks import lock_path
+from synod.service import NodeFailed, NodeLost, NodeRefused
 
 URLS = [f"http://web{number}:8000" for number in range(12)]
 OK, FULL = answer_of(200), answer_of(503, b"busy", synod_applied="no")

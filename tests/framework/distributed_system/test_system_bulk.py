@@ -17,7 +17,7 @@ from framework.distributed_system.system_clients import NODES, client, simulated
 from framework.distributed_system.system_twins import opened
 from synod.formats.state import Layout
 from synod.framework.distributed_system.direct_writes._direct_commits import DirectCommits
-from synod.service import lock_path
+from synod.framework.key_locks import lock_path
 
 
 def numbered(count, prefix="k"):

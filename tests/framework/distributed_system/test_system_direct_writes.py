@@ -15,7 +15,8 @@ from framework.distributed_system.system_clients import client, simulated
 from synod.base import hook
 from synod.formats.state import Layout
 from synod.framework.distributed_system.direct_writes._direct_commits import DirectCommits
-from synod.service import Request, lock_path
+from synod.framework.key_locks import lock_path
+from synod.service import Request
 from synod.sim import Plan, check
 from synod.wire import ACL
 

@@ -30,7 +30,7 @@ from framework.distributed_system.system_history import (
     is_linearizable,
 )
 from framework.distributed_system.system_twins import NODES, Blocking, run_blocking
-from synod.service import lock_path
+from synod.framework.key_locks import lock_path
 from synod.sim import Plan, check
 
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 8))]

@@ -12,7 +12,8 @@ import synod
 from _cells import PATIENCE_S, wait_for
 from synod import DistributedSystem, Request
 from synod.base import UserError
-from synod.service import AsyncDistributedSystem, NodeUnreachable, lock_path
+from synod.framework.key_locks import lock_path
+from synod.service import AsyncDistributedSystem, NodeUnreachable
 
 
 def call(request):

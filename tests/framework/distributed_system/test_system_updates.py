@@ -13,7 +13,7 @@ import synod
 from _waiting import PATIENCE_S, wait_until
 from client.client_systems import raised_at
 from framework.distributed_system.system_clients import NODES, client, simulated
-from synod.service import lock_path
+from synod.framework.key_locks import lock_path
 
 
 def increment(ours, **options):

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from synod.base import SECOND, ConnectionLoss
+from synod.framework.jobs import CheckedClock
 from synod.framework.jobs._clock import WallClock, is_near
-from synod.jobs import CheckedClock
 
 
 class Clock:

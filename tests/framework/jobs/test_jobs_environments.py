@@ -9,7 +9,9 @@ import pytest
 
 import synod
 from client.client_systems import wait_until
-from synod.client import JobRecord, WrongEnvironment, check_environment
+from synod.client import WrongEnvironment
+from synod.client._internal import check_environment
+from synod.formats.jobs import JobRecord
 
 _numbers = itertools.count(1)
 

@@ -9,8 +9,8 @@ from functools import partial
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from synod.client import JobRecord, claims
-from synod.formats.jobs import Every
+from synod.client._internal import claims
+from synod.formats.jobs import Every, JobRecord
 from synod.framework.jobs import _planner
 from synod.framework.jobs._planner import ClaimTick, Planner, ReadRecord, Rules, WaitForRun, first_of
 

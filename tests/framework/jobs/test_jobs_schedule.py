@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from synod.base import BadArguments
 from synod.formats.jobs import Every, latest
+from synod.framework.jobs import parse_schedule
 from synod.framework.jobs._schedule import cron_schedule, every_schedule
-from synod.jobs import parse_schedule
 
 ZONES = ("Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "America/Santiago", "America/Havana")
 MINUTE = timedelta(minutes=1)

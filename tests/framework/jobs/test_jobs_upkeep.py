@@ -10,8 +10,10 @@ import pytest
 
 import synod
 from client.client_systems import wait_until
-from synod.client import JobRecord, _sweep
-from synod.framework.jobs import _once
+from synod.client import _sweep
+from synod.client._internal import clock_here
+from synod.formats.jobs import JobRecord
+from synod.framework.jobs import _once, cron_schedule, parse_schedule
 
 _numbers = itertools.count(1)
 
@@ -86,10 +88,8 @@ async def test_a_record_outlives_the_next_run_of_its_job(hosts, client, app):
             name: JobRecord.decode((await client.get(f"/jobs/{app}/{name}"))[0], name)
             for name in ("rare", "all", "named")
         }
-    now = synod.client.clock_here().wall_ms() / 1_000
-    assert (
-        now + kept["rare"].forget_after > synod.jobs.parse_schedule(kept["rare"].schedule, "rare").after(now) + 86_400
-    )
+    now = clock_here().wall_ms() / 1_000
+    assert now + kept["rare"].forget_after > parse_schedule(kept["rare"].schedule, "rare").after(now) + 86_400
     assert (kept["all"].forget_after, kept["named"].forget_after) == (0, 0)
 
 
@@ -108,7 +108,7 @@ async def test_a_record_outlives_the_next_run_of_its_job(hosts, client, app):
 )
 def test_other_dialects_are_translated(written, meant):
     """Into standard fields, which processes of an earlier release can read."""
-    assert str(synod.jobs.cron_schedule(written)) == meant
+    assert str(cron_schedule(written)) == meant
 
 
 @pytest.mark.parametrize(

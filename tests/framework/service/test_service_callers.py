@@ -10,7 +10,8 @@ import pytest
 import synod
 from client.client_systems import wait_until
 from framework.http.peers.peer_world import scripted
-from synod.service import AsyncDistributedSystem, Discovery, Registration, Request, service_path
+from synod.framework.http.registry import service_path
+from synod.service import AsyncDistributedSystem, Discovery, Registration, Request
 
 
 async def test_another_event_loop_is_refused_before_anything_is_sent(cell, unique):

@@ -17,11 +17,12 @@ import synod
 from _cells import synod as synod_command
 from _waiting import cancel_after, wait_until
 from synod.base import ConnectionLoss, LocalProtocolError, NoAuth, NotApplied, UserError
-from synod.client import ACL, PERM_ALL, PERM_READ, CellHandle
+from synod.client import ACL, PERM_ALL, PERM_READ
+from synod.client._internal import CellHandle
 from synod.core.replica import digest_identity
-from synod.framework.settings import _trials
+from synod.framework.settings import _trials, try_elsewhere
 from synod.framework.settings._model import Model
-from synod.settings import Editor, Settings, SettingsChanged, Version, try_elsewhere
+from synod.settings import Editor, Settings, SettingsChanged, Version
 
 PATH = "/settings/shop"
 

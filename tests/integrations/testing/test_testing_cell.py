@@ -21,7 +21,7 @@ import synod
 from _docs import example, page
 from _waiting import PATIENCE_S, wait_until
 from synod.base import BadArguments, UserError
-from synod.client import SystemClock, set_when_clock_moves
+from synod.client._internal import SystemClock, set_when_clock_moves
 from synod.testing import CellFixture
 
 

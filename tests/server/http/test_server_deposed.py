@@ -10,7 +10,8 @@ import pytest
 
 from synod.base import MILLISECOND, SECOND, Change
 from synod.server.http._operator import Operator
-from synod.sim import Plan, World
+from synod.sim import Plan
+from synod.tools.sim import World
 
 
 @pytest.mark.parametrize("is_deposed", [True, False])

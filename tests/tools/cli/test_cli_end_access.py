@@ -13,7 +13,7 @@ import pytest
 import synod
 from _edge_sites import PATIENCE_S, Headquarters
 from _waiting import wait_until
-from synod.client import credentials_in
+from synod.client._internal import credentials_in
 from synod.formats.services import Instance
 from synod.framework.http.peers import NotSent, Peer, PeerClient, peer_of
 

@@ -21,7 +21,7 @@ from _cells import synod as run_synod
 from _edge_sites import Headquarters
 from _waiting import PATIENCE_S, wait_for, wait_until
 from synod.base import AuthFailed
-from synod.client import close_process_cell
+from synod.client._internal import close_process_cell
 from synod.client.recipes import Queue
 
 pytestmark = pytest.mark.slow

@@ -23,8 +23,8 @@ from _certificates import replica_files
 from _statuses import peer_with, status_with
 from _tls import client_context, user_files
 from _waiting import wait_for
-from synod.base import UserError
-from synod.client import Address, Unavailable
+from synod.base import Address, UserError
+from synod.client import Unavailable
 from synod.tools.cli import _member, _operator
 from synod.tools.cli._member import choose_addresses
 from synod.tools.cli._operator import Deadline, find_leader, find_member, find_replicas

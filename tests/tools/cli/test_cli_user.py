@@ -17,7 +17,8 @@ from _cells import synod as command
 from _certificates import authority
 from _waiting import PATIENCE_S
 from synod.base import AuthFailed, LoginRequired, OutcomeUnknown, UserError
-from synod.client import Unavailable, credentials_in
+from synod.client import Unavailable
+from synod.client._internal import credentials_in
 from synod.core.replica import digest_identity, token_hash, user_record
 from synod.tools.cli import _user
 from synod.wire import CREATOR_ACL

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from _tls import TlsCell, user_files
-from synod.client import BlockingCell, credentials_in
+from synod.client import BlockingCell
+from synod.client._internal import credentials_in
 
 OPERATORS = 'auth = { operators = ["CN=admin,O=prod"] }\n'
 

@@ -14,8 +14,9 @@ import pytest
 import synod
 from synod.base import MILLISECOND, SECOND
 from synod.sim import Plan as Faults
-from synod.sim import Simulation, World
+from synod.sim import Simulation
 from synod.tools.plan import Plan, Requirements, make_plan
+from synod.tools.sim import World
 
 WITHIN_MS = 3.0
 """How far a simulated time may be from the formula. Messages take 0.25 to 1 ms on the simulated local network."""

@@ -14,7 +14,7 @@ import synod
 from _cells import http
 from _waiting import PATIENCE_S, wait_for
 from client.client_systems import wait_until
-from synod.service import supervisor
+from synod.framework.http.serving import supervisor
 from synod.tools.runner import _instance, _unavailable
 from synod.tools.runner._instance import Instance, config_for
 from synod.tools.runner._unavailable import UnavailableResponder

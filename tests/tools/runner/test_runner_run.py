@@ -27,8 +27,9 @@ import synod
 from _cells import SYNOD, clean_environment
 from _forks import started
 from _waiting import wait_for
-from synod.service import SUPERVISOR_PIPE, with_true_end
-from synod.service import supervisor as instances_supervisor
+from synod.framework.http.serving import PIPE as SUPERVISOR_PIPE
+from synod.framework.http.serving import supervisor as instances_supervisor
+from synod.framework.http.serving import with_true_end
 from synod.tools.runner._application import load, other_services
 from synod.tools.runner._instance import Instance, with_lifespan
 from synod.tools.runner._instance_process import InstanceProcess

@@ -17,8 +17,8 @@ from pathlib import Path
 from types import CodeType, ModuleType
 
 from synod.base import is_compiled
-from synod.sim import run_seed
 from synod.tools.sim import _world as world_module
+from synod.tools.sim import run_seed
 from synod.tools.sim._machine import Machine
 
 IMPORT = re.compile(rb"^(\s*(?:from|import)\s+)synod\b(?!\.base)", re.MULTILINE)

@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from synod.base import SECOND, Change
-from synod.sim import Plan, World
+from synod.sim import Plan
+from synod.tools.sim import World
 from synod.tools.sim._machine import Machine  # a test of the simulator may open its machines
 
 SITE = 4

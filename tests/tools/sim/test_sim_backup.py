@@ -14,7 +14,8 @@ from synod.core.replica._digests import SLOTS_KEPT_MAX
 from synod.core.storage import open_snapshot, parse_snapshot
 from synod.core.tree import Tree, summarize
 from synod.server.http import _backup as server
-from synod.sim import Plan, World
+from synod.sim import Plan
+from synod.tools.sim import World
 from synod.tools.sim._machine import (
     DIRECTORY,  # a test of the simulator may open its machines
     Machine,

@@ -8,7 +8,8 @@ from dataclasses import replace
 import pytest
 
 from synod.base import SECOND
-from synod.sim import Plan, World
+from synod.sim import Plan
+from synod.tools.sim import World
 from synod.tools.sim._clients import Client
 from synod.tools.sim._machine import Machine  # a test of the simulator may open its machines
 

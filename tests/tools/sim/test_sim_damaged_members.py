@@ -10,7 +10,7 @@ import pytest
 
 from synod.base import MILLISECOND, SECOND, ConfigError
 from synod.server.http._admin import _stoppable
-from synod.sim import World
+from synod.tools.sim import World
 from synod.tools.sim._machine import (
     DIRECTORY,  # a test of the simulator may open its machines
     Machine,

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from _peers import COMPILED_PYTHON
-from synod.sim import run_seed
+from synod.tools.sim import run_seed
 
 
 def trace(seed: int, hash_seed: str, python: str = sys.executable) -> str:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from synod.base import MILLISECOND, SECOND
-from synod.sim import Plan, World
+from synod.sim import Plan
+from synod.tools.sim import World
 from synod.tools.sim._machine import Machine
 from synod.tools.sim._oracles import Oracles  # a test of the simulator may open its machines
 from synod.wire import PERM_ADMIN, PERM_ALL

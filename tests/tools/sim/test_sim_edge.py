@@ -14,7 +14,8 @@ import pytest
 import synod
 from synod.base import SECOND, Micros
 from synod.core.replica._erasure import ErasureSchedule
-from synod.sim import Plan, Simulation, World
+from synod.sim import Plan, Simulation
+from synod.tools.sim import World
 from synod.tools.sim._world import run_world
 from synod.wire import (
     CREATE_EPHEMERAL,

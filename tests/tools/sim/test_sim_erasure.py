@@ -11,7 +11,8 @@ from site_world import SITE, cut, mend, with_site
 
 from synod.base import SECOND, Micros
 from synod.core.replica import ReplicaOptions
-from synod.sim import Plan, World, run_seed
+from synod.sim import Plan
+from synod.tools.sim import World, run_seed
 from synod.tools.sim._machine import DIRECTORY, Machine  # a test of the simulator may open its machines
 from synod.wire import ConnectRequest, Create, Delete, SetData, encode_connect_request, encode_request, framed
 

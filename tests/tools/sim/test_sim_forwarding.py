@@ -6,7 +6,8 @@ import asyncio
 
 import synod
 from synod.base import MILLISECOND, SECOND
-from synod.sim import Plan, Simulation, World
+from synod.sim import Plan, Simulation
+from synod.tools.sim import World
 
 
 def test_a_write_that_the_leader_never_got_goes_to_the_next_one():

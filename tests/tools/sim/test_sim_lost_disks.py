@@ -8,7 +8,8 @@ import pytest
 
 from synod.base import MILLISECOND, SECOND, RemoteProtocolError
 from synod.core.replica import BLANK
-from synod.sim import Plan, Violation, World, run_seed, summary
+from synod.sim import Plan, Violation
+from synod.tools.sim import World, run_seed, summary
 from tools.sim.members_world import CALM, busy, end, leader_of, make, promote
 
 FAULTY = replace(

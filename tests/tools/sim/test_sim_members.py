@@ -9,7 +9,8 @@ import pytest
 from synod.base import MOVE_LEVEL, SECOND, Ballot, Change, ConfigError, RemoteProtocolError
 from synod.core.paxos import Probe, TakeOver, encode
 from synod.core.replica import Departed
-from synod.sim import Plan, World, run_seed, summary
+from synod.sim import Plan
+from synod.tools.sim import World, run_seed, summary
 from synod.wire import ConnectRequest, encode_connect_request, framed
 from tools.sim.members_world import CALM, ask, busy, end, join, leader_of, make, promote
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from synod.base import MILLISECOND, SECOND
-from synod.sim import World, run_seed
+from synod.tools.sim import World, run_seed
 from synod.tools.sim._machine import Machine  # a test of the simulator may open its machines
 from tools.sim.members_world import CALM, busy, end, leader_of
 

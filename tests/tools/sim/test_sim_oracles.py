@@ -13,7 +13,8 @@ from synod.core.tree import Tree
 from synod.core.tree._acl import OPEN_ACL, Acl
 from synod.core.tree._watches import PERSISTENT, RECURSIVE
 from synod.core.tree._znode import Znode
-from synod.sim import Holding, Oracles, Plan, Seen, Violation, World
+from synod.sim import Holding, Plan, Seen, Violation
+from synod.tools.sim import Oracles, World
 from synod.tools.sim._lock_watch_checkers import Event, Span
 from synod.tools.sim._machine import Machine  # a test of the simulator may open its machines
 from synod.tools.sim._serializability import Transaction

@@ -10,7 +10,7 @@ from _cases import in_one_test
 from synod.base import SECOND, Change, ConfigError, Configuration, Member
 from synod.core.replica._member_change import CHANGES_REMEMBERED
 from synod.core.replica._reconfig import wanted
-from synod.sim import World
+from synod.tools.sim import World
 from synod.tools.sim._clients import Client  # a test of the simulator may open its clients
 from synod.tools.sim._machine import LEVEL_NEW
 from synod.wire import (

@@ -9,7 +9,8 @@ import pytest
 from synod.base import SECOND, StorageError
 from synod.core.storage import MemoryFileSystem
 from synod.core.storage._memory import MemoryFile
-from synod.sim import Plan, World
+from synod.sim import Plan
+from synod.tools.sim import World
 from synod.tools.sim._machine import (
     DIRECTORY,  # a test of the simulator may open its machines
     Machine,

@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from synod.core.storage._unloaded import UnloadedEntries
-from synod.sim import run_seed
-from synod.tools.sim import _machine
+from synod.tools.sim import _machine, run_seed
 from synod.tools.sim._machine import Machine
 
 pytestmark = pytest.mark.slow

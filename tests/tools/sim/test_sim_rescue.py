@@ -10,8 +10,8 @@ import pytest
 from synod.base import MILLISECOND, SECOND
 from synod.core.rescue import Survivor, replay
 from synod.core.storage import read_directory
-from synod.sim import World
 from synod.tools.backup._rescue import _replay
+from synod.tools.sim import World
 from synod.tools.sim._machine import DIRECTORY, Machine
 
 Groups = dict[int, tuple[int, int]]

@@ -9,8 +9,8 @@ import pytest
 from synod.base import SECOND
 from synod.core.tree import TTL
 from synod.core.tree._acl import OPEN_ACL
-from synod.sim import Plan, Violation, World, run_seed
-from synod.tools.sim import _restored
+from synod.sim import Plan, Violation
+from synod.tools.sim import World, _restored, run_seed
 from synod.tools.sim._restored import KEPT
 
 RESTORED = replace(Plan.calm(), restores=True)

@@ -5,7 +5,8 @@ from __future__ import annotations
 import dataclasses
 
 from synod.base import SECOND
-from synod.sim import Plan, World
+from synod.sim import Plan
+from synod.tools.sim import World
 from synod.tools.sim._machine import (
     DIRECTORY,  # a test of the simulator may open its machines
     SEGMENT_BYTES,

@@ -12,7 +12,8 @@ import synod
 from synod.base import MILLISECOND, SECOND, Change
 from synod.core.paxos import Heartbeat, ReadAsk, decode
 from synod.core.replica import KIND_FIRST, Replica
-from synod.sim import Plan, Simulation, World
+from synod.sim import Plan, Simulation
+from synod.tools.sim import World
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,8 @@ import pytest
 from synod.base import MILLISECOND, SECOND, Micros
 from synod.core.paxos import PaxosOptions
 from synod.core.replica import DiskWrite, ReplicaOptions
-from synod.sim import Plan, World
+from synod.sim import Plan
+from synod.tools.sim import World
 from synod.tools.sim._machine import Machine  # a test of the simulator may open its machines
 from synod.wire import Create
 

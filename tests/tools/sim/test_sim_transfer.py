@@ -16,7 +16,8 @@ from synod.core.replica._snapshot_sender import SnapshotSender
 from synod.core.replica._snapshots import REPLACE_PAUSE
 from synod.core.replica._transfer import DISK_FULL_PAUSE
 from synod.core.storage import Store
-from synod.sim import Plan, World
+from synod.sim import Plan
+from synod.tools.sim import World
 from synod.tools.sim._machine import (
     DIRECTORY,  # a test of the simulator may open its machines
     Machine,

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from synod.base import SECOND
-from synod.sim import Plan, summary
+from synod.sim import Plan
+from synod.tools.sim import summary
 from tools.sim.members_world import join, promote
 from tools.sim.upgrade_world import TODAY, UpgradeWorld, run_upgrade
 

@@ -8,7 +8,8 @@ import pytest
 
 from synod.base import MILLISECOND, SECOND, Change, RemoteProtocolError
 from synod.core.replica import Hello, decode_message, encode_message
-from synod.sim import Plan, World, run_seed, summary
+from synod.sim import Plan
+from synod.tools.sim import World, run_seed, summary
 from synod.tools.sim._machine import LEVEL_NEW, Machine  # a test of the simulator may open its machines
 
 CALM = Plan.calm(replicas=3, clients=3)

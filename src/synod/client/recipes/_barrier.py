@@ -34,21 +34,10 @@ from synod.base import (
     SessionExpired,
     SynodError,
 )
-from synod.client import (
-    EVENT_CREATED,
-    Check,
-    Contender,
-    Create,
-    SetData,
-    Stat,
-    Unavailable,
-    Watcher,
-    arguments,
-    validate_path,
-    waiting,
-)
-from synod.client._internal import fenced_write
+from synod.client import EVENT_CREATED, Check, Create, SetData, Stat, Unavailable
+from synod.client._internal import Contender, Watcher, arguments, fenced_write, waiting
 from synod.runtime.must_await import must_await
+from synod.wire import validate_path
 
 if TYPE_CHECKING:
     from synod.client import Cell

@@ -10,8 +10,7 @@ from collections.abc import Iterator, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, ClassVar
 
-from synod.client import arguments
-from synod.client._internal import BlockingContext
+from synod.client._internal import BlockingContext, arguments
 
 from ._barrier import Barrier, DoubleBarrier
 from ._counter import Counter

@@ -15,9 +15,10 @@ from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
 from synod.base import NoAuth, NoNode, QuotaExceeded, SessionExpired, SynodError, UserError
-from synod.client import Stat, State, Unavailable, WatcherEvent, arguments, validate_path, waiting
-from synod.client._internal import start_own_loop
+from synod.client import Stat, Unavailable, WatcherEvent
+from synod.client._internal import State, arguments, start_own_loop, waiting
 from synod.runtime.must_await import must_await
+from synod.wire import validate_path
 
 if TYPE_CHECKING:
     from synod.client import Cell

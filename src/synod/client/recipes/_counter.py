@@ -10,9 +10,10 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from synod.base import BadArguments, BadVersion, LockLost, NodeExists, NoNode, OutcomeUnknown, SynodError
-from synod.client import Stat, arguments, validate_path
-from synod.client._internal import fenced_write
+from synod.client import Stat
+from synod.client._internal import arguments, fenced_write
 from synod.runtime.must_await import must_await
+from synod.wire import validate_path
 
 if TYPE_CHECKING:
     from synod.client import Cell

@@ -33,9 +33,19 @@ from synod.base import (
     SessionExpired,
     SynodError,
 )
-from synod.client import Delete, Stat, Unavailable, Watcher, arguments, directories, validate_path, waiting
-from synod.client._internal import Hold, fenced_write, require_accepted, start_task
+from synod.client import Delete, Stat, Unavailable
+from synod.client._internal import (
+    Hold,
+    Watcher,
+    arguments,
+    directories,
+    fenced_write,
+    require_accepted,
+    start_task,
+    waiting,
+)
 from synod.runtime.must_await import must_await
+from synod.wire import validate_path
 
 if TYPE_CHECKING:
     from synod.client import Cell

@@ -18,7 +18,8 @@ import re
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from synod.base import LEASE_MARK, NoNode
-from synod.client import Contender, Lock, arguments, directories, waiting
+from synod.client import Lock
+from synod.client._internal import Contender, arguments, directories, waiting
 
 if TYPE_CHECKING:
     from synod.client import Cell

@@ -8,7 +8,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 from synod.base import LOCK_MARK, READ_LOCK_MARK
-from synod.client import Lock, arguments, directories, validate_path
+from synod.client import Lock
+from synod.client._internal import arguments, directories
+from synod.wire import validate_path
 
 if TYPE_CHECKING:
     from synod.client import Cell

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final
 
 from synod.base import UserError
-from synod.client import waiting
+from synod.client._internal import waiting
 from synod.framework.picking import PolicyChoice
 
 from ._system_connection import SystemConnection

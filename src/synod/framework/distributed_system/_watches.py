@@ -13,7 +13,8 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from typing import Any, Final, TypeVar, cast
 
 from synod.base import BadArguments, NotApplied, OutcomeUnknown, SessionExpired
-from synod.client import Unavailable, arguments
+from synod.client import Unavailable
+from synod.client._internal import arguments
 from synod.framework.key_locks import Key
 from synod.framework.state import StateChange
 from synod.framework.state.changes import Feed, FeedSubscription, Shared, Subscription

@@ -7,7 +7,7 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from synod.base import SessionExpired, SynodError
-from synod.client import waiting
+from synod.client._internal import waiting
 
 if TYPE_CHECKING:
     from synod.client import Cell

@@ -11,7 +11,9 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from synod.base import SynodError
-from synod.client import JobRecord, WrongEnvironment, claims
+from synod.client import WrongEnvironment
+from synod.client._internal import claims
+from synod.formats.jobs import JobRecord
 
 from ._decorators import Job
 

@@ -15,8 +15,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from synod.base import LockLost, SynodError
-from synod.client import Election, JobRecord, claims, clock_here
-from synod.formats.jobs import LEADER, PastRun
+from synod.client import Election
+from synod.client._internal import claims, clock_here
+from synod.formats.jobs import LEADER, JobRecord, PastRun
 
 from ._backoff import pause_after
 from ._decorators import Job

@@ -17,8 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from synod.base import SynodError
-from synod.client import Contender, waiting
-from synod.client._internal import start_own_loop
+from synod.client._internal import Contender, start_own_loop, waiting
 from synod.formats.jobs import MEMBERS, member_data
 from synod.framework._ephemeral_node import EphemeralNode
 

@@ -12,7 +12,8 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from synod.base import LockLost, NotApplied
-from synod.client import JobRecord, claims, clock_here, waiting
+from synod.client._internal import claims, clock_here, waiting
+from synod.formats.jobs import JobRecord
 from synod.framework._job_context import start_timer
 
 from ._decorators import Job

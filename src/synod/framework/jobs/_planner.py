@@ -31,8 +31,8 @@ from typing import Final, NamedTuple
 
 import xxhash
 
-from synod.client import JobRecord, claims
-from synod.formats.jobs import Schedule, latest
+from synod.client._internal import claims
+from synod.formats.jobs import JobRecord, Schedule, latest
 
 from ._decorators import MISSED_AFTER_S, Missed
 

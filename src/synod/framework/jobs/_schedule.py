@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from synod.client import arguments
+from synod.client._internal import arguments
 from synod.formats.jobs import Cron, Every, cron_of, every_of
 
 

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from synod.base import SECOND, LockLost, measure, span
-from synod.client import Claim, clock_here
+from synod.client import Claim
+from synod.client._internal import clock_here
 from synod.formats.jobs import Schedule
 
 COUNTED_MAX: Final = 1_000

@@ -22,7 +22,8 @@ from weakref import WeakValueDictionary
 from wsgiref.types import WSGIApplication
 
 from synod.base import UserError
-from synod.client import Cell, arguments
+from synod.client import Cell
+from synod.client._internal import arguments
 from synod.framework._log_escaping import escape_logged_errors
 from synod.framework._work import Work, checked_script, checked_work
 from synod.framework.http.asgi import (

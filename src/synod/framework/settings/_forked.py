@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
-from synod.client import threads
+from synod.client._internal import threads
 
 FIRST_READ_S: Final = 1.0
 """How long a child's first reads wait for the current version. During an outage, they then get the inherited values."""

@@ -23,7 +23,8 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from synod.base import NoAuth, NodeExists, NoNode, NotApplied, SynodError, UserError
-from synod.client import PERM_DELETE, PERM_READ, PERM_WRITE, Cell, claims
+from synod.client import PERM_DELETE, PERM_READ, PERM_WRITE, Cell
+from synod.client._internal import claims
 from synod.formats import read_object
 from synod.formats.settings import SettingsEntry, Version, paths
 from synod.framework._task_group import run_together

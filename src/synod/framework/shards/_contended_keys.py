@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from synod.base import SECOND, Micros
-from synod.client import clock_here
+from synod.client._internal import clock_here
 from synod.formats.services import KEY_CHARS_MAX, OVERLOADS_MAX, ContendedKey, Overload, most_contended
 
 _log = logging.getLogger("synod.service._contended_keys")

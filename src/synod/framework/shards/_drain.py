@@ -12,8 +12,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from synod.base import DRAINS_PATH, NoAuth, NoNode, SynodError
-from synod.client import waiting
-from synod.client._internal import start_loop
+from synod.client._internal import start_loop, waiting
 
 if TYPE_CHECKING:
     from synod.client import Cell

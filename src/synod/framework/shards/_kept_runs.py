@@ -15,8 +15,8 @@ import json
 from typing import TYPE_CHECKING
 
 from synod.base import NoNode, SynodError
-from synod.client import Contender, Lease, waiting
-from synod.client._internal import start_own_loop
+from synod.client import Lease
+from synod.client._internal import Contender, start_own_loop, waiting
 
 from ._generated_keys import published
 from ._queue import REPLACED, Holder, QueueEntry

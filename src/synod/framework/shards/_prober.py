@@ -18,8 +18,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from synod.base import SynodError
-from synod.client import waiting
-from synod.client._internal import start_loop, start_task
+from synod.client._internal import start_loop, start_task, waiting
 from synod.client.recipes import Cache
 from synod.formats.services import Instance, decode_suspects, encode_suspects
 from synod.runtime.background import reported

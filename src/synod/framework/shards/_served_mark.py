@@ -11,7 +11,8 @@ import contextlib
 from typing import Final
 
 from synod.base import NodeExists, SynodError
-from synod.client import Cell, waiting
+from synod.client import Cell
+from synod.client._internal import waiting
 from synod.formats.services import SERVED_MARK
 
 RETRY_S: Final = 1.0

@@ -33,8 +33,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from synod.base import SECOND, LockLost, SynodError
-from synod.client import Lock, waiting
-from synod.client._internal import start_loop, start_task
+from synod.client import Lock
+from synod.client._internal import start_loop, start_task, waiting
 
 from ._kept_runs import KeptElsewhere, KeptRun, find_kept
 from ._queue import QueueEntry, ShardQueue

@@ -13,8 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from synod.base import BadVersion, LockLost, NodeExists, NoNode, SynodError
-from synod.client import waiting
-from synod.client._internal import start_task
+from synod.client._internal import start_task, waiting
 from synod.client.recipes import Cache, Election
 from synod.formats.services import Instance, Table
 

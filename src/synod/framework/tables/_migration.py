@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Any, Final, NoReturn
 
 from synod.base import UserError
-from synod.client import rng_here
+from synod.client._internal import rng_here
 from synod.framework._loops import on_loop
 from synod.framework._pace import RECORD_BYTES, Pace
 from synod.framework.conversion import Mismatch, check_constraints, dump, is_model, load

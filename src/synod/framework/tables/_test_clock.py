@@ -11,7 +11,7 @@ import itertools
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
-from synod.client import SystemClock
+from synod.client._internal import SystemClock
 from synod.framework.state.commit import Collision, Commit, Versioned, is_same_state
 from synod.framework.state.models import EMPTY
 

@@ -27,8 +27,9 @@ from apscheduler.triggers.date import DateTrigger
 from apscheduler.triggers.interval import IntervalTrigger
 
 from synod.base import BadArguments, SynodError, UserError
-from synod.client import BlockingClaim, Cell, Claim, JobRecord, arguments, claims, job_path, process_cell
-from synod.client._internal import current_environment, is_at_edge
+from synod.client import BlockingClaim, Cell, Claim, process_cell
+from synod.client._internal import arguments, claims, current_environment, is_at_edge, job_path
+from synod.formats.jobs import JobRecord
 from synod.framework.jobs import CheckedClock
 from synod.runtime.libraries import private_imports, require_fields
 

@@ -11,7 +11,9 @@ import contextlib
 from dataclasses import replace
 
 from synod.base import BadVersion, NodeExists, NoNode
-from synod.client import Cell, JobRecord, Unavailable, job_path, waiting
+from synod.client import Cell, Unavailable
+from synod.client._internal import job_path, waiting
+from synod.formats.jobs import JobRecord
 
 
 class SentTimes:

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
-from synod.client import threads
+from synod.client._internal import threads
 
 _log = logging.getLogger("synod.server")
 

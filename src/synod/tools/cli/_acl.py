@@ -13,10 +13,9 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from synod.base import InvalidACL, NoAuth, NoNode, SynodError, UserError, counted, printable
-from synod.client import validate_path
 from synod.client._internal import split_chroot
 from synod.tools.common import OPERATORS_ONLY, records
-from synod.wire import ACL, PERM_ADMIN, PERM_ALL, PERM_CREATE, PERM_DELETE, PERM_READ, PERM_WRITE, Id
+from synod.wire import ACL, PERM_ADMIN, PERM_ALL, PERM_CREATE, PERM_DELETE, PERM_READ, PERM_WRITE, Id, validate_path
 
 from ._connect import with_cell
 from ._options import Group, argument, cell_options, flag

@@ -13,8 +13,8 @@ import click
 
 from synod.base import Configuration, SynodError, UserError, host_of
 from synod.certs import Bundle, Machine, find_keyring, write_user
-from synod.client import connect, credentials_in, find_credentials
-from synod.client._internal import secret_variable
+from synod.client import connect
+from synod.client._internal import credentials_in, find_credentials, secret_variable
 from synod.tools.common import raise_on_signals, records
 
 from ._options import Group, argument, days_option, flag, json_option, option

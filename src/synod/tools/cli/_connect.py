@@ -7,8 +7,8 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final, TypeVar
 
-from synod.client import Cell, Unavailable, connect, parse_hosts
-from synod.client._internal import closing_at_revocation
+from synod.client import Cell, Unavailable, connect
+from synod.client._internal import closing_at_revocation, parse_hosts
 
 from ._interrupts import run
 from ._output import print_error

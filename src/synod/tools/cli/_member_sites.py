@@ -18,8 +18,7 @@ from synod.admin import ChangedMembers, MemberEntry, MemberList
 from synod.base import REPLICA_ID_MAX, NotApplied, OutcomeUnknown, SynodError, UserError, parse_toml
 from synod.base._internal import EDGE_DOMAIN, SITE_ID_MIN, is_edge_address, site_name
 from synod.certs import Keyring, SiteId, find_keyring
-from synod.client import find_credentials
-from synod.client._internal import split_chroot
+from synod.client._internal import find_credentials, split_chroot
 from synod.machine import Entry, SiteFile
 from synod.runtime.durable import write_file
 from synod.tools.common import raise_on_signals

@@ -34,7 +34,7 @@ async def _change_record(connect: Connect, asked: Document) -> Document:
     if asked["name"].startswith("system:"):
         return await _change_system_key(connect, asked)
     await asyncio.to_thread(import_module, "synod.framework.state.admin")
-    from synod.client import InnerCell
+    from synod.client._internal import InnerCell
     from synod.formats.state import KeyEdit
     from synod.framework.state.admin import submit_edit
 
@@ -47,7 +47,7 @@ async def _change_record(connect: Connect, asked: Document) -> Document:
 async def _change_system_key(connect: Connect, asked: Document) -> Document:
     """Change a key of a `DistributedSystem` under its lock."""
     await asyncio.to_thread(import_module, "synod.tools.cli._system_keys")
-    from synod.client import InnerCell
+    from synod.client._internal import InnerCell
     from synod.framework.state.admin import StateAdmin, parse_state
     from synod.framework.state.models import EMPTY
 
@@ -66,7 +66,7 @@ async def _change_system_key(connect: Connect, asked: Document) -> Document:
 async def _change_settings(connect: Connect, asked: Document) -> Document:
     """Change settings as `synod settings` does."""
     await asyncio.to_thread(import_module, "synod.framework.settings")  # slow, and the replica has other work
-    from synod.client import InnerCell
+    from synod.client._internal import InnerCell
     from synod.framework.settings import Editor, Typed, try_elsewhere
 
     path, values, reset = asked.get("path"), asked.get("values") or {}, asked.get("reset") or []

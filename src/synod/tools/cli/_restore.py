@@ -14,7 +14,7 @@ import click
 from synod.admin import RefusedByCell, read_response
 from synod.base import UserError, counted
 from synod.certs import SHARED, Bundle
-from synod.client import parse_hosts, split_chroot
+from synod.client._internal import parse_hosts, split_chroot
 from synod.runtime import platform
 from synod.tools.backup import (
     GAP_MAX,

@@ -26,7 +26,7 @@ from typing import Final
 import click
 
 from synod.admin import Election, Probe, SiteStatus, silent_members, site_age, site_state, sites_of
-from synod.client import find_credentials
+from synod.client._internal import find_credentials
 from synod.runtime.dates import utc_time
 from synod.tools.common import DONE, UNAVAILABLE, format_duration
 

@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import click
 
 from synod.base import UserError, read_json
-from synod.client import parse_hosts
-from synod.client._internal import split_chroot
+from synod.client._internal import parse_hosts, split_chroot
 
 from ._interrupts import run
 from ._options import flag, option

@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING
 import click
 
 from synod.base import BadArguments, NoNode, NotEmpty, SessionExpired, UserError, text_of
-from synod.client import VALUE_BYTES_MAX, validate_path
+from synod.client import VALUE_BYTES_MAX
 from synod.runtime import platform
 from synod.runtime.files import MIB, FileTooLarge, read_file, read_stream
+from synod.wire import validate_path
 
 from ._connect import with_cell
 from ._options import Command, argument, cell_options, flag, option

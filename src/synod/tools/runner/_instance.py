@@ -34,7 +34,8 @@ import uvicorn
 
 from synod.client._internal import allow_pauses, offer_replacement
 from synod.framework._job_context import start_timer
-from synod.framework.service import Service, supervisor, with_true_end
+from synod.framework.http.serving import supervisor, with_true_end
+from synod.framework.service import Service
 from synod.framework.service._internal import (
     SUPERVISOR_CELL,
     ThreadPools,

@@ -17,7 +17,7 @@ from typing import Any, Final
 from synod.base import SynodError
 from synod.client import SessionInfo, connect
 from synod.formats.services import Load
-from synod.framework.service import SUPERVISOR_PIPE
+from synod.framework.http.serving import PIPE as SUPERVISOR_PIPE
 from synod.processes import (
     GroupLeader,
     close_channel,

@@ -20,7 +20,7 @@ from typing import Final, TypeVar
 
 from synod.admin import REQUEST_ERRORS, AsyncAdminClient, MemberEntry, ReplicaStatus
 from synod.base import InlineTable, SynodError, format_toml, host_of
-from synod.client import credentials_in
+from synod.client._internal import credentials_in
 from synod.processes import ChildProcess, stop_all
 from synod.runtime.platform import stop_signal
 from synod.tools.torment import _clocks, _launch, _power_cut

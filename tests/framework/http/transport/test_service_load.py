@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from synod.balance import LoadReport
 from synod.base import SECOND
-from synod.service import LoadMeter, format_report, parse_report
+from synod.framework.http.transport import LoadMeter, format_report, parse_report
 
 
 def test_a_meter_reports_its_last_full_window():

@@ -17,8 +17,10 @@ from client.client_systems import wait_until
 from framework.http.transport.http_world import answer_of, instance_of
 from synod.balance import HealthState, Outcome
 from synod.base import UserError
+from synod.framework.http.asgi import LOAD_HEADER
+from synod.framework.http.registry import service_path
 from synod.framework.http.transport._outcomes import MEANINGS
-from synod.service import LOAD_HEADER, Registration, Transport, service_path
+from synod.service import Registration, Transport
 
 
 class Instances:

@@ -35,7 +35,7 @@ from starlette.routing import Mount, Route
 import synod
 from _cells import wait_for
 from client.client_systems import wait_until
-from synod.framework.service import with_true_end
+from synod.framework.http.serving import with_true_end
 from synod.framework.service.adapters import adapt
 from synod.framework.service.admission._step_times import STEP_TIMER_IN_SCOPE, StepTimer
 from synod.framework.service.instance import _instance

@@ -12,8 +12,9 @@ import synod
 from client.client_systems import expire, wait_until
 from framework.service.service_world import client_of
 from synod.client import ACL, PERM_ALL
+from synod.framework.http.registry import service_path
 from synod.framework.shards import DRAINS
-from synod.service import Discovery, Registration, service_path
+from synod.service import Discovery, Registration
 
 ADDRESS = "http://10.0.0.7:80"
 ENTRY = "10.0.0.7%3A80"

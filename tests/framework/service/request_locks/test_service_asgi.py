@@ -16,18 +16,11 @@ from starlette.routing import Route
 from client.client_systems import left_in, wait_until
 from framework.service.service_world import client_of
 from synod.client import connect
+from synod.framework.http.asgi import LOAD_HEADER, TOKEN_HEADER
+from synod.framework.key_locks import lock_path
 from synod.framework.service.request_locks._keyed_requests import LOCK_TIMEOUT_S
 from synod.recipes import Lock
-from synod.service import (
-    LOAD_HEADER,
-    TOKEN_HEADER,
-    AsyncDistributedSystem,
-    DistributedSystem,
-    KeyedRequests,
-    LoadReports,
-    NodeRefused,
-    lock_path,
-)
+from synod.service import AsyncDistributedSystem, DistributedSystem, KeyedRequests, LoadReports, NodeRefused
 from synod.service import (
     Request as Wanted,
 )

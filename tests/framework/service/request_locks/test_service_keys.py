@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from synod.base import BadArguments
-from synod.service import key_name, lock_path
+from synod.framework.key_locks import key_name, lock_path
 from synod.wire import path_problem
 
 anything = st.one_of(

@@ -12,7 +12,8 @@ from framework.service.service_world import client_of
 from synod.balance import Endpoint
 from synod.base import BadArguments, UserError
 from synod.client import Unavailable, connect
-from synod.service import Discovery, Registration, service_path
+from synod.framework.http.registry import service_path
+from synod.service import Discovery, Registration
 
 
 def names(discovery: Discovery) -> list[str]:

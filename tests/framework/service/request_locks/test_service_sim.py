@@ -15,6 +15,8 @@ from typing import Any
 import pytest
 
 import synod
+from synod.framework.http.registry import service_path
+from synod.framework.key_locks import lock_path
 from synod.service import (
     AsyncDistributedSystem,
     Discovery,
@@ -23,8 +25,6 @@ from synod.service import (
     Registration,
     Request,
     fencing_token,
-    lock_path,
-    service_path,
 )
 from synod.sim import Plan, Process, Simulation, check, run
 

@@ -23,8 +23,8 @@ import synod
 from framework.service.shop_world import repeatable, until
 from synod.base import SECOND, Change
 from synod.framework.http.peers import Broken
-from synod.sim import Plan, Process, Simulation, World
-from synod.tools.sim import _app_sockets, _loop
+from synod.sim import Plan, Process, Simulation
+from synod.tools.sim import World, _app_sockets, _loop
 
 VOTER, OBSERVER = 1, 2
 FOREVER_S = 10_000

@@ -17,10 +17,12 @@ import _forks
 from _cells import SYNOD, clean_environment, sentence
 from _waiting import PATIENCE_S, wait_for
 from synod.base import UserError
-from synod.client import BlockingCell, JobRecord, SystemClock, validate_path
-from synod.formats.jobs import _schedule
+from synod.client import BlockingCell
+from synod.client._internal import SystemClock
+from synod.formats.jobs import JobRecord, _schedule
 from synod.tools.cli._crontab import read_crontab
 from synod.tools.guarded._job_names import NAME_CHARS_MAX, job_path, name_of, shown, znode_of
+from synod.wire import validate_path
 from tools.cli.jobs.job_commands import Run, lines
 from tools.cli.jobs.job_commands import app as app
 from tools.cli.jobs.job_commands import hosts as hosts

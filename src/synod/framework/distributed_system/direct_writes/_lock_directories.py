@@ -15,7 +15,8 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from synod.client import Cell, Contender
+from synod.client import Cell
+from synod.client._internal import Contender
 from synod.client.recipes import Lock
 
 from ._recent import Recent

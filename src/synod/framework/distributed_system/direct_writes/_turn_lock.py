@@ -7,7 +7,8 @@ import contextlib
 from collections.abc import Callable, Iterator
 
 from synod.base import LockNotAcquired, hook
-from synod.client import Cell, Contender
+from synod.client import Cell
+from synod.client._internal import Contender
 
 from ._direct_commits import DISPOSABLE
 from ._key_turns import KeyTurns, Turn

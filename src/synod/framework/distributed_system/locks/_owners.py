@@ -8,7 +8,7 @@ import os
 import re
 import socket
 
-from synod.client import is_simulated, threads
+from synod.client._internal import is_simulated, threads
 
 from ._notebook import notebook_of
 

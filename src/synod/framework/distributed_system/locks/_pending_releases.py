@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 
-from synod.client import Block
+from synod.client._internal import Block
 
 Tickets = list[object]
 """The ticket of one release, or nothing if no release was pending."""

@@ -29,8 +29,7 @@ from typing import Final, Literal
 
 from synod.base import UserError, is_ip_address
 from synod.certs import SECRET, SECRET_FILE, require_keyring
-from synod.client import find_credentials
-from synod.client._internal import secret_variable
+from synod.client._internal import find_credentials, secret_variable
 
 _log = logging.getLogger("synod.service._system")
 

@@ -13,8 +13,8 @@ import contextlib
 from typing import Final
 
 from synod.base import CALLERS_PATH, NoAuth, NoNode, SynodError
-from synod.client import Cell, clock_here, waiting
-from synod.client._internal import start_loop, start_task
+from synod.client import Cell
+from synod.client._internal import clock_here, start_loop, start_task, waiting
 from synod.formats.services import (
     ReportRequest,
 )

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from synod.client import Cell, is_simulated, parse_hosts
+from synod.client import Cell
+from synod.client._internal import is_simulated, parse_hosts
 from synod.runtime.own_address import LOOPBACK, means_loopback, published_address
 
 

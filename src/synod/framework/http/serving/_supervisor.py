@@ -15,7 +15,8 @@ import os
 from collections.abc import Callable
 from typing import Final, Literal
 
-from synod.client import Cell, State
+from synod.client import Cell
+from synod.client._internal import State
 from synod.processes import inherited_channel, read_channel, write_channel
 
 PIPE: Final = "SYNOD_SUPERVISOR_PIPE"

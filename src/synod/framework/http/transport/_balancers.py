@@ -6,7 +6,8 @@ import asyncio
 from typing import TypeVar
 
 from synod.base import BadArguments, NoNode
-from synod.client import Cell, Unavailable, arguments
+from synod.client import Cell, Unavailable
+from synod.client._internal import arguments
 from synod.framework.balance import Balancer, View
 from synod.framework.http.registry import SERVICES, service_path
 from synod.framework.picking import PolicyChoice, make_balancer, now_micros

@@ -10,7 +10,8 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from synod.base import NoNode
-from synod.client import Cell, rng_here
+from synod.client import Cell
+from synod.client._internal import rng_here
 from synod.formats.services import (
     CallerReport,
     ReportRequest,

@@ -18,7 +18,8 @@ from collections.abc import Callable, Iterable, Mapping
 from types import TracebackType
 from typing import Final, Self
 
-from synod.client import Cell, Unavailable, waiting
+from synod.client import Cell, Unavailable
+from synod.client._internal import waiting
 from synod.client.recipes import Cache
 from synod.framework.balance import Endpoint, MemberStatistics, View
 from synod.framework.http.registry import service_path

@@ -20,8 +20,8 @@ from types import ModuleType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar
 
 from synod.base import Micros, SynodError, UserError, hook
-from synod.client import Cell, waiting
-from synod.client._internal import ForkGuard
+from synod.client import Cell
+from synod.client._internal import ForkGuard, waiting
 from synod.framework.balance import Balancer, NoEndpoint, Outcome, Pick
 from synod.framework.http.asgi import APPLIED_HEADER, LOAD_HEADER, SAFE_METHODS, Effects
 from synod.framework.picking import (

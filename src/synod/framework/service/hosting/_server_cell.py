@@ -21,8 +21,8 @@ import threading
 from pathlib import Path
 from typing import Final
 
-from synod.client import Cell, is_simulated
-from synod.client._internal import allow_pauses, is_cell_named, offer_replacement
+from synod.client import Cell
+from synod.client._internal import allow_pauses, is_cell_named, is_simulated, offer_replacement
 from synod.runtime.forks import after_fork_in_child, notice_fork
 
 from ._servers import is_lasting_server

@@ -17,7 +17,7 @@ from contextvars import Context
 from functools import partial
 from typing import Final
 
-from synod.client import threads
+from synod.client._internal import threads
 from synod.runtime.forks import after_fork_in_child, notice_fork
 
 from ._instance import LocalInstance

@@ -32,7 +32,8 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import Final
 
 from synod.base import NoNode
-from synod.client import Cell, Unavailable, waiting
+from synod.client import Cell, Unavailable
+from synod.client._internal import waiting
 from synod.formats.services import LOAD_PREFIX, CopyState, Instance, Load
 from synod.framework.http.serving import supervisor
 from synod.framework.shards import InstanceEntry

@@ -26,7 +26,8 @@ from collections.abc import Callable
 from typing import Final
 
 from synod.base import SynodError
-from synod.client import Cell, is_simulated
+from synod.client import Cell
+from synod.client._internal import is_simulated
 from synod.framework.shards import ContendedKeys, Ownership, Stalls
 from synod.framework.state.cell import CellStore
 from synod.framework.state.commit import Store

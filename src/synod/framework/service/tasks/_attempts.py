@@ -32,7 +32,8 @@ from functools import partial
 from typing import Final
 
 from synod.base import LockLost, NotApplied, OutcomeUnknown, QuotaExceeded, SynodError, UserError
-from synod.client import Cell, clock_here
+from synod.client import Cell
+from synod.client._internal import clock_here
 from synod.formats.state import UNFINISHED_ERROR, AttemptCounts, StoredCall
 from synod.framework._work import UnsavedChange
 from synod.framework.http.asgi import Message, Problem, Send

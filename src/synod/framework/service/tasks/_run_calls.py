@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from synod.base import SynodError, UserError
-from synod.client import rng_here
+from synod.client._internal import rng_here
 from synod.formats.state import SET_ASIDE_MS, StoredCall
 
 from ._outbox import PAGE_CALLS, Outbox

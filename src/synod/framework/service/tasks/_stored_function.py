@@ -17,7 +17,7 @@ from datetime import timedelta
 from typing import Any, Final, NamedTuple, Protocol
 
 from synod.base import UserError
-from synod.client import rng_here
+from synod.client._internal import rng_here
 from synod.formats.state import CallFields, Signature
 from synod.framework.http.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import Keyed, argument_text, stored_shape

@@ -8,7 +8,8 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Final, Generic, TypeVar
 
 from synod.base import NoNode, SessionExpired
-from synod.client import Unavailable, waiting
+from synod.client import Unavailable
+from synod.client._internal import waiting
 
 from ._change_signals import RETRY_S
 from ._delay_log import DelayLog

@@ -16,8 +16,8 @@ from synod.base import (
     SynodError,
     UserError,
 )
-from synod.client import State, Unavailable
-from synod.client._internal import start_loop
+from synod.client import Unavailable
+from synod.client._internal import State, start_loop
 from synod.formats.state import CELL, HAS_CALLS, POSTGRESQL, Layout, Location, RequestId
 from synod.framework.state import UNCHANGED, unsaved
 from synod.framework.state.cell import REQUEST_S, WITH_TABLES, CellCommits, CellStore, Member

@@ -12,8 +12,8 @@ import logging
 from typing import Final
 
 from synod.base import NodeExists, NoNode, SynodError
-from synod.client import Cell, clock_here
-from synod.client._internal import start_loop
+from synod.client import Cell
+from synod.client._internal import clock_here, start_loop
 from synod.formats.state import (
     BEFORE_ERROR,
     CALL_OVERDUE_MS,

@@ -28,8 +28,8 @@ from contextvars import Context
 from typing import Final
 
 from synod.base import NoNode, SynodError
-from synod.client import Cell, State
-from synod.client._internal import start_loop, start_task, watch_tree
+from synod.client import Cell
+from synod.client._internal import State, start_loop, start_task, watch_tree
 from synod.framework.state.commit import Versioned, guard_of
 from synod.wire import EVENT_CREATED, EVENT_DATA_CHANGED, EVENT_DELETED, WatcherEvent
 

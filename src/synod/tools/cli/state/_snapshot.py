@@ -21,7 +21,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import STATE_PATH, NoNode, SynodError, UserError, printable
-from synod.client import split_chroot
+from synod.client._internal import split_chroot
 from synod.core.tree import live_znodes
 from synod.formats.state import CELL, Layout, Location, Schemas, StateValue, StoredCall, decode_shapes
 from synod.framework.state.admin import StateAdmin
