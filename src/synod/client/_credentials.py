@@ -50,7 +50,7 @@ from ._hosts import is_local, parse_hosts, parse_one_host, split_chroot
 if TYPE_CHECKING:
     from synod.certs import Pem
 
-_log = logging.getLogger("synod.client._credentials")
+_log = logging.getLogger("synod.client")
 
 _NO_FILE: Final = (Path(os.devnull), Path("/dev/null"))
 """The values of SYNOD_CONFIG that only turn off the user's own file."""

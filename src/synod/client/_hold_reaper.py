@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from ._cell import Cell
     from ._lease import Lease
 
-_log = logging.getLogger("synod.client._leftover")
+_log = logging.getLogger("synod.client")
 
 
 class HoldReaper:

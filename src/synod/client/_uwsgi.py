@@ -14,7 +14,7 @@ import time
 from types import ModuleType
 from typing import Final
 
-_log: Final = logging.getLogger("synod.client._uwsgi")
+_log: Final = logging.getLogger("synod.client")
 
 _PAUSE_S: Final = 0.02
 """Enough for the requests that follow a call in the background, such as the watch on a lock."""

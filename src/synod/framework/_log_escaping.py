@@ -8,16 +8,7 @@ from typing import Final
 
 from synod.base import SynodError
 
-_LOGGERS: Final = (
-    "synod.state",
-    "synod.stores",
-    "synod.service._streams",
-    "synod.service._unfenced",
-    "synod.service._unprotected",
-    "synod.service._write",
-    "synod.shards._ending",
-    "synod.shards._shard",
-)
+_LOGGERS: Final = ("synod.service.requests", "synod.shards", "synod.state", "synod.stores")
 
 
 def escape_request_logs() -> None:

@@ -25,7 +25,7 @@ def numbered(count, prefix="k"):
 
 
 def warnings_in(caplog):
-    return [record.getMessage() for record in caplog.records if record.name == "synod.service._system"]
+    return [record.getMessage() for record in caplog.records if record.module == "_many_writes"]
 
 
 async def send_now(send):

@@ -16,7 +16,7 @@ BLOCKED_S = 20.0
 
 def messages_about(reply: ProbeResult, caplog, *, is_alive: bool) -> list[str]:
     """Return what an instance logs about 10.0.0.2, which gives this reply for `BLOCKED_S` and then responds."""
-    caplog.set_level(logging.INFO, "synod.shards._watching")
+    caplog.set_level(logging.INFO, "synod.shards")
 
     def scenario(world: Simulation) -> None:
         async def other(hosts: str) -> None:

@@ -18,7 +18,7 @@ import logging
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-_log = logging.getLogger("synod.service._system")
+_log = logging.getLogger("synod.service")
 
 
 class LockedWrite:

@@ -18,7 +18,7 @@ from .locks import HeldLock, Refusal, this_owner
 from .nodes import check_request, token_set
 from .requests import Dispatcher, RequestDeadline, RequestOutcome, with_loss_logged
 
-_log = logging.getLogger("synod.service._system")
+_log = logging.getLogger("synod.service")
 
 
 def write_locked_in_thread(

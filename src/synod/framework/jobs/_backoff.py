@@ -12,7 +12,7 @@ from synod.client._internal import waiting
 if TYPE_CHECKING:
     from synod.client import Cell
 
-_log = logging.getLogger("synod.jobs._patience")
+_log = logging.getLogger("synod.jobs")
 
 REFUSED_S: Final = 10.0
 """Pause before the next attempt after the cell has refused a request for a reason that stays, such as an ACL."""

@@ -26,7 +26,7 @@ from ._run import JobExecutor, JobRun
 if TYPE_CHECKING:
     from synod.client import Cell
 
-_log = logging.getLogger("synod.jobs._leader")
+_log = logging.getLogger("synod.jobs")
 
 PAUSE_MIN_S: Final = 1.0
 PAUSE_MAX_S: Final = 60.0

@@ -23,7 +23,7 @@ from ._run import STOP_S, JobExecutor, JobRun
 if TYPE_CHECKING:
     from synod.client import Cell
 
-_log = logging.getLogger("synod.jobs._once")
+_log = logging.getLogger("synod.jobs")
 
 TELL_EVERY_S: Final = 60.0
 """Interval at which a waiting process logs for what it waits."""

@@ -11,7 +11,7 @@ from synod.formats.settings import Version
 from synod.runtime.durable import replacing
 from synod.runtime.files import MIB, read_file
 
-_log = logging.getLogger("synod.settings._kept")
+_log = logging.getLogger("synod.settings")
 
 _BYTES_MAX = 2 * MIB  # a version fits into one znode
 

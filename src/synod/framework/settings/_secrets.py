@@ -26,7 +26,7 @@ from synod.formats.settings import Version, paths
 from ._known_fields import plain_fields
 from ._shape import Shape, child, items, kinds
 
-_log = logging.getLogger("synod.settings._secrets")
+_log = logging.getLogger("synod.settings")
 
 
 class StoredSecret(NamedTuple):

@@ -33,7 +33,7 @@ from ._acl import child_acl
 from ._known_fields import entries, store_fields
 from ._shape import Shape, encode
 
-_log = logging.getLogger("synod.settings._trials")
+_log = logging.getLogger("synod.settings")
 
 TURN_S: Final = 1.0
 """How long an instance waits for each one before it to answer."""

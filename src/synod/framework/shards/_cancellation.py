@@ -40,7 +40,7 @@ OVERDUE_S: Final = 5.0
 OVERDUE_AGAIN_S: Final = 60.0
 """Time after which it is logged again."""
 
-_log = logging.getLogger("synod.shards._ending")
+_log = logging.getLogger("synod.shards")
 
 
 class Cancellation:

@@ -18,7 +18,7 @@ from synod.base import SECOND, Micros
 from synod.client._internal import clock_here
 from synod.formats.services import KEY_CHARS_MAX, OVERLOADS_MAX, ContendedKey, Overload, most_contended
 
-_log = logging.getLogger("synod.service._contended_keys")
+_log = logging.getLogger("synod.service")
 
 KEYS_MAX: Final = 1_000
 """The keys of one period. At this number, the less contended half is forgotten."""

@@ -30,7 +30,7 @@ from ._instances import InstanceEntry
 if TYPE_CHECKING:
     from synod.client import Cell
 
-_log = logging.getLogger("synod.shards._watching")
+_log = logging.getLogger("synod.shards")
 
 Ask = Callable[[Instance], Awaitable[ProbeResult]]
 """Asks another instance whether it answers, for at most a second."""

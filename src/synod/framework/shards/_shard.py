@@ -43,7 +43,7 @@ from ._stalls import is_debugged, why_lease_ended
 if TYPE_CHECKING:
     from synod.client import Cell, Lease
 
-_log = logging.getLogger("synod.shards._shard")
+_log = logging.getLogger("synod.shards")
 
 GRACE_S: Final = 0.1
 """How long the old owner waits for runs to end before it writes an entry for them: most take a few milliseconds."""

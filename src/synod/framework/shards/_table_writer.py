@@ -24,7 +24,7 @@ from ._prober import Prober
 if TYPE_CHECKING:
     from synod.client import Cell
 
-_log = logging.getLogger("synod.shards._planning")
+_log = logging.getLogger("synod.shards")
 
 REFUSED_S: Final = 1.0
 """Pause in seconds before the next attempt after the cell has refused, such as for an ACL."""

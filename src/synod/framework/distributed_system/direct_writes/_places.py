@@ -19,7 +19,7 @@ from synod.base._internal import next_version
 from synod.framework.state.cell import CellStore
 from synod.wire import CREATE_TTL, Check, Create
 
-_log = logging.getLogger("synod.service._system")
+_log = logging.getLogger("synod.service")
 
 _TTL_MS: Final = 600_000
 _USE_S: Final = 300.0  # leaves a paused process the other half of the time to live to read its places

@@ -13,7 +13,7 @@ from typing import Final
 
 from synod.runtime.libraries import warn_unsupported
 
-_log = logging.getLogger("synod.service._system")
+_log = logging.getLogger("synod.service")
 
 
 class Notebook:

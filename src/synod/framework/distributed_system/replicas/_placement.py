@@ -31,7 +31,7 @@ from synod.base import UserError, is_ip_address
 from synod.certs import SECRET, SECRET_FILE, require_keyring
 from synod.client._internal import find_credentials, secret_variable
 
-_log = logging.getLogger("synod.service._system")
+_log = logging.getLogger("synod.service")
 
 Placement = Literal["cell", "machines", "process"]
 

@@ -18,7 +18,7 @@ from typing import Final
 from synod.runtime.forks import after_fork_in_child, notice_fork
 from synod.runtime.platform import claim_name
 
-_log = logging.getLogger("synod.service._system")
+_log = logging.getLogger("synod.service")
 
 HOW_TO_SHARE: Final = (
     "To share values and locks between processes, run `synod up`, set SYNOD_CELL in each process to the addresses that "

@@ -55,7 +55,7 @@ FAREWELL_S: Final = 1.0
 _ERROR: Final = b"Internal Server Error"
 _ERROR_HEAD: Final = b"500\ncontent-type\ntext/plain; charset=utf-8\ncontent-length\n%d" % len(_ERROR)
 
-_log: Final = logging.getLogger("synod.service._write")
+_log: Final = logging.getLogger("synod.service.requests")
 
 _uvicorn: Final = logging.getLogger("uvicorn.error")
 """Where errors of the application go when it is called by HTTP."""

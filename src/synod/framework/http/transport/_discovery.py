@@ -27,7 +27,7 @@ from synod.framework.http.registry import service_path
 from ._caller_reports import CallerReports
 from ._registry import decode_entry
 
-_log = logging.getLogger("synod.service._discovery")
+_log = logging.getLogger("synod.service")
 
 TOGETHER_S: Final = 10.0
 """Maximum time between the session ends of instances that lose the cell together: their last pings differ in time."""

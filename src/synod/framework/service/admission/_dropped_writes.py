@@ -9,7 +9,7 @@ from typing import Final
 
 from synod.base import counted
 
-_log = logging.getLogger("synod.service._admission")
+_log = logging.getLogger("synod.service")
 
 LOG_EVERY_S: Final = 10.0
 """A route gets at most one line in this time, since an overload can drop thousands of writes."""

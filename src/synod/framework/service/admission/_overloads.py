@@ -11,7 +11,7 @@ from typing import Final
 
 from synod.formats.services import OVERLOADS_MAX, REMEDIES, Bottleneck, RouteOverload, limits_for
 
-_log = logging.getLogger("synod.service._admission")
+_log = logging.getLogger("synod.service")
 
 SUFFERERS_MIN: Final = 10
 WINDOW_S: Final = 10.0

@@ -29,7 +29,7 @@ CLOSE_S: Final = 5.0
 
 _FRAMEWORKS: Final = ("starlette.", "fastapi.", "sse_starlette.", "litestar.", "django.")
 
-_log = logging.getLogger("synod.service._streams")
+_log = logging.getLogger("synod.service.requests")
 
 
 class FirstIterationHook:

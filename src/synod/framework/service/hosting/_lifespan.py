@@ -34,7 +34,7 @@ from typing import Final
 from synod.base import UserError
 from synod.framework.http.asgi import App, Message, Receive, Scope, Send
 
-_log = logging.getLogger("synod.service._lifespan")
+_log = logging.getLogger("synod.service")
 
 _OF_REQUESTS: Final = ("body", "client", "headers", "method", "more_body", "path", "query_string", "raw_path", "scheme")
 """Names that only the scope and the messages of a request have."""

@@ -51,7 +51,7 @@ from ._exits import exit_as_error
 from ._wsgi_files import FileWrapper, RawInput
 from ._wsgi_response import Channel, Stopped, ThreadResponse
 
-_log = logging.getLogger("synod.service._wsgi")
+_log = logging.getLogger("synod.service")
 
 THREADS: Final = 40
 """Default size of the pool [what FastAPI has for its `def` handlers]."""

@@ -31,7 +31,7 @@ from synod.framework.shards import Directory, KeyRules
 from synod.framework.state import unsaved
 from synod.framework.state.location import StateOptions
 
-_log = logging.getLogger("synod.service._member")
+_log = logging.getLogger("synod.service")
 
 CONNECT_S: Final = 2.0
 """Maximum time for a connection to an owner. A link takes three round trips."""

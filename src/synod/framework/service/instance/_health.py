@@ -36,7 +36,7 @@ from synod.runtime.memory import limited_memory
 
 from ._traffic import Traffic
 
-_log = logging.getLogger("synod.service._health")
+_log = logging.getLogger("synod.service")
 
 CHECK_S: Final = 2.0
 """Pause between two checks."""

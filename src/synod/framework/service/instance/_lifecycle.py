@@ -28,7 +28,7 @@ from synod.runtime.background import reported
 
 from ._instance import LocalInstance, start_instance
 
-_log = logging.getLogger("synod.service._joining")
+_log = logging.getLogger("synod.service")
 
 
 class InstanceLifecycle:

@@ -22,7 +22,7 @@ from ._canonical import ParameterParser, converter, of_type
 from ._decorators import mark_of, options_of
 from ._route import WRITE_METHODS, Route
 
-_log = logging.getLogger("synod.service._django_routes")
+_log = logging.getLogger("synod.service")
 
 _CONVERTER: Final = re.compile(r"<(?:(\w+):)?(\w+)>")
 _GROUP: Final = re.compile(r"\((?:\?P<(\w+)>|(?!\?))((?:\\.|\[[^]]*\]|\([^()]*\)|[^()\\[])*)\)")

@@ -35,7 +35,7 @@ from synod.framework.http.serving import ResponseFinalizer
 from synod.framework.service.hosting import expected
 from synod.framework.shards import KeyTurn, Run, RunCancelled
 
-_log = logging.getLogger("synod.service._write")
+_log = logging.getLogger("synod.service.requests")
 
 _TOKEN_NAME: Final = TOKEN_HEADER.encode()
 

@@ -20,7 +20,7 @@ from synod.framework.service.instance import LocalInstance
 from synod.framework.service.kinds import Write
 from synod.framework.service.saving import REPEAT_ELSEWHERE
 
-_log = logging.getLogger("synod.service._unfenced")
+_log = logging.getLogger("synod.service.requests")
 
 ROUTES_MAX: Final = 1_000
 """Maximum number of routes that one instance warns about."""

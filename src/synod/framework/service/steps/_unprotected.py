@@ -30,7 +30,7 @@ from synod.framework.service.retries import CURRENT_CALLS, RequestCalls
 from synod.framework.service.routes import Route
 from synod.framework.shards import without_run
 
-_log = logging.getLogger("synod.service._unprotected")
+_log = logging.getLogger("synod.service.requests")
 
 UNKNOWN_ROUTES_MAX: Final = 100
 """Maximum number of warnings for paths that match no known route, since callers can invent any number of them."""

@@ -20,7 +20,7 @@ from ._stored_function import StoredFunction
 
 FAILED: Final = 500
 
-_log = logging.getLogger("synod.service._functions")
+_log = logging.getLogger("synod.service")
 
 
 class Functions:
