@@ -18,6 +18,8 @@ import synod
 from _docs import DOCS, ROOT
 
 MEMBERS = api.members()
+PUBLIC_MODULES = ["synod", "synod.client", "synod.django"]
+PUBLIC_MODULES += [f"synod.{file.stem}" for file in sorted(Path(synod.__file__).parent.glob("[!_]*.py"))]
 
 
 def pages_in(entries: list) -> Iterator[str]:
@@ -111,9 +113,16 @@ def test_every_page_of_the_manual_is_linked_from_the_index() -> None:
     assert {str(page.relative_to(DOCS)) for folder in folders for page in (DOCS / folder).glob("*.md")} <= linked
 
 
-def test_every_public_name_is_on_an_api_page() -> None:
-    """These are the names of `synod`, and the names that the manual imports from its packages."""
-    wanted = {f"synod.{name}" for name in synod.__all__ if not name.startswith("_")}
+@pytest.mark.parametrize("module", PUBLIC_MODULES)
+def test_a_public_module_exports_only_what_the_api_pages_show(module: str) -> None:
+    """A second name for a documented object, such as an alias after a rename, counts as undocumented."""
+    shown = {(path.rpartition(".")[2], id(resolve(path))) for path in MEMBERS}
+    exports = {name: resolve(f"{module}.{name}") for name in importlib.import_module(module).__all__}
+    assert [name for name, found in exports.items() if (name, id(found)) not in shown] == []
+
+
+def test_every_name_that_the_manual_imports_is_on_an_api_page() -> None:
+    wanted = set()
     for folder in ("start", "concepts", "guide"):
         for page in (DOCS / folder).glob("*.md"):
             for module, names in re.findall(

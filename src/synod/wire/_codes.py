@@ -91,10 +91,15 @@ ERR_TOO_OLD: Final = -900
 """synod's own: the state is older than the read allows."""
 
 EVENT_NONE: Final = -1
+"""The event concerns the session, and no znode."""
 EVENT_CREATED: Final = 1
+"""The znode was created."""
 EVENT_DELETED: Final = 2
+"""The znode was deleted."""
 EVENT_DATA_CHANGED: Final = 3
+"""The znode's value was set."""
 EVENT_CHILDREN_CHANGED: Final = 4
+"""A child of the znode was created or deleted."""
 EVENT_DATA_WATCH_REMOVED: Final = 5
 EVENT_CHILD_WATCH_REMOVED: Final = 6
 EVENT_PERSISTENT_WATCH_REMOVED: Final = 7
@@ -116,11 +121,17 @@ CREATE_TTL: Final = 5
 CREATE_TTL_SEQUENTIAL: Final = 6
 
 PERM_READ: Final = 1
+"""The permission to read a znode's value and list its children."""
 PERM_WRITE: Final = 2
+"""The permission to set a znode's value."""
 PERM_CREATE: Final = 4
+"""The permission to create children."""
 PERM_DELETE: Final = 8
+"""The permission to delete children."""
 PERM_ADMIN: Final = 16
+"""The permission to change a znode's ACL."""
 PERM_ALL: Final = 31
+"""All permissions."""
 
 WATCH_PERSISTENT: Final = 0
 WATCH_PERSISTENT_RECURSIVE: Final = 1
