@@ -53,7 +53,7 @@ async def beside(directory: Path) -> AsyncIterator[tuple[Server, Kinds]]:
             called = await reader.readexactly(length)
             shown = decode_message(called[1:])
             assert isinstance(shown, Hello)
-            mine = Hello(1, 1, shown.cell_id, shown.configuration, 2, 1, 1, 1, 1, Ballot(0, 0), 0)
+            mine = Hello(2, 2, shown.cell_id, shown.configuration, 2, 1, 1, 1, 1, Ballot(0, 0), 0)
             back = called[:1] + encode_message(mine)
             writer.write(struct.pack(">I", len(back)) + back)
             kinds.put_nowait(called[:1])
@@ -106,8 +106,8 @@ async def test_a_peer_is_dialled_again_after_an_unexpected_error(
 
 
 async def test_messages_behind_the_hello_of_a_disk_check_are_ignored() -> None:
-    """Version 0.1.0 sends its messages on such a connection too. They were read as a hello, and logged as a refusal."""
-    shown = encode_message(Hello(1, 1, bytes(16), bytes(16), 3, 1, 1, 1, 1, Ballot(1, 3), 0))
+    """They must not be read as a second hello, and logged as a refusal."""
+    shown = encode_message(Hello(2, 2, bytes(16), bytes(16), 3, 1, 1, 1, 1, Ballot(1, 3), 0))
     welcomes, refusals = [], []
 
     class Inputs:

@@ -30,13 +30,13 @@ VOTERS_MAX: Final = 7
 
 CHANGE_VERSION: Final = 1
 MOVE_VERSION: Final = 2
-"""Version of a change that moves a member to another address. The first release does not know it and stops there."""
+"""Version of a change that moves a member to another address."""
 
 MOVE_LEVEL: Final = 2
 """Feature level from which on members may be moved. At this level, every member can read such a change."""
 
 NAMING_VERSION: Final = 3
-"""Version of a change that names the disks of members. Versions 0.1.0 and 0.2.0 do not know it."""
+"""Version of a change that names the disks of members."""
 
 NAMING_LEVEL: Final = 3
 """Feature level from which on the leader names disks. At this level, every member can read such a change."""

@@ -27,9 +27,6 @@ if TYPE_CHECKING:
 CLOCK: Final = b"\xfd"
 """First byte of both messages. No other message begins with this byte."""
 
-PEER_PROTOCOL_MIN: Final = 2
-"""An older peer would close the connection, so it is not asked."""
-
 SITE_ASKS_EVERY_MS: Final = 60_000
 """An edge site's link may be metered. Other replicas ask every second."""
 
@@ -51,7 +48,7 @@ class AgreedTime:
         self._host = host
         self._heard: dict[int, _Offsets] = {}  # by the ID of a peer
         self._offset_ms: int | None = None
-        self._written_ms: int | None = host.replica.written_ms
+        self._written_ms = host.replica.written_ms
         self._site_asks_at_ms = 0
 
     def now_ms(self) -> int:
@@ -103,11 +100,7 @@ class AgreedTime:
 
     def _send(self, peer: int, message: bytes) -> None:
         connection = self._host.connection(peer, bulk=False)
-        if connection is None or connection.hello is None:
-            return
-        if connection.hello.newest < PEER_PROTOCOL_MIN:
-            self._written_ms = None
-        else:
+        if connection is not None:
             connection.send(message)
             connection.flush()
 

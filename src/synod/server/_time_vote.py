@@ -22,15 +22,14 @@ from synod.base._internal import CLOCKS_APART_MS
 from synod.core.replica import NOT_SET_MS
 
 
-def agree(clocks: Sequence[int], *, voters: int, known_ms: int | None, written_ms: int | None) -> int | None:
+def agree(clocks: Sequence[int], *, voters: int, known_ms: int | None, written_ms: int) -> int | None:
     """Return the agreed time, or None if there is none.
 
     Args:
         clocks: what the clocks of the responding voters show now.
         voters: the number of all voters.
         known_ms: the last agreed time, here or at a peer, plus the time that has passed since.
-        written_ms: the time of the last write before this replica started. None during an upgrade from 0.8.0, whose
-            leader may have stamped that write with a wrong clock.
+        written_ms: the time of the last write before this replica started.
     """
     majority = voters // 2 + 1
     if voters == 1:
@@ -42,7 +41,5 @@ def agree(clocks: Sequence[int], *, voters: int, known_ms: int | None, written_m
     if len(near) >= majority and median >= NOT_SET_MS:  # after a power failure, most machines may be in 1970
         return median
     passed_ms = written_ms if known_ms is None else known_ms
-    if passed_ms is None:
-        return None
     earliest = max(passed_ms, NOT_SET_MS) - CLOCKS_APART_MS
     return min((clock for clock in clocks if clock >= earliest), default=known_ms)

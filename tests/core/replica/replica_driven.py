@@ -34,8 +34,8 @@ CELL = Configuration("c" * 32, tuple(Member(i, f"127.0.0.1:{i}") for i in (1, 2,
 
 
 def hello(peer: ReplicaId, promised: Ballot = FIRST, last_slot: Slot = 0, **more: int) -> Hello:
-    """The first message of a peer whose disk holds this much. By default it is a veteran that runs version 0.1.0."""
-    shown = Hello(1, 1, bytes.fromhex(CELL.cell_id), CELL.digest(), peer, 1, 1, 1, 1, promised, last_slot)
+    """The first message of a peer whose disk holds this much. By default it is a veteran."""
+    shown = Hello(2, 2, bytes.fromhex(CELL.cell_id), CELL.digest(), peer, 1, 1, 1, 1, promised, last_slot)
     return replace(shown, **more)
 
 

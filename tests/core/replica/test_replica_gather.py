@@ -26,7 +26,7 @@ class Leader:
         self.forwarded = 0
         for peer in (2, 3):
             hello = Hello(
-                1, 1, bytes.fromhex(CELL.cell_id), CELL.digest(), peer, 1, 1, 1, 1, Ballot(1, 2), CELL.begins_at
+                2, 2, bytes.fromhex(CELL.cell_id), CELL.digest(), peer, 1, 1, 1, 1, Ballot(1, 2), CELL.begins_at
             )
             self.replica.peer_connected(self.replica.check_hello(encode_message(hello)), self.now)
         for peer in (3, 2):  # whatever they say, they welcome it

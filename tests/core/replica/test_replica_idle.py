@@ -88,7 +88,7 @@ def test_a_follower_looks_after_what_waits() -> None:
     """
     alone = Alone(members=3)
     replica = alone.replica
-    replica.peer_connected(Hello(1, 1, bytes(16), bytes(16), 2, 1, 1, 1, 1, Ballot(0, 0), 0), alone.now)
+    replica.peer_connected(Hello(2, 2, bytes(16), bytes(16), 2, 1, 1, 1, 1, Ballot(0, 0), 0), alone.now)
     replica.client_opened(1, alone.now)
     replica.client_data(1, struct.pack(">iiqiqi", 44, 0, 1 << 40, 30_000, 0, 16) + bytes(16), alone.now)
     closed_at = 0

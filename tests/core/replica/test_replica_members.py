@@ -76,8 +76,8 @@ class Host:
 
 def hello(id_: int, incarnation: int = 1, *, disk: int = 0, changes: int = 0) -> Hello:
     return Hello(
-        1,
-        1,
+        2,
+        2,
         bytes.fromhex(FIRST.cell_id),
         FIRST.digest(),
         id_,

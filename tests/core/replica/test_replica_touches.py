@@ -38,7 +38,7 @@ class Origin:
         self.heartbeats: list[tuple[Micros, SessionHeartbeat]] = []
         for peer in (2, 3):
             hello = Hello(
-                1, 1, bytes.fromhex(CELL.cell_id), CELL.digest(), peer, 1, 1, 1, 1, Ballot(1, 2), CELL.begins_at
+                2, 2, bytes.fromhex(CELL.cell_id), CELL.digest(), peer, 1, 1, 1, 1, Ballot(1, 2), CELL.begins_at
             )
             self.replica.peer_connected(self.replica.check_hello(encode_message(hello)), self.now)
             self.replica.step(peer, encode_paxos(Probe(0)), self.now)

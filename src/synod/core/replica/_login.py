@@ -4,8 +4,7 @@ A user is a znode below `USERS`, which only operators may read and write. The zn
 to, and the hashes of the currently valid tokens. A removed user has no hashes. Users are therefore replicated and
 included in every backup.
 
-The rights of a limited user are on the line of its identity, after padding. Version 0.2.0 knows no rights. It takes the
-whole line for an identity that is too long, and refuses the login. Its `synod user` commands keep that line unchanged.
+The rights of a limited user are on the line of its identity, after padding.
 
 A token is 256 random bits, so its hash needs no salt or slow hash function, and failed attempts need no delay.
 

@@ -27,7 +27,7 @@ _ROW: Final = struct.Struct(">BIQBQ")
 something else: a peer, a number, one of the kinds below, and a slot. Rows of other kinds are skipped."""
 _OTHER: Final = 0
 _DISK: Final = 0
-"""The number of the peer's disk. Version 0.2.0 relies on these rows after a rollback."""
+"""The number of the peer's disk."""
 _REFUSED: Final = 1
 """Version 0.2.0 found that this empty disk stands in the place of another one. So the cell exists, and is one of veterans."""
 _CURRENT: Final = 2
