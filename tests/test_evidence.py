@@ -12,8 +12,8 @@ ENTRIES = EVIDENCE["failure"] + EVIDENCE["precedent"]
 
 
 def exists(test: str) -> bool:
-    """Whether a folder, a file or a `file::function` exists."""
-    path, _, function = test.partition("::")
+    """Whether a folder, a file or a `file::function` exists, or the function of a `file::function[case]`."""
+    path, _, function = test.partition("[")[0].partition("::")
     return (ROOT / path).exists() and (not function or f"def {function}(" in (ROOT / path).read_text())
 
 

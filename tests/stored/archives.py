@@ -84,7 +84,7 @@ def _run_program(action, archive, kinds, work, *source):
     """Run `program.py` in a process group, so that none of its processes outlives it."""
     scratch = work / "scratch"
     scratch.mkdir()
-    paths = [*map(str, source), str(ROOT / "tests"), *filter(None, [os.environ.get("PYTHONPATH")])]
+    paths = [*map(str, source), str(ROOT / "tests"), str(ROOT), *filter(None, [os.environ.get("PYTHONPATH")])]
     variables = {name: value for name, value in os.environ.items() if not name.startswith("SYNOD_")}
     variables.pop("PYTHONDONTWRITEBYTECODE", None)
     variables |= {

@@ -19,9 +19,10 @@ class Replicas(contextlib.ExitStack):
 
     Args:
         settings: further lines at the top of each config, such as `limits.snapshot_log_bytes = 262144`.
+        has_peers: whether a replica that begins alone needs a fixed port, because others will join it.
     """
 
-    def __init__(self, sample, folder, count=1, settings=""):
+    def __init__(self, sample, folder, count=1, settings="", *, cell_id=CELL_ID, has_peers=False):
         super().__init__()
         self._sample = sample
         self.folder = Path(folder)
@@ -30,14 +31,16 @@ class Replicas(contextlib.ExitStack):
         self.client_ports = {number: sample.free_port() for number in self.ids}
         self.http_ports = {number: sample.free_port() for number in self.ids}
         self.hosts = ",".join(map(self.host, self.ids))
-        stored = sample.fixed_ports[:count] if count > 1 else [1]
-        listening = stored if count > 1 else [sample.free_port()]
+        if count > 1 or has_peers:
+            stored = listening = sample.fixed_ports[:count]
+        else:
+            stored, listening = [1], [sample.free_port()]
         peers = ", ".join(f'{{id = {number}, address = "127.0.0.1:{stored[number - 1]}"}}' for number in self.ids)
         for number in self.ids:
             self.config(number).write_text(
                 f"{settings}\n"
                 f"id = {number}\n"
-                f'cell_id = "{CELL_ID}"\n'
+                f'cell_id = "{cell_id}"\n'
                 f'data_dir = "{self.directory(number).absolute()}"\n'
                 f'listen.client = "{self.host(number)}"\n'
                 f'listen.peer = "127.0.0.1:{listening[number - 1]}"\n'
@@ -79,6 +82,12 @@ class Replicas(contextlib.ExitStack):
         """Stop replicas, or all, with SIGTERM."""
         for number in numbers or list(self.running):
             self.running.pop(number)[1].close()
+
+    def kill(self):
+        """Stop all replicas as a crash does."""
+        for process, _ in self.running.values():
+            process.kill()
+        self.stop()
 
     def get(self, number, path):
         """Return the body of a replica's response, or None if the replica does not respond with success."""

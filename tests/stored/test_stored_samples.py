@@ -5,11 +5,12 @@ import pytest
 from stored.archives import SAMPLES, check_sample, subject_of, version_of
 from stored.sample import number_of
 
+SERVERS = ("postgres", "zookeeper")
 ARCHIVES = sorted(SAMPLES.glob("*/*.tar.xz"), key=lambda archive: (subject_of(archive), number_of(version_of(archive))))
 
 
 def case_of(archive):
-    marks = [pytest.mark.requires("postgres")] if subject_of(archive).endswith("_postgres") else []
+    marks = [pytest.mark.requires(server) for server in SERVERS if subject_of(archive).endswith(f"_{server}")]
     return pytest.param(archive, id=f"{subject_of(archive)}-{version_of(archive)}", marks=marks)
 
 
