@@ -15,6 +15,7 @@ from synod.framework.service._internal import READY_PATH
 from synod.framework.service.hosting import _lifespan
 from synod.framework.service.instance import _first_load
 from synod.framework.service.instance._instance_views import InstanceViews
+from synod.framework.shards import read_instances
 from synod.framework.state.changes._feed_marks import Marks
 from synod.framework.state.queries import LoadProgress, SqliteViews
 
@@ -117,7 +118,7 @@ async def wait_for_health(client, status):
 
 async def wait_for_entries(cell, condition):
     async with asyncio.timeout(PATIENCE_S / 4), synod.connect(cell.hosts) as client:
-        while not condition(await _first_load.read_instances(client, "/shards/shop")):  # noqa: ASYNC110 -- it polls the cell
+        while not condition(await read_instances(client, "/shards/shop")):  # noqa: ASYNC110 -- it polls the cell
             await asyncio.sleep(0.01)
 
 

@@ -31,7 +31,6 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import Final
 
-from synod.base import NoNode
 from synod.client import Cell, Unavailable
 from synod.client._internal import waiting
 from synod.formats.services import LOAD_PREFIX, CopyState, Instance, Load
@@ -229,16 +228,6 @@ class LoadReport:
         entry, self._entry = self._entry, None
         if entry is not None:
             await entry.stop()
-
-
-async def read_instances(cell: Cell, path: str) -> list[Instance]:
-    """Return the instances of the service at `path`, for one that has not joined and so does not follow them yet."""
-    found = []
-    with contextlib.suppress(NoNode):
-        for name in await cell.children(f"{path}/instances"):
-            with contextlib.suppress(NoNode):  # it has just left
-                found.append(Instance.decode(name, (await cell.get(f"{path}/instances/{name}"))[0]))
-    return [instance for instance in found if instance is not None]
 
 
 def _has_working(instances: Iterable[Instance]) -> bool:
