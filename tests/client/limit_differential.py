@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 import synod
 from client.limit_world import Judge
-from releases import unpacked
+from releases import previous_source
 from synod.client import _limit
 from synod.sim import Plan, run
 
@@ -69,11 +69,11 @@ def granted_by_a_bucket(customer, calls):
 
 
 @functools.cache
-def limits_of_release(version):
-    """Return the module `_limit` of a release, which then runs on today's client."""
-    name = f"synod_{version.replace('.', '_')}_client"
+def previous_limits():
+    """Return the module `_limit` of the previous release, which then runs on today's client."""
+    name = "synod_previous_client"
     package = sys.modules[name] = types.ModuleType(name)
-    package.__path__ = [str(unpacked(version) / "synod" / "client")]
+    package.__path__ = [str(previous_source() / "synod" / "client")]
     for shared in ("_background", "_clock", "_directory", "_errors", "_waiting"):
         sys.modules[f"{name}.{shared}"] = importlib.import_module(f"synod.client.{shared}")
     return importlib.import_module(f"{name}._limit")
@@ -87,8 +87,11 @@ class Result(NamedTuple):
     """From each process to the cell."""
 
 
-def compare(customer, seed, *, plan=CALM, beside=None, seconds=None):
-    """Run a customer's calls, and fail if the limit grants more than its bound. Process 1 runs the release `beside`."""
+def compare(customer, seed, *, plan=CALM, mixed=False, seconds=None):
+    """Run a customer's calls, and fail if the limit grants more than its bound.
+
+    With `mixed`, process 1 runs the previous release.
+    """
     seconds = seconds or max(7, min(40, 400 / customer.rate))  # slow limits keep shares only after ten seconds
     calls, judges, requests = calls_of(customer, seed, seconds), [], []
     rate, burst = customer.rate * customer.size, customer.burst * customer.size
@@ -97,7 +100,7 @@ def compare(customer, seed, *, plan=CALM, beside=None, seconds=None):
         return lambda *arguments, **options: requests.append(None) or request(*arguments, **options)
 
     async def process(world, number):
-        module = limits_of_release(beside) if beside and number == 1 else _limit
+        module = previous_limits() if mixed and number == 1 else _limit
 
         async def call():
             limit = module.limit_of(cell, "/limit", rate=rate, burst=burst, without_cell="refuse")

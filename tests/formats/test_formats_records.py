@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from releases import RELEASES, unpacked
+from releases import previous_source
 from synod.formats import TEXT_CHARS_MAX, Origin
 from synod.formats.services import (
     REQUESTS_MAX,
@@ -161,29 +161,24 @@ def test_edits_tell_null_from_unset_and_one_from_true():
 
 
 _WRITER = """
-import sys, synod, synod.service
-hasattr(synod, "Settings")  # loads the settings of a release that has them
-modules = [module for name, module in sys.modules.items() if name.startswith("synod.")]
-found = {name: value for module in modules for name, value in vars(module).items()}
-endpoint = found["Endpoint"]("a", "http://h:1", 5, "z")
-if sys.argv[1] == "0.1.0":
-    print(found["encode_entry"](endpoint).decode())
-else:
-    print(found["encode_entry"](endpoint, "r").decode())
-    [shards] = [module for module in modules if module.__name__.endswith(".shards")]
-    for record in shards.Instance("a", "h:1", 0.5, "pem", "s"), shards.Table.of("ba"), found["Version"](2, {"a": 1}):
-        print(record.encode().decode())
+from synod.framework.balance import Endpoint
+from synod.framework.http.transport import encode_entry
+from synod.formats.services import Instance, Table
+from synod.formats.settings import Version
+
+print(encode_entry(Endpoint("a", "http://h:1", 5, "z"), "r").decode())
+for record in Instance("a", "h:1", 0.5, "pem", "s"), Table.of("ba"), Version(2, {"a": 1}):
+    print(record.encode().decode())
 """
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", RELEASES)
-def test_the_records_of_a_release_are_decoded(release):
-    environment = os.environ | {"PYTHONPATH": str(unpacked(release))}
-    entry, *others = subprocess.check_output([sys.executable, "-c", _WRITER, release], env=environment).splitlines()
+@pytest.mark.requires("previous-release")
+def test_the_records_of_the_previous_release_are_decoded():
+    environment = os.environ | {"PYTHONPATH": str(previous_source())}
+    written = subprocess.check_output([sys.executable, "-c", _WRITER], env=environment)
+    entry, instance, table, version = written.splitlines()
     assert decode_entry("a", entry) == Endpoint("a", "http://h:1", 5, "z")
-    if release != "0.1.0":
-        assert registration_id_of(entry) == "r"
-        instance, table, version = others
-        assert Instance.decode("a", instance) == Instance("a", "h:1", 0.5, "pem", "s", release != "0.2.0")
-        assert (Table.decode(table), Version.decode(version)) == (Table.of("ba"), Version(2, {"a": 1}))
+    assert registration_id_of(entry) == "r"
+    assert Instance.decode("a", instance) == Instance("a", "h:1", 0.5, "pem", "s")
+    assert (Table.decode(table), Version.decode(version)) == (Table.of("ba"), Version(2, {"a": 1}))

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import subprocess
 import time
-from functools import partial
-from pathlib import Path
 
 import pytest
 
-from _cells import clean_environment, synod
+from _cells import synod
 from machine.machine_processes import PATIENCE_S, Machines, machines
 from synod.certs import Keyring
 from synod.client import SessionInfo, Unavailable, connect
@@ -107,42 +104,3 @@ def test_a_learner_has_the_data_when_the_only_voter_is_lost(machines: Machines) 
     machines.says(0, "--restore is still set")
     machines.says(2, "has been restored as a new cell")
     assert "value" in machines.command("get", "/kept")
-
-
-@pytest.mark.thorough
-@pytest.mark.timeout(600)
-def test_a_machine_of_version_0_3_0_holds_back_votes_and_does_not_stop_the_cell(
-    machines: Machines, monkeypatch
-) -> None:
-    """It reports no list, and never halts. Once upgraded and emptied, it finds the cell even with its short list."""
-    (machines.path / "old").mkdir()
-    subprocess.run(
-        ["tar", "xf", Path(__file__).parents[1] / "releases" / "synod-0.3.0.tar.xz"],
-        cwd=machines.path / "old",
-        check=True,
-    )
-
-    def start_old() -> None:
-        with monkeypatch.context() as patch:
-            old = partial(clean_environment, PYTHONPATH=str(machines.path / "old"))
-            patch.setattr("machine.machine_processes.clean_environment", old)
-            machines.start(0, listed="0")
-        machines.ready(0)
-        for number in (1, 2):
-            machines.start(number)
-
-    start_old()
-    machines.says(1, "and with synod 0.4.0 or later")
-    hurry(machines, 0)
-    machines.start(0)
-    machines.members()
-    hurry(machines, 0, 1, 2)
-    (machines.path / "data-0").rename(machines.path / "lost")
-    start_old()
-    machines.says(1, "two cells have met")
-    machines.ready(1, 2)
-    machines.stop(0, wipe=True)
-    machines.command("create", "/resumed", "value", done_if="exists")
-    machines.start(0, "up", "--set", "timing.first_wait_ms=30000", listed="0")
-    machines.says(0, "lacks a majority of the members")
-    assert machines.members().member(1).incarnation > 1

@@ -1,7 +1,7 @@
 """Instances of one application behind a load balancer, each with its own version of synod.
 
     with Fleet(Site(tmp_path, SYNOD_CELL=synod_cell.hosts), Path(__file__).with_name("shop.py")) as fleet:
-        old, new = fleet.start(LATEST), fleet.start(NEW)
+        old, new = fleet.start(PREVIOUS), fleet.start(NEW)
         old.post("/items/5")
 
 For a rolling deploy, call `start` and `stop_oldest` inside `under_load`, and let the callers send through `balanced`.

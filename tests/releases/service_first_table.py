@@ -1,4 +1,4 @@
-"""A bank that 0.5.0 can run. With `TABLES=1`, the same routes use a table over the same keys."""
+"""A bank with state by key. With `TABLES=1`, the same routes use a table over the same keys."""
 
 import os
 

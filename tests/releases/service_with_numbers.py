@@ -1,4 +1,4 @@
-"""A service whose indexes have integers, Decimals and times of day. It runs with 0.11.0 and with the working tree."""
+"""A service whose indexes have integers, Decimals and times of day."""
 
 import datetime as dt
 import os

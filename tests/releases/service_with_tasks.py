@@ -1,7 +1,6 @@
-"""A service with tasks for 0.7.0 and later. With `CLOSED_PORTS`, it cannot connect to those ports, as behind a firewall."""
+"""A service with tasks, which records the `WORKER` that has run each task."""
 
 import os
-import sys
 from dataclasses import dataclass, field
 
 from fastapi import FastAPI
@@ -40,12 +39,3 @@ async def send(first: int, count: int, delay_s: float = 0):
 @api.get("/workers")
 async def workers():
     return [receipt.workers for receipt in await receipts.find()]
-
-
-def refuse_closed_ports(event, arguments):
-    if event == "socket.connect" and str(arguments[1][1]) in os.environ["CLOSED_PORTS"].split():
-        raise ConnectionRefusedError
-
-
-if "CLOSED_PORTS" in os.environ:
-    sys.addaudithook(refuse_closed_ports)

@@ -1,21 +1,24 @@
-"""A `site` on either store, for services that read `BANK_DATABASE`. A test module also imports `server` and `url`."""
+"""The cases of the parameter `store`, and what a service has created in PostgreSQL."""
 
 import pytest
 
 from _waiting import wait_for
 from framework.state.state_databases import sql
-from releases.processes import PATIENCE_S, Site
+from releases import PREVIOUS
+from releases.processes import NEW, PATIENCE_S
 
 POSTGRES = pytest.mark.requires("postgres")
 STORES = ["cell", pytest.param("postgres", marks=POSTGRES)]
 CELL_FIRST = ["cell", pytest.param("postgres", marks=[POSTGRES, pytest.mark.thorough])]
 """For a test of what instances do together, where another test covers what each store holds."""
 
-
-@pytest.fixture
-def site(store, request, synod_cell, tmp_path):
-    database = {"BANK_DATABASE": request.getfixturevalue("url")} if store == "postgres" else {}
-    return Site(tmp_path, SYNOD_CELL=synod_cell.hosts, **database)
+DEPLOYS = [
+    pytest.param("cell", PREVIOUS, NEW, id="cell-upgrade"),
+    pytest.param("cell", NEW, PREVIOUS, id="cell-rollback"),
+    pytest.param("postgres", PREVIOUS, NEW, id="postgres-upgrade", marks=POSTGRES),
+    pytest.param("postgres", NEW, PREVIOUS, id="postgres-rollback", marks=[POSTGRES, pytest.mark.thorough]),
+]
+"""The store, the version that writes first, and the version that continues."""
 
 
 def view_objects(site, *, indexes):

@@ -1,53 +1,107 @@
-"""0.3.0 knows nothing of stored calls. Its instances must not run them, and its commands must not strand them."""
+"""Without transactions, the previous release and this version finish each other's calls, and call each other's functions.
 
-# ruff: noqa: F401, F811 -- imported fixtures
+They store typed state, pending calls and timers, results and responses, and exports. The service itself checks the values
+and types that it gets back, and responds with the version that made each change of a key.
+"""
 
-import asyncio
-import subprocess
-import sys
+import itertools
+import json
+from pathlib import Path
 
 import pytest
 
-import synod
-from framework.state.state_databases import server, url
-from releases import service_with_calls
-from releases.processes import NEW, PATIENCE_S, SYNOD, Site, thorough
+from _waiting import wait_for
+from releases import PREVIOUS
+from releases.processes import (
+    NEW,
+    PATIENCE_S,
+    ROLLBACK,
+    SIDE_BY_SIDE,
+    UPGRADE,
+    state_command,
+)
+from releases.stores import STORES
 
-pytestmark = [pytest.mark.slow, pytest.mark.requires("pure", "postgres"), pytest.mark.timeout(600)]
+pytestmark = [*SIDE_BY_SIDE, pytest.mark.parametrize("store", STORES)]
 
-OLD = "0.3.0"
-WALLETS = [f"w{number}" for number in range(30)]
-
-
-async def upgrade(old, database):
-    """Send to wallets of both versions, and then stop the old instance."""
-    app, pay = service_with_calls.bank(database)
-    async with asyncio.timeout(PATIENCE_S), app:
-        wallets = {}
-        while len(wallets) < 2:
-            wallets = {await pay(wallet, []): wallet for wallet in WALLETS}
-        await pay(wallets[NEW], WALLETS)
-        with pytest.raises(synod.NotApplied):
-            await app.run_calls(within_s=600)
-        assert 0 < len([key async for key, _ in app.states()]) < len(WALLETS)
-        await asyncio.to_thread(old.communicate)
-        await app.run_calls(within_s=600)
-        assert [state async for _, state in app.states()] == [{"credited by": [NEW]}] * len(WALLETS)
+SERVICE = Path(__file__).with_name("service_with_calls.py")
 
 
-@pytest.mark.parametrize("store", ["cell", thorough("postgresql")])
-def test_a_rolling_upgrade_applies_each_call_once_and_old_commands_refuse(store, synod_cell, url, tmp_path):
-    site, database = Site(tmp_path), "" if store == "cell" else url
-    site.variables["SYNOD_CELL"] = synod_cell.hosts
-    program = [sys.executable, service_with_calls.__file__, database]
-    with subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.PIPE, **site.options(OLD)) as old:
-        assert old.stdout.readline() == "ready\n"
-        asyncio.run(upgrade(old, database))
+def post(http, path):
+    """Send a request for which the same path is a retry."""
+    return http.post(path, headers={"Idempotency-Key": path, "Authorization": "Bearer ann"})
 
-    state, where = [*SYNOD, "state", "bank"], ["--database", url] if database else []
-    assert site.run(NEW, *state, "--export", *where) == site.run(OLD, *state, "--export", *where)
-    move = ["--move-to", "cell" if database else "postgresql", "--database", url]
-    for words in (["--delete", "--yes", *where], move):
-        with pytest.raises(AssertionError, match="in use by 1 of its instances"):
-            site.run(OLD, *state, *words)
-    assert "moved 30 records" in site.run(NEW, *state, *move)
+
+def writers(http, *keys):
+    return [http.get(key).raise_for_status().json() for key in keys]
+
+
+def run_calls(http, *, days):
+    return http.post(f"/calls?days={days}").raise_for_status().json()
+
+
+@pytest.mark.parametrize(("first", "second"), [UPGRADE, ROLLBACK])
+def test_one_version_finishes_what_the_other_has_begun(site, first, second):
+    """Retries get the stored responses and results, a failed call runs by itself, and a timer keeps its delay."""
+    payment, transfers = "/accounts/ann/pay?to=zo%C3%AB", ["/transfers?to=bob", "/accounts/cy/transfers?to=di"]
+    with site.instance(first, SERVICE, BANK_OUTAGE="1") as http:
+        assert post(http, payment).json() == [first]
+        assert [post(http, path).status_code for path in transfers] == [500, 500]
+        wait_for(lambda: '"failures"' in state_command(site, first, "--export"), "a failed call", PATIENCE_S)
+
+    with site.instance(second, SERVICE) as http:
+        retry = post(http, payment)
+        assert (retry.status_code, retry.headers["Paid-By"], retry.json()) == (201, first, [first])
+        assert [post(http, path).json() for path in transfers] == [[[first], [first]]] * 2
+        assert writers(http, "/accounts/ann", "/accounts/bob", "/loans/bob", "/loans/di") == [[first]] * 4
+
+        wait_for(lambda: writers(http, "/accounts/zoë") != [[]], "the failed call", PATIENCE_S)
+        assert (run_calls(http, days=0), run_calls(http, days=2), run_calls(http, days=2)) == (0, 1, 0)
+        assert writers(http, "/accounts/zoë", "/loans/zoë", "/accounts/cy") == [[second]] * 3
+        assert http.post("/transfers?to=bob").json() == [[first, second]] * 2
+
+
+def test_an_export_with_typed_state_and_pending_calls_is_imported(site, tmp_path):
+    with site.instance(PREVIOUS, SERVICE, BANK_OUTAGE="1") as http:
+        post(http, "/accounts/ann/pay?to=bob")
+        post(http, "/transfers?to=bob")
+    export = state_command(site, PREVIOUS, "--export")
+    assert ["call" in json.loads(line) for line in export.splitlines()] == [False] * 3 + [True] * 2
+    assert state_command(site, NEW, "--export") == export
+    (tmp_path / "bank.jsonl").write_text(export)
+    state_command(site, NEW, "--delete", "--yes")
+    state_command(site, NEW, "--import", "bank.jsonl")
+    with site.instance(NEW, SERVICE) as http:
+        run_calls(http, days=2)
+        assert writers(http, "/accounts/ann", "/accounts/bob", "/loans/bob") == [
+            [PREVIOUS],
+            [PREVIOUS, NEW],
+            [PREVIOUS, NEW],
+        ]
+
+
+def test_both_versions_call_and_send_to_each_other_during_a_rolling_upgrade(site):
+    """Each request is retried at the other version, and after the old instance has left. Each change is made once."""
+    responses, payees, names = {}, [], map(str, itertools.count())
+
+    def account_at(version):
+        def attempt():
+            name = next(names)
+            return new.post(f"/accounts/{name}/owner").json() == version and name
+
+        return wait_for(attempt, f"a key of {version}", PATIENCE_S)
+
+    with site.instance(NEW, SERVICE) as new:
+        with site.instance(PREVIOUS, SERVICE) as old:
+            for here, there, source, target in [(old, new, PREVIOUS, NEW), (new, old, NEW, PREVIOUS)]:
+                account, payee = f"/accounts/{account_at(source)}", account_at(target)
+                payees.append(payee)
+                for route in ("/transfers", f"{account}/transfers", f"{account}/pay"):
+                    path = f"{route}?to={payee}"
+                    responses[path] = post(here, path).raise_for_status().json()
+                    assert post(there, path).json() == responses[path]
+                run_calls(here, days=0)
+        assert {path: post(new, path).json() for path in responses} == responses
+        assert run_calls(new, days=2) == 2
+        for payee in payees:
+            assert list(map(len, writers(new, f"/accounts/{payee}", f"/loans/{payee}"))) == [3, 3]

@@ -1,19 +1,23 @@
 """In PostgreSQL, an upgrade from 0.11.0 replaces the indexes of numbers and times, and queries are exact meanwhile, or fail."""
 
-# ruff: noqa: F401, F811 -- imported fixtures
-
 from pathlib import Path
 
 import psycopg
 import pytest
 
 from _waiting import wait_for
-from framework.state.state_databases import server, sql, url
-from releases.processes import NEW, PATIENCE_S, Site
+from framework.state.state_databases import sql
+from releases import PREVIOUS
+from releases.processes import (
+    NEW,
+    PATIENCE_S,
+    SIDE_BY_SIDE,
+    Site,
+)
+from releases.stores import POSTGRES
 
-pytestmark = [pytest.mark.slow, pytest.mark.requires("pure", "postgres"), pytest.mark.timeout(600)]
+pytestmark = [*SIDE_BY_SIDE, POSTGRES]
 
-OLD = "0.11.0"
 SERVICE = Path(__file__).with_name("service_with_numbers.py")
 BUILT = "SELECT indexrelid FROM pg_index WHERE indisvalid AND indexrelid::regclass::text ^@ 'synod_state_view_'"
 INDEXES = 4
@@ -61,7 +65,7 @@ def uses_previous_indexes(http):
 def test_a_large_table_keeps_its_indexes_until_the_new_ones_are_built(synod_cell, url, tmp_path, is_large):
     """A small table needs none. Nor does a query use them for a field with a value that they misplace."""
     site = Site(tmp_path, SYNOD_CELL=synod_cell.hosts, DATABASE=url)
-    with site.instance(OLD, SERVICE) as old, psycopg.connect(url) as session:
+    with site.instance(PREVIOUS, SERVICE) as old, psycopg.connect(url) as session:
         fill(old, url)
         if is_large:
             for number in range(100, 130):
@@ -92,7 +96,7 @@ def test_a_large_table_keeps_its_indexes_until_the_new_ones_are_built(synod_cell
 
 def test_a_role_that_cannot_create_the_functions_serves_each_query_that_is_exact(synod_cell, url, tmp_path):
     site = Site(tmp_path, SYNOD_CELL=synod_cell.hosts, DATABASE=url)
-    with site.instance(OLD, SERVICE) as old:
+    with site.instance(PREVIOUS, SERVICE) as old:
         fill(old, url, first=1)
         sql(url, "CREATE ROLE visitor LOGIN; GRANT ALL ON ALL TABLES IN SCHEMA public TO visitor")
         try:

@@ -1,4 +1,4 @@
-"""A service that was correct in 0.2.0 keeps its keys, so its instances can be upgraded one by one."""
+"""Both versions give a request the same key, and forward it on the link, so instances can be upgraded one by one."""
 
 import asyncio
 import itertools
@@ -9,16 +9,21 @@ import uuid
 from functools import partial
 
 import httpx2
-import pytest
 
 import synod
 from _cells import clean_environment
 from _waiting import wait_until
-from releases import service_0_2_0, unpacked
+from releases import previous_source, service_with_keys
+from releases.processes import (
+    SIDE_BY_SIDE,
+)
 
-PURE = pytest.mark.requires("pure")
+pytestmark = SIDE_BY_SIDE
+
 ORDERS = [str(uuid.UUID(int=number, version=4)).replace("0", "a") for number in range(1, 11)]
-KEYS = {f"/orders/{order}/pay": f"/orders/{order}" for order in ORDERS + [order.upper() for order in ORDERS]} | {
+KEYS = {
+    f"/orders/{order}/pay": f"/orders/{order.lower()}" for order in ORDERS + [order.upper() for order in ORDERS]
+} | {
     "/files/5.json": "/files/5.json",
     "/api/v1/chats/7/run": "/api/v1/chats/7",
     "/api/v1/chats/7/messages/a": "/api/v1/chats/7",
@@ -26,23 +31,7 @@ KEYS = {f"/orders/{order}/pay": f"/orders/{order}" for order in ORDERS + [order.
 }
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "release",
-    [
-        "0.2.0",
-        pytest.param("0.5.0", marks=[PURE, pytest.mark.thorough]),
-        pytest.param("0.6.0", marks=[PURE, pytest.mark.thorough]),
-        pytest.param("0.7.0", marks=[PURE, pytest.mark.thorough]),
-        pytest.param("0.8.0", marks=[PURE, pytest.mark.thorough]),
-        pytest.param("0.9.0", marks=[PURE, pytest.mark.thorough]),
-        pytest.param("0.10.0", marks=[PURE, pytest.mark.thorough]),
-        pytest.param("0.11.0", marks=PURE),
-    ],
-)
-async def test_old_and_new_instances_and_callers_agree_on_every_key(release, caplog, monkeypatch):
-    is_0_2_0 = release == "0.2.0"  # it has no link, and takes a UUID in capitals for another key
-    keys = KEYS if is_0_2_0 else {path: key.lower() for path, key in KEYS.items()}
+async def test_old_and_new_instances_and_callers_agree_on_every_key(caplog, monkeypatch):
     monkeypatch.setenv("SYNOD_SESSION_TIMEOUT_MS", "20000")  # a busy machine must not cost an instance its keys
 
     async def through_old(how, path):
@@ -50,14 +39,14 @@ async def test_old_and_new_instances_and_callers_agree_on_every_key(release, cap
         return json.loads(await old.stdout.readline())
 
     with synod.local() as local:
-        command = [sys.executable, service_0_2_0.__file__, local.hosts, "shop"]
-        environment = clean_environment(PYTHONPATH=str(unpacked(release)))
+        command = [sys.executable, service_with_keys.__file__, local.hosts, "shop"]
+        environment = clean_environment(PYTHONPATH=str(previous_source()))
         old = await asyncio.create_subprocess_exec(
             *command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE
         )
         try:
             templates = await old.stdout.readline()
-            service = service_0_2_0.create(local.hosts, "shop")
+            service = service_with_keys.create(local.hosts, "shop")
             async with (
                 service,
                 httpx2.AsyncClient(transport=httpx2.ASGITransport(service), base_url="http://shop") as direct,
@@ -70,7 +59,7 @@ async def test_old_and_new_instances_and_callers_agree_on_every_key(release, cap
                 served_by = set()
 
                 async def is_served(how, path, key):
-                    """A write is not applied while its key moves, or while 0.2.0 still ends the previous write."""
+                    """A write is not applied while its key moves."""
                     response = (await direct.post(path)).json() if how == "new" else await through_old(how, path)
                     if "applied" in response:
                         return False
@@ -79,13 +68,13 @@ async def test_old_and_new_instances_and_callers_agree_on_every_key(release, cap
                     return True
 
                 async def both_serve():
-                    for path, how in itertools.product(keys, ("direct", "transport", "new")):
-                        await wait_until(partial(is_served, how, path, keys[path]), f"a write to {path} ({how})")
+                    for path, how in itertools.product(KEYS, ("direct", "transport", "new")):
+                        await wait_until(partial(is_served, how, path, KEYS[path]), f"a write to {path} ({how})")
                     return served_by >= {("direct", "new"), ("new", "old"), ("direct", "old"), ("new", "new")}
 
                 await wait_until(both_serve, "writes that each instance forwards to the other")
                 links = {name == ownership.name: one.link for name, one in ownership.directory.instances.items()}
-                assert links == {True: 1, False: 0 if is_0_2_0 else 1}
+                assert links == {True: 1, False: 1}
 
                 old.stdin.close()
                 await old.wait()

@@ -1,4 +1,4 @@
-"""Calls with derived idempotency keys work while some owners still run an earlier release."""
+"""Calls with derived idempotency keys work while some owners still run the previous release."""
 
 import asyncio
 import itertools
@@ -10,15 +10,19 @@ import pytest
 
 from _cells import clean_environment
 from framework.state.state_world import once, serving
-from releases import unpacked
+from releases import previous_source
+from releases.processes import (
+    SIDE_BY_SIDE,
+)
+
+pytestmark = SIDE_BY_SIDE
 
 PROGRAM = """
 import asyncio, contextlib, os, sqlite3, sys, synod
 from fastapi import FastAPI
 
 api = FastAPI()
-atomic = dict(atomic=False) if "atomic" in synod.Service.__init__.__code__.co_varnames else dict()
-app = synod.Service("shop", api, cell=CELL, state=STATE, session_timeout_ms=20_000, **atomic)
+app = synod.Service("shop", api, cell=CELL, state=STATE, session_timeout_ms=20_000, atomic=False)
 
 @app.writes(key="/items/{sku}")
 async def add(sku):
@@ -37,7 +41,7 @@ async def route(sku: str):
     return await add(sku)
 
 async def main():
-    await app.start()  # under `async with app`, old releases take a new FastAPI for one with a lifespan, and stand by
+    await app.start()
     print("ready", flush=True)
     await asyncio.to_thread(sys.stdin.read)
     await app.close()
@@ -47,25 +51,11 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("state", [True, False])
-@pytest.mark.parametrize(
-    "release",
-    [
-        "0.3.0",
-        pytest.param("0.5.0", marks=pytest.mark.thorough),
-        pytest.param("0.6.0", marks=pytest.mark.thorough),
-        pytest.param("0.7.0", marks=pytest.mark.thorough),
-        pytest.param("0.8.0", marks=pytest.mark.thorough),
-        pytest.param("0.9.0", marks=pytest.mark.thorough),
-        pytest.param("0.10.0", marks=pytest.mark.thorough),
-        "0.11.0",
-    ],
-)
-async def test_an_old_owner_changes_state_once_and_still_runs_two_final_blocks(synod_cell, tmp_path, release, state):
+async def test_an_old_owner_changes_state_once_and_still_runs_two_final_blocks(synod_cell, tmp_path, state):
     program = tmp_path / "shop.py"
     program.write_text(f"CELL, STATE = {synod_cell.hosts!r}, {state}\n{PROGRAM}")
-    env, pipe = clean_environment(PYTHONPATH=str(unpacked(release))), asyncio.subprocess.PIPE
+    env, pipe = clean_environment(PYTHONPATH=str(previous_source())), asyncio.subprocess.PIPE
     old = await asyncio.create_subprocess_exec(sys.executable, program, env=env, stdin=pipe, stdout=pipe)
     try:
         assert await old.stdout.readline() == b"ready\n"

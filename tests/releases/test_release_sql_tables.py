@@ -1,16 +1,19 @@
 """The SQL tables of 0.11.0 become protected from a drop, and both releases keep using them."""
 
-# ruff: noqa: F401, F811 -- imported fixtures
-
 import psycopg
 import pytest
 
-from framework.state.state_databases import server, sql, url
-from releases.processes import NEW, Site
+from framework.state.state_databases import sql
+from releases import PREVIOUS
+from releases.processes import (
+    NEW,
+    SIDE_BY_SIDE,
+    Site,
+)
+from releases.stores import POSTGRES
 
-pytestmark = [pytest.mark.slow, pytest.mark.requires("pure", "postgres"), pytest.mark.timeout(600)]
+pytestmark = [*SIDE_BY_SIDE, POSTGRES]
 
-OLD = "0.11.0"
 
 ORDERS = """
 import asyncio, os, sys, synod
@@ -62,16 +65,16 @@ def check_protected(url, count):
 
 
 def test_the_tables_of_records_become_protected(site, url):
-    assert site.lines(OLD, "orders.py", "1") == [1]
+    assert site.lines(PREVIOUS, "orders.py", "1") == [1]
     assert site.lines(NEW, "orders.py", "2") == [2]
     check_protected(url, 5)
-    assert site.lines(OLD, "orders.py", "3") == [3]
+    assert site.lines(PREVIOUS, "orders.py", "3") == [3]
 
 
 def test_each_release_continues_the_steps_of_the_other(site, url):
     sql(url, "CREATE TABLE log (item text)")
-    site.run(OLD, "steps.py", "1", "ab")
+    site.run(PREVIOUS, "steps.py", "1", "ab")
     site.run(NEW, "steps.py", "2", "abc")
     check_protected(url, 2)
-    site.run(OLD, "steps.py", "3", "abcd")
+    site.run(PREVIOUS, "steps.py", "3", "abcd")
     assert sql(url, "SELECT string_agg(item, '' ORDER BY item) FROM log") == [("abcd",)]

@@ -1,19 +1,15 @@
-"""A view lists what earlier releases have stored in PostgreSQL, and their writes keep its indexes current."""
+"""A view lists what the previous release has stored in PostgreSQL, and its writes keep its indexes current."""
 
-# ruff: noqa: F401, F811 -- imported fixtures
+from releases import PREVIOUS
+from releases.processes import NEW, SIDE_BY_SIDE, Site
+from releases.stores import POSTGRES
 
-import pytest
-
-from framework.state.state_databases import server, url
-from releases.processes import NEW, Site, thorough
-
-pytestmark = [pytest.mark.slow, pytest.mark.requires("pure", "postgres"), pytest.mark.timeout(600)]
+pytestmark = [*SIDE_BY_SIDE, POSTGRES]
 
 SHOP = """
 import asyncio, dataclasses, json, os, sys, psycopg, synod
 
-atomic = dict(atomic=False) if "atomic" in synod.Service.__init__.__code__.co_varnames else dict()
-app = synod.Service("shop", state=os.environ["DATABASE"], **atomic)
+app = synod.Service("shop", state=os.environ["DATABASE"], atomic=False)
 
 @dataclasses.dataclass
 class Item:
@@ -23,7 +19,7 @@ class Item:
 async def put(sku: str, stock: int):
     synod.state().update(stock=stock, note="\\0")
 
-items = app.view("/items/{sku}", Item, index=["stock"]) if hasattr(app, "view") else None
+items = app.view("/items/{sku}", Item, index=["stock"]) if sys.argv[1] == "{}" else None  # writers have no view
 
 async def main():
     async with app:
@@ -40,22 +36,9 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.parametrize(
-    "old",
-    [
-        thorough("0.3.0"),
-        "0.4.0",
-        "0.5.0",
-        thorough("0.6.0"),
-        thorough("0.7.0"),
-        thorough("0.8.0"),
-        thorough("0.9.0"),
-        thorough("0.10.0"),
-    ],
-)
-def test_a_view_lists_the_writes_before_an_upgrade_and_during_a_rollback(synod_cell, url, tmp_path, old):
+def test_a_view_lists_the_writes_before_an_upgrade_and_during_a_rollback(synod_cell, url, tmp_path):
     site = Site(tmp_path, SYNOD_CELL=synod_cell.hosts, DATABASE=url)
-    site.run(old, "-c", SHOP, '{"a": 10, "b": 9}')
+    site.run(PREVIOUS, "-c", SHOP, '{"a": 10, "b": 9}')
     assert site.lines(NEW, "-c", SHOP, "{}") == [["/items/b", "/items/a"]]
-    site.run(old, "-c", SHOP, '{"a": 1, "c": 5}')
+    site.run(PREVIOUS, "-c", SHOP, '{"a": 1, "c": 5}')
     assert site.lines(NEW, "-c", SHOP, "{}") == [["/items/a", "/items/c", "/items/b"]]

@@ -31,7 +31,7 @@ from storage_world import (
     write_snapshot,
 )
 
-from releases import RELEASES, unpacked
+from releases import previous_source
 from synod.base import Ballot, Configuration, DataDirError, Entry, Member, NoSpace, Slot, StorageError
 from synod.core.storage import Identity, MemoryFileSystem, RealFileSystem, Store, format_directory
 from synod.core.storage import verify_directory as verify
@@ -452,10 +452,7 @@ def test_a_replica_that_was_always_alone_keeps_its_whole_history() -> None:
 OLDER = """
 import sys
 from synod.base import Ballot, Configuration, Entry, Member
-try:
-    from synod.storage import Identity, RealFileSystem, Store, format_directory
-except ImportError:
-    from synod.core.storage import Identity, RealFileSystem, Store, format_directory
+from synod.core.storage import Identity, RealFileSystem, Store, format_directory
 
 directory, work = sys.argv[1:]
 fs, cell = RealFileSystem(), "0123456789abcdef" * 2
@@ -483,14 +480,14 @@ else:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the release is tested where replicas run")
-@pytest.mark.parametrize("version", RELEASES)
-def test_a_directory_of_the_last_release_opens_whole_and_again_after_a_roll_back(tmp_path: Path, version: str) -> None:
+@pytest.mark.requires("previous-release")
+def test_a_directory_of_the_last_release_opens_whole_and_again_after_a_roll_back(tmp_path: Path) -> None:
     """Each version reads the other's directory, and neither reports a value as chosen that was not."""
 
     def older(work: str) -> str:
         return subprocess.run(
             [sys.executable, "-c", OLDER, str(tmp_path), work],
-            env={**os.environ, "PYTHONPATH": str(unpacked(version))},
+            env={**os.environ, "PYTHONPATH": str(previous_source())},
             check=True,
             capture_output=True,
             text=True,

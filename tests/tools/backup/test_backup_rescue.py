@@ -18,7 +18,7 @@ from _backup_files import CELL, CONFIGURATION, chunks_of
 from _cells import SYNOD, Replica, clean_environment, config_document, contents, sentence, synod, write_config
 from _forks import started
 from _waiting import wait_for
-from releases import RELEASES, unpacked
+from releases import previous_source
 from synod.base import SECOND, Ballot, Configuration, Entry, Member, UserError
 from synod.certs import Bundle, _bundle
 from synod.core.rescue import _NoClients, replay
@@ -271,11 +271,11 @@ def test_a_cell_with_its_own_ca_is_recovered_at_other_addresses(tmp_path: Path, 
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("version", RELEASES)
-def test_the_directory_of_an_earlier_release_is_rescued(tmp_path: Path, version: str) -> None:
+@pytest.mark.requires("previous-release")
+def test_the_directory_of_the_previous_release_is_rescued(tmp_path: Path) -> None:
     """The replica was killed after its last acknowledged write."""
     document = {**config_document(tmp_path), "timing": {}}
-    config, release = write_config(tmp_path / "old.toml", document), {"PYTHONPATH": str(unpacked(version))}
+    config, release = write_config(tmp_path / "old.toml", document), {"PYTHONPATH": str(previous_source())}
     subprocess.run([*SYNOD, "format", str(config)], env=clean_environment(**release), check=True, cwd=tmp_path)
     with serving(config, **release):
         answered("create", "/7", done_if="exists", cell=document["listen"]["client"])

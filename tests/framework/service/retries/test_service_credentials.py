@@ -23,7 +23,7 @@ from framework.state.state_databases import server, url
 from framework.state.state_stores import few_shards, options
 from framework.state.state_world import once, problem, serving
 from framework.tables.library_world import in_both
-from releases import unpacked
+from releases import previous_source
 from synod.framework.http.asgi import Problem, Upload
 from synod.framework.service.kinds import Write
 from synod.framework.service.retries import Fingerprint, StoredResponse, caller_of, record_of, without_response
@@ -199,9 +199,10 @@ async def test_a_fenced_answer_goes_only_to_its_caller(synod_cell, header):
         assert db.execute("SELECT guest FROM tickets").fetchall() == [("ann",), ("old",)]
 
 
-async def test_this_version_and_0_11_0_replay_the_records_of_each_other():
+@pytest.mark.requires("previous-release")
+async def test_this_version_and_the_previous_release_replay_the_records_of_each_other():
     """A retry may reach either version during a rolling upgrade."""
-    path = unpacked("0.11.0") / "synod/framework/service/retries/_stored_response.py"
+    path = previous_source() / "synod/framework/service/retries/_stored_response.py"
     old = runpy.run_path(str(path), run_name="synod.framework.service.retries.released")
     before = old["Fingerprint"]("whole", "request", "order-1")
     now = Fingerprint(*before, caller([(b"x-auth-token", b"ann")], "order-1"))

@@ -1,9 +1,4 @@
-"""What 0.7.0 was the first to store opens whole in this version and back: binary bytes, long records, sessions and `synod_v3_*`.
-
-Its narrow guards are in `test_release_guards`, and the formats that it shares with 0.6.0 are in `test_release_0_6_0`.
-"""
-
-# ruff: noqa: F401, F811 -- imported fixtures
+"""Binary bytes, long records and Django's sessions of the previous release open whole in this version and back."""
 
 import hashlib
 import json
@@ -13,23 +8,19 @@ from pathlib import Path
 
 import pytest
 
-from framework.state.state_databases import server, sql, url
+from framework.state.state_databases import sql
+from releases import PREVIOUS
 from releases.fleet import Fleet, under_load
-from releases.processes import LATEST, NEW, state_command, thorough
-from releases.stores import CELL_FIRST, POSTGRES, site, view_objects
+from releases.processes import (
+    NEW,
+    SIDE_BY_SIDE,
+    state_command,
+)
+from releases.stores import CELL_FIRST, DEPLOYS, POSTGRES, view_objects
 
-pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(600)]
+pytestmark = SIDE_BY_SIDE
 
-OLD = "0.7.0"
-SERVICE = Path(__file__).with_name("service_0_7_0.py")
-DEPLOYS = [
-    pytest.param("cell", OLD, NEW, id="cell-upgrade"),
-    pytest.param("cell", NEW, OLD, id="cell-rollback"),
-    pytest.param("cell", LATEST, NEW, id="cell-upgrade-latest"),
-    thorough("cell", NEW, LATEST, id="cell-rollback-latest"),
-    pytest.param("postgres", OLD, NEW, id="postgres-upgrade", marks=POSTGRES),
-    pytest.param("postgres", NEW, OLD, id="postgres-rollback", marks=[POSTGRES, pytest.mark.thorough]),
-]
+SERVICE = Path(__file__).with_name("service_with_django.py")
 
 SCANS = {"binary": b"\x89PNG", "empty": b"", "long": random.Random(7).randbytes(190_000), "text": "café".encode()}
 """In base64, the long one almost fills a record."""
@@ -98,16 +89,15 @@ def test_bytes_long_records_and_sessions_open_in_the_other_version(site, first, 
 
 
 @POSTGRES
-@pytest.mark.parametrize("store", ["postgres"])
-def test_both_versions_define_the_functions_of_commits_alike(site, url):
+def test_both_versions_define_the_functions_of_commits_alike(postgres_site, url):
     """Whichever version starts first creates them for both, so a changed function needs a new name."""
 
     def created_by(version):
-        with site.instance(version, SERVICE) as http:
+        with postgres_site.instance(version, SERVICE) as http:
             User(http, "zoë").post(http, "/scans/first").raise_for_status()
         return dict(sql(url, "SELECT proname, pg_get_functiondef(oid) FROM pg_proc WHERE proname ^@ 'synod_v3_'"))
 
-    released = created_by(OLD)
+    released = created_by(PREVIOUS)
     assert released.keys() == {"synod_v3_changed", "synod_v3_claim"}
     sql(url, "DROP FUNCTION synod_v3_changed, synod_v3_claim")
     assert created_by(NEW) == released
@@ -127,11 +117,11 @@ def test_a_user_stays_logged_in_through_a_rolling_upgrade_and_its_rollback(site)
             assert user.summary(http) == {"user": name, "uploads": number + 1, "size": len(content)}
 
     with Fleet(site, SERVICE) as fleet:
-        first = fleet.start(OLD)
+        first = fleet.start(PREVIOUS)
         with under_load(*(partial(upload, name, User(first, name)) for name in ("ann", "bob"))) as wait_for_calls:
-            for version in (NEW, OLD):
+            for version in (NEW, PREVIOUS):
                 fleet.start(version)
                 wait_for_calls(4)
                 fleet.stop_oldest()
                 wait_for_calls(4)
-    assert versions == {OLD, NEW}
+    assert versions == {PREVIOUS, NEW}

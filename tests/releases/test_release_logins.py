@@ -1,5 +1,7 @@
-"""What 0.2.0 has stored opens whole: a certificate bundle, a user, the znodes of services, jobs, limits and settings, and the
-tables of `fenced`. The frozen release writes the data, so no key is committed and no certificate expires."""
+"""A cell with certificates and users is upgraded, and a program of either version continues the other's work in it.
+
+That covers a certificate bundle, a user, the znodes of services, jobs, limits and settings, and the tables of `fenced`.
+"""
 
 from __future__ import annotations
 
@@ -10,14 +12,17 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from _cells import clean_environment, free_ports
 from _waiting import PATIENCE_S, wait_for
-from releases import unpacked
-from releases.processes import SYNOD
+from releases import previous_source
+from releases.processes import (
+    SIDE_BY_SIDE,
+    SYNOD,
+)
 
-PROGRAM = Path(__file__).with_name("program_0_2_0.py")
+pytestmark = SIDE_BY_SIDE
+
+PROGRAM = Path(__file__).with_name("program_with_a_login.py")
 
 
 class Version:
@@ -62,10 +67,8 @@ def install(folder, peer, http):
     config.write_text(text.replace(':7101"', f':{peer}"').replace(':8101"', f':{http}"'))
 
 
-@pytest.mark.slow
-@pytest.mark.requires("pure")
 def test_a_program_and_its_data_survive_the_upgrade_and_a_rollback(tmp_path):
-    old, new = Version(tmp_path, PYTHONPATH=str(unpacked("0.2.0"))), Version(tmp_path)
+    old, new = Version(tmp_path, PYTHONPATH=str(previous_source())), Version(tmp_path)
     client, peer, http = free_ports(3)
     old.run(*SYNOD, "init", "prod", "127.0.0.1", "--client-port", str(client))
     install(tmp_path, peer, http)
@@ -73,7 +76,7 @@ def test_a_program_and_its_data_survive_the_upgrade_and_a_rollback(tmp_path):
     with old.replica():
         old.run(*SYNOD, "user", "add", "app")
         before = old.program("10")
-    assert before.pop("module").startswith(str(unpacked("0.2.0")))
+    assert before.pop("module").startswith(str(previous_source()))
     first = {"key": "/orders/17", "payments": 1}
     assert before == {
         "migrated": True,
@@ -89,7 +92,7 @@ def test_a_program_and_its_data_survive_the_upgrade_and_a_rollback(tmp_path):
         after = new.program("20")
         rolled_back = old.program("30")
         assert "report" in new.run(*SYNOD, "jobs")
-    assert not after.pop("module").startswith(str(unpacked("0.2.0")))
+    assert not after.pop("module").startswith(str(previous_source()))
     assert after == {
         "migrated": False,
         "payment first": first,

@@ -1,4 +1,4 @@
-"""A service that was written for 0.6.0, with tables, transaction functions and tasks. Do not adapt it to later versions.
+"""A service with tables, transaction functions and tasks.
 
 Its records are in the database of `BANK_DATABASE`, or else in the cell. With `BANK_OUTAGE`, mails fail. A write with the
 parameter `rival` posts to that URL between its reads and its commit, which lets a test place another instance's write there.

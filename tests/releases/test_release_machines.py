@@ -1,7 +1,4 @@
-"""What 0.3.0 has stored opens whole, and `--join` deployments of 0.3.0 and later can be upgraded machine by machine.
-
-The frozen release writes the data: the secret, data directories with their seats, job history, and state with its exports.
-"""
+"""A `--join` deployment of the previous release is upgraded machine by machine."""
 
 import collections
 import contextlib
@@ -15,61 +12,31 @@ from pathlib import Path
 import httpx2
 import pytest
 
-import synod
 from _cells import free_ports
 from _waiting import wait_for
-from framework.stores import postgres_server
-from releases.processes import LATEST, NEW, PATIENCE_S, SYNOD, Site, thorough
+from releases import PREVIOUS
+from releases.processes import (
+    NEW,
+    PATIENCE_S,
+    SIDE_BY_SIDE,
+    SYNOD,
+    Site,
+)
 
-pytestmark = [pytest.mark.slow, pytest.mark.requires("pure")]
+pytestmark = SIDE_BY_SIDE
 
-OLD = "0.3.0"
-SERVICE = Path(__file__).with_name("service_0_3_0.py")
-
-
-@pytest.mark.parametrize("store", ["cell", pytest.param("postgres", marks=pytest.mark.requires("postgres"))])
-def test_state_stored_responses_and_exports_survive_the_upgrade_and_a_rollback(store, tmp_path):
-    site, state = Site(tmp_path), [*SYNOD, "state", "shop"]
-    writes = ["POST /items/caf%C3%A9", "POST /items/007", f"POST /orders/{'AB' * 16}"]
-    calls = ["GET /call?sku=plain", "GET /call?sku=a/b", "GET /call?sku=100%25"]
-
-    def count_all(version, count):
-        """Retry the first writes, and then add one to every key."""
-        retries = [f"{write} 1" for write in writes if 1 < count < 4]  # an export has no stored responses
-        responses = site.lines(version, SERVICE, *retries, *(f"{request} {count}" for request in writes + calls))
-        assert responses == [{"count": 1, "owner": OLD}] * len(retries) + [{"count": count, "owner": version}] * 6
-
-    def values(export):
-        rows = list(map(json.loads, export.splitlines()))
-        assert all(row.pop("expires_at") for row in rows)
-        return sorted(rows, key=lambda row: row["key"])
-
-    with synod.local() as cell, contextlib.ExitStack() as stack:
-        site.variables["SYNOD_CELL"] = cell.hosts
-        if store == "postgres":
-            socket = stack.enter_context(postgres_server.server())
-            site.variables["SHOP_DATABASE"] = f"postgresql:///postgres?host={socket}&user=postgres"
-            state += ["--database", "env:SHOP_DATABASE"]
-        count_all(OLD, 1)
-        count_all(NEW, 2)
-        count_all(OLD, 3)
-        export = site.run(OLD, *state, "--export")
-        assert values(site.run(NEW, *state, "--export")) == values(export)
-        (tmp_path / "shop.jsonl").write_text(export)
-        site.run(NEW, *state, "--delete", "--yes")
-        site.run(NEW, *state, "--import", "shop.jsonl")
-        count_all(NEW, 4)
+SERVICE = Path(__file__).with_name("service_with_state.py")
 
 
 class Deployment:
     """Three machines on loopback, each with a replica and an instance."""
 
-    def __init__(self, site, http, old):
+    def __init__(self, site, http):
         self.site, self.http = site, http
         self.ports = free_ports(18)[::6]  # three for the replica, a public port, and two internal ports
         self.entries = [f"127.0.0.1:{port}" for port in self.ports]
         self.running, self.versions, self.counts = {}, {}, collections.Counter()
-        site.variables["SYNOD_SECRET"] = site.run(old, *SYNOD, "secret").strip()
+        site.variables["SYNOD_SECRET"] = site.run(PREVIOUS, *SYNOD, "secret").strip()
         shutil.copy(SERVICE, site.folder / "shop.py")
 
     def start(self, number, version):
@@ -126,18 +93,16 @@ class Deployment:
 
 
 @pytest.fixture
-def deployment(old, tmp_path):
+def deployment(tmp_path):
     with httpx2.Client(trust_env=False, timeout=PATIENCE_S, headers={"Connection": "close"}) as http:
-        deployment = Deployment(Site(tmp_path), http, old)
+        deployment = Deployment(Site(tmp_path), http)
         yield deployment
     for process in deployment.running.values():
         process.kill()  # the kernel then ends its children
         process.wait()
 
 
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("old", [thorough(OLD), thorough("0.4.0"), thorough("0.5.0"), LATEST])
-def test_a_join_deployment_is_upgraded_machine_by_machine(old, deployment, tmp_path):
+def test_a_join_deployment_is_upgraded_machine_by_machine(deployment, tmp_path):
     """Every write counts once, both versions call each other's functions, and each machine keeps its seat and disk.
 
     One machine is then rolled back.
@@ -147,23 +112,23 @@ def test_a_join_deployment_is_upgraded_machine_by_machine(old, deployment, tmp_p
         return deployment.request(number, "POST", f"/orders/{'ab' * 16}", headers={"Idempotency-Key": "first"})
 
     for number in range(3):
-        deployment.start(number, old)
+        deployment.start(number, PREVIOUS)
     deployment.write_in_every_direction()
-    assert pay(0) == {"count": 1, "owner": old}
-    history = json.loads(deployment.command(old, "jobs", "history", "shop/migrate", "--json"))
+    assert pay(0) == {"count": 1, "owner": PREVIOUS}
+    history = json.loads(deployment.command(PREVIOUS, "jobs", "history", "shop/migrate", "--json"))
     identities = deployment.identities()
     assert history
     assert len(identities) == 6
 
-    for number, version in [(0, NEW), (1, NEW), (2, NEW), (0, old)]:
+    for number, version in [(0, NEW), (1, NEW), (2, NEW), (0, PREVIOUS)]:
         deployment.stop(number)
         deployment.write_in_every_direction()
         deployment.start(number, version)
         deployment.write_in_every_direction()
-        assert pay(number) == {"count": 1, "owner": old}
+        assert pay(number) == {"count": 1, "owner": PREVIOUS}
 
     for sku, count in deployment.counts.items():
         assert deployment.request(0, "GET", f"/items/{sku}") == {"count": count}
     assert deployment.identities() == identities
     assert json.loads(deployment.command(NEW, "jobs", "history", "shop/migrate", "--json")) == history
-    assert (tmp_path / "migrations").read_text().split() == [old]
+    assert (tmp_path / "migrations").read_text().split() == [PREVIOUS]

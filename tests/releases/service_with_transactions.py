@@ -1,4 +1,4 @@
-"""A service that was written for 0.5.0, with transactions, a view and stored calls. Do not adapt it to later versions.
+"""A service with transactions, a view and stored calls.
 
 Its state is in the database of `BANK_DATABASE`, or else in the cell. Each entry of an account has the amount, and the version
 that booked it. With `BANK_OUTAGE`, refunds fail and are set aside.

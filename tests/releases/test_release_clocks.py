@@ -1,18 +1,19 @@
-"""What 0.9.0 was the first to send or store means the same in this version and back.
-
-That is the agreed time between replicas (peer protocol 2), a client's request for that time, and the report of a wrong clock.
-"""
+"""Replicas of both versions agree on the time, tell it to the other version's clients, and report a wrong clock."""
 
 import socket
 
 import pytest
 
 from _cells import RealCell, clean_environment
-from releases.processes import NEW, Site, wait_for_finding
+from releases.processes import (
+    ROLLBACK,
+    SIDE_BY_SIDE,
+    UPGRADE,
+    Site,
+    wait_for_finding,
+)
 
-OLD = "0.9.0"
-
-pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(600)]
+pytestmark = SIDE_BY_SIDE
 
 WRONG_CLOCK = """
 import asyncio, time, synod
@@ -30,7 +31,7 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.parametrize(("writer", "reader"), [(OLD, NEW), (NEW, OLD)], ids=["upgrade", "rollback"])
+@pytest.mark.parametrize(("writer", "reader"), [UPGRADE, ROLLBACK])
 def test_a_mixed_cell_agrees_on_the_time_and_a_wrong_clock_is_reported(writer, reader, tmp_path, monkeypatch):
     """The reader's one replica is no majority, so it has a time to tell the writer's client only if its peers respond."""
     site = Site(tmp_path)

@@ -1,6 +1,6 @@
-"""What 0.10.0 was the first to store means the same in this version and back.
+"""On Apache ZooKeeper, the lifetimes of keys mean the same in the previous release and in this version.
 
-That is the postponed TTL of a key on Apache ZooKeeper, with the version of `keys` that tells other processes to sweep.
+A key has a postponed TTL there, and the version of `keys` tells other processes to sweep.
 """
 
 import time
@@ -9,24 +9,26 @@ import pytest
 
 from _peers import JVM, ZooKeeper
 from _waiting import wait_for
-from releases.processes import NEW, PATIENCE_S, SYNOD, Site
+from releases.processes import (
+    PATIENCE_S,
+    ROLLBACK,
+    SIDE_BY_SIDE,
+    SYNOD,
+    UPGRADE,
+    Site,
+)
 from synod.client import BlockingCell
 from synod.core.tree import Tree, ttl_of
 from synod.formats.state import Layout
 from synod.tools.backup._file import open_backup
 
-OLD = "0.10.0"
-POSTPONED_MS = 630_720_000_000
-"""The 20 years of `docs/internals/formats.md`."""
-
 KEYS = {Layout("system:shop").key_path(key): key for key in ("permanent", "long", "brief")}
 BRIEF = Layout("system:shop").key_path("brief")
 
 pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.requires("pure", "zookeeper"),
-    pytest.mark.timeout(600),
-    pytest.mark.parametrize(("writer", "reader"), [(OLD, NEW), (NEW, OLD)], ids=["upgrade", "rollback"]),
+    *SIDE_BY_SIDE,
+    pytest.mark.requires("zookeeper"),
+    pytest.mark.parametrize(("writer", "reader"), [UPGRADE, ROLLBACK]),
 ]
 
 WRITE = """
@@ -87,10 +89,7 @@ def test_the_other_version_hides_and_deletes_only_the_expired_key(writer, reader
 
 
 def test_an_import_by_the_other_version_recognizes_the_postponed_ttl(writer, reader, zookeeper, tmp_path):
-    """0.9.0 imports each time to live unchanged, so it shows what the writer has stored."""
     with zookeeper:
         site = Site(tmp_path, SYNOD_CELL=zookeeper.hosts)
         leave_an_expired_key(site, writer)
     assert imported_ttls(site, reader) == {"permanent": 0, "long": 3_600_000}
-    stored = imported_ttls(site, "0.9.0")
-    assert stored == {"permanent": 0, "long": POSTPONED_MS + 3_600_000, "brief": POSTPONED_MS + 2000}

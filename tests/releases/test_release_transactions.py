@@ -1,11 +1,8 @@
-"""What 0.5.0 has stored opens whole, and instances and edge sites of 0.5.0 work beside those of this version.
+"""With `atomic=True`, instances of the previous release work beside those of this version, and leave and crash there.
 
-The frozen release writes the data: state with its details, calls that are set aside, the indexes and cursors of views, the
-roster of a data directory, and the file and directory of an edge site. The service itself checks the details of each value.
-The latest release runs this service too, so that its keyed functions and edge sites are tested beside this version.
+They share state with its details, calls that are set aside, and the indexes and cursors of views. Edge sites change their
+version too. The service itself checks the details of each value.
 """
-
-# ruff: noqa: F401, F811 -- imported fixtures
 
 import contextlib
 import itertools
@@ -17,24 +14,25 @@ from pathlib import Path
 import pytest
 
 from _cells import free_ports
-from _edge_sites import Place, headquarters
+from _edge_sites import Place, headquarters  # noqa: F401 -- a fixture
 from _waiting import wait_for
-from framework.state.state_commands import run
-from framework.state.state_databases import server, url
-from releases.processes import LATEST, NEW, PATIENCE_S, SYNOD, Site, state_command, thorough
-from releases.stores import CELL_FIRST, POSTGRES, STORES, site, view_objects
-
-pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(600)]
-
-OLD = "0.5.0"
-SERVICE = Path(__file__).with_name("service_0_5_0.py")
-UPGRADE = pytest.param(OLD, NEW, id="upgrade")
-DIRECTIONS = [
+from releases import PREVIOUS
+from releases.processes import (
+    NEW,
+    PATIENCE_S,
+    SIDE_BY_SIDE,
+    SYNOD,
     UPGRADE,
-    thorough(NEW, OLD, id="rollback"),
-    thorough(LATEST, NEW, id="upgrade-latest"),
-    thorough(NEW, LATEST, id="rollback-latest"),
-]
+    Site,
+    state_command,
+    thorough,
+)
+from releases.stores import CELL_FIRST, STORES, view_objects
+
+pytestmark = SIDE_BY_SIDE
+
+SERVICE = Path(__file__).with_name("service_with_transactions.py")
+DIRECTIONS = [UPGRADE, thorough(NEW, PREVIOUS, id="rollback")]
 LARGE = b"x" * 100_000
 """A body that is forwarded by HTTP, and not on the link."""
 
@@ -95,17 +93,16 @@ def check_calls(http, account_at, *, source, target):
 
 
 @pytest.mark.parametrize("store", CELL_FIRST)
-@pytest.mark.parametrize("release", [thorough(OLD), LATEST])
-def test_both_versions_forward_lend_call_and_send_to_each_other(site, synod_cell, release):
+def test_both_versions_forward_lend_call_and_send_to_each_other(site, synod_cell):
     """Each kind of write arrives at each version, for keys of each version. Every change is made once."""
-    with site.instance(release, SERVICE) as old, site.instance(NEW, SERVICE) as new:
+    with site.instance(PREVIOUS, SERVICE) as old, site.instance(NEW, SERVICE) as new:
         account_at = accounts_by_owner(synod_cell, new, instances=2)
-        for http, (one, other) in itertools.product((old, new), [(release, NEW), (NEW, release)]):
+        for http, (one, other) in itertools.product((old, new), [(PREVIOUS, NEW), (NEW, PREVIOUS)]):
             check_loans(http, account_at, borrower=one, lender=other)
             check_calls(http, account_at, source=one, target=other)
 
         # Opposite transfers would deadlock, unless both versions agree on the transaction that must restart.
-        left, right = account_at(release), account_at(NEW)
+        left, right = account_at(PREVIOUS), account_at(NEW)
         payments = list(itertools.product((old, new), [(left, right), (right, left)])) * 5
 
         def pay(http, names):
@@ -114,17 +111,6 @@ def test_both_versions_forward_lend_call_and_send_to_each_other(site, synod_cell
         with ThreadPoolExecutor(4) as pool:
             assert list(pool.map(pay, *zip(*payments, strict=True))) == [201] * 20
         assert list(map(sorted, amounts(old, left, right))) == [[-1] * 10 + [1] * 10] * 2
-
-
-@pytest.mark.parametrize("store", ["cell"])
-def test_a_live_change_waits_for_the_end_of_the_upgrade(site):
-    with site.instance(NEW, SERVICE) as new:
-        new.post("/accounts/ann/deposit?amount=1").raise_for_status()
-        with site.instance(OLD, SERVICE):
-            assert "Upgrade all instances to 0.6.0" in run("state", "bank", "/accounts/ann", "--delete", code=2).stderr
-        assert amounts(new, "ann") == [[1]]
-        run("state", "bank", "/accounts/ann", "--delete")
-        assert amounts(new, "ann") == [[]]
 
 
 @pytest.mark.parametrize("store", CELL_FIRST)
@@ -214,7 +200,7 @@ PAGES = {
 
 
 @pytest.mark.parametrize("store", STORES)
-@pytest.mark.parametrize(("first", "second"), [UPGRADE, thorough(NEW, OLD, id="rollback")])
+@pytest.mark.parametrize(("first", "second"), DIRECTIONS)
 def test_details_views_cursors_and_calls_that_are_set_aside_open_in_the_other_version(site, first, second):
     """The calls wait for an operator's retry. The other version's indexes and functions stay as they are."""
 
@@ -253,29 +239,8 @@ def test_details_views_cursors_and_calls_that_are_set_aside_open_in_the_other_ve
     assert ["call" in row for row in export(second)] == [False] * 3
 
 
-NODES = """
-import sys, synod
-
-before, added, removed = sys.argv[1].split(), sys.argv[2], sys.argv[3]
-with synod.DistributedSystem(before, data_dir="data") as system:
-    print(system.process_request(synod.Request("read", "writer")).value)
-    system.process_request(synod.Request("write", "writer", synod.__version__))
-    system.add_node(added)
-    system.remove_node(removed)
-"""
-
-
-def test_a_data_directory_whose_nodes_have_changed_opens_in_the_other_version(tmp_path):
-    """Each added name sorts first, so only `nodes.json` can tell which replica belongs to a name."""
-    site = Site(tmp_path)
-    assert site.run(OLD, "-c", NODES, "x y z", "b", "y") == "None\n"
-    assert (tmp_path / "data" / "nodes.json").exists()
-    assert site.run(NEW, "-c", NODES, "b x z", "a", "x") == f"{OLD}\n"
-    assert site.run(OLD, "-c", NODES, "a b z", "A", "z") == f"{NEW}\n"
-
-
 @pytest.mark.parametrize(("first", "second"), DIRECTIONS)
-def test_an_edge_site_changes_its_version_offline_and_writes_to_a_cell_of_the_other(headquarters, first, second):
+def test_an_edge_site_changes_its_version_offline_and_writes_to_a_cell_of_the_other(headquarters, first, second):  # noqa: F811
     """One version makes the site's file and directory, and runs the cell. The other version takes the site over."""
     folder, store = headquarters.path, Place(headquarters.path, "store", *free_ports(1))
     operator = Site(folder, SYNOD_CELL=headquarters.cell, SYNOD_SECRET=headquarters.secret.reveal())

@@ -1,10 +1,8 @@
-"""The tables of 0.6.0 open whole in this version and back, and transactions of both versions are serializable together.
+"""Tables of the previous release open whole in this version and back, and transactions of both are serializable together.
 
-The frozen release writes the data: records, guards, claims for turns, cursors, lifetimes, indexes, published schemas, edits,
-stored responses, and pending tasks and timers. The latest release runs the same program.
+They share records, guards, claims for turns, cursors, lifetimes, indexes, published schemas, edits, stored responses, and
+pending tasks and timers.
 """
-
-# ruff: noqa: F401, F811 -- imported fixtures
 
 import json
 from concurrent.futures import ThreadPoolExecutor
@@ -17,25 +15,23 @@ import pytest
 
 from _waiting import wait_for
 from framework.state.state_commands import run
-from framework.state.state_databases import server, sql, url
+from framework.state.state_databases import sql
+from releases import PREVIOUS
 from releases.fleet import Fleet, under_load
-from releases.processes import LATEST, NEW, PATIENCE_S, state_command, thorough
-from releases.stores import CELL_FIRST, POSTGRES, STORES, site, view_objects
+from releases.processes import (
+    NEW,
+    PATIENCE_S,
+    SIDE_BY_SIDE,
+    UPGRADE,
+    state_command,
+    thorough,
+)
+from releases.stores import CELL_FIRST, DEPLOYS, POSTGRES, STORES, view_objects
 from synod.formats.services import Instance
 
-pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(600)]
+pytestmark = SIDE_BY_SIDE
 
-OLD = "0.6.0"
-SERVICE = Path(__file__).with_name("service_0_6_0.py")
-DEPLOYS = [
-    pytest.param("cell", OLD, NEW, id="cell-upgrade"),
-    thorough("cell", NEW, OLD, id="cell-rollback"),
-    thorough("cell", LATEST, NEW, id="cell-upgrade-latest"),
-    pytest.param("cell", NEW, LATEST, id="cell-rollback-latest"),
-    pytest.param("postgres", OLD, NEW, id="postgres-upgrade", marks=POSTGRES),
-    pytest.param("postgres", NEW, OLD, id="postgres-rollback", marks=[POSTGRES, pytest.mark.thorough]),
-    pytest.param("postgres", LATEST, NEW, id="postgres-upgrade-latest", marks=[POSTGRES, pytest.mark.thorough]),
-]
+SERVICE = Path(__file__).with_name("service_with_tables.py")
 
 ACCOUNTS = [
     {"name": "a", "email": "z@x", "balance": "9.50", "opened_at": "2027-07-01T00:00:00Z", "card": str(UUID(int=11))},
@@ -90,14 +86,7 @@ def published(synod_cell):
     """Return what an instance has published about its tables. A changed digest would count as a changed model."""
     cell = synod_cell.connect_blocking()
     found = {name: json.loads(cell.get(f"/state/bank/{name}")[0]) for name in ("schemas", "lifetimes", "shapes")}
-    models = found["schemas"]["models"]
-    for model in models:  # 0.7.0 has added the first two members, and no longer publishes the class's documentation
-        assert model.pop("changed", None) is None
-        model["schema"].pop("x-version", None)
-        for schema in (model["schema"], *model["schema"].get("$defs", {}).values()):
-            schema.pop("title", None)
-            schema.pop("description", None)
-    return found | {"schemas": models}
+    return found | {"schemas": found["schemas"]["models"]}
 
 
 @pytest.mark.parametrize(("store", "first", "second"), DEPLOYS)
@@ -110,8 +99,6 @@ def test_records_cursors_indexes_lifetimes_and_schemas_open_in_the_other_version
         pages = {query: get(http, "/accounts", query=query) for query in PAGES}
         created, schemas = view_objects(site, indexes=INDEXES), published(synod_cell)
         post(http, "/codes/short/add", device="phone")
-    if created:
-        assert any("synod_v2_" in definition for _, definition in created[0])
 
     wait_for(lambda: "/codes/" not in state(site, NEW, "--export"), "the end of a lifetime", PATIENCE_S)
     exported = export(site, first)
@@ -225,8 +212,7 @@ def check_retries(one, other, key):
 
 
 @pytest.mark.parametrize("store", STORES)
-@pytest.mark.parametrize("release", [thorough(OLD), LATEST])
-def test_both_versions_see_each_others_conflicts_responses_and_turns(site, synod_cell, release):
+def test_both_versions_see_each_others_conflicts_responses_and_turns(site, synod_cell):
     """Guards, sealed responses and claims only work across versions if both name and encode them alike."""
 
     def claimed_items(slow, fast):
@@ -236,7 +222,7 @@ def test_both_versions_see_each_others_conflicts_responses_and_turns(site, synod
 
     cell = synod_cell.connect_blocking()
     with Fleet(site, SERVICE) as fleet:
-        old, old_internal = fleet.start(release), internal_client(cell)
+        old, old_internal = fleet.start(PREVIOUS), internal_client(cell)
         new, new_internal = fleet.start(NEW), internal_client(cell, old_internal)
         check_conflicts(old, new, "x")
         check_conflicts(new, old, "y")
@@ -254,9 +240,7 @@ def test_both_versions_see_each_others_conflicts_responses_and_turns(site, synod
 
 
 @pytest.mark.parametrize("store", CELL_FIRST)
-@pytest.mark.parametrize(
-    ("service", "command"), [(OLD, NEW), thorough(NEW, OLD), thorough(LATEST, NEW), thorough(NEW, LATEST)]
-)
+@pytest.mark.parametrize(("service", "command"), [UPGRADE, thorough(NEW, PREVIOUS, id="rollback")])
 def test_the_command_of_one_version_edits_the_records_of_the_other(site, service, command):
     """A running instance checks an edit. Without one, the command uses the schemas that the instance has published."""
 
@@ -319,8 +303,7 @@ class Races:
 
 @pytest.mark.parametrize("store", [thorough("cell"), pytest.param("postgres", marks=POSTGRES)])
 @pytest.mark.parametrize(("instances", "races_per_step"), [(1, 8), thorough(2, 100)])
-@pytest.mark.parametrize("release", [thorough(OLD), LATEST])
-def test_a_rolling_upgrade_and_its_rollback_keep_values_unique(site, release, instances, races_per_step):
+def test_a_rolling_upgrade_and_its_rollback_keep_values_unique(site, instances, races_per_step):
     """Each race has one winner, whose sent call runs once. Payments between two other accounts continue meanwhile."""
     payments = []
 
@@ -341,11 +324,11 @@ def test_a_rolling_upgrade_and_its_rollback_keep_values_unique(site, release, in
     with Fleet(site, SERVICE) as fleet, ThreadPoolExecutor(Races.CALLERS) as pool:
         races = Races(fleet, pool)
         for _ in range(instances):
-            http = fleet.start(release)
+            http = fleet.start(PREVIOUS)
         for name in ("left", "right"):
             put(http, name=name, balance=100)
         with under_load(races.run, pay) as wait_for_calls:
-            for version in [NEW] * instances + [release] * instances:
+            for version in [NEW] * instances + [PREVIOUS] * instances:
                 http = fleet.start(version)
                 wait_for_calls(races_per_step)
                 fleet.stop_oldest()
@@ -354,7 +337,7 @@ def test_a_rolling_upgrade_and_its_rollback_keep_values_unique(site, release, in
         wait_for(lambda: len(get(http, "/journal")) >= len(races.winners), "the sent calls", PATIENCE_S)
         assert sorted(get(http, "/journal")) == sorted(races.winners)
 
-    assert races.versions_that_met == {frozenset(versions) for versions in ([release], [release, NEW], [NEW])}
+    assert races.versions_that_met == {frozenset(versions) for versions in ([PREVIOUS], [PREVIOUS, NEW], [NEW])}
     rows = export(site, NEW)
     assert [row for row in rows if "call" in row] == []
     held = [(row["state"]["email"], row["state"]["name"]) for row in rows if row["state"].get("email")]

@@ -1,4 +1,4 @@
-"""A service that was written for 0.3.0, with state, a keyed function and a job. Adapt it only with upgrade steps.
+"""A service with state, a keyed function and a job.
 
 Its state is in the database of `SHOP_DATABASE`, or else in the cell. As a program, it joins the service, sends the requests
 that its arguments name, such as `"POST /items/5 IDEMPOTENCY-KEY"`, and prints the responses.
@@ -6,7 +6,6 @@ that its arguments name, such as `"POST /items/5 IDEMPOTENCY-KEY"`, and prints t
 
 import asyncio
 import contextlib
-import inspect
 import json
 import os
 import sys
@@ -63,7 +62,6 @@ async def call(sku: str, padding: int = 0):
         return {"applied": "no", "detail": str(error)}
 
 
-UPGRADE_STEPS = {"atomic": False} if "atomic" in inspect.signature(synod.Service).parameters else {}
 app = synod.Service(
     "shop",
     api,
@@ -71,7 +69,7 @@ app = synod.Service(
     state=os.environ.get("SHOP_DATABASE", True),
     state_ttl_s=86_400,
     fenced=True,
-    **UPGRADE_STEPS,
+    atomic=False,
 )
 
 

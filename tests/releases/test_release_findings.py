@@ -1,7 +1,4 @@
-"""What 0.8.0 was the first to store means the same in this version and back: failing loops, `served` and `application.json`.
-
-The buckets of its tasks are in `test_release_tasks`.
-"""
+"""The previous release and this version read each other's failing loops, the mark `served` and `application.json`."""
 
 import json
 from pathlib import Path
@@ -11,17 +8,19 @@ import pytest
 import synod
 from _cells import config_document, write_config
 from _waiting import wait_for
-from releases.processes import NEW, PATIENCE_S, SYNOD, Site, wait_for_finding
+from releases.processes import (
+    PATIENCE_S,
+    ROLLBACK,
+    SIDE_BY_SIDE,
+    SYNOD,
+    UPGRADE,
+    Site,
+    wait_for_finding,
+)
 
-OLD = "0.8.0"
 SERVICE = Path(__file__).with_name("service_with_tasks.py")
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.requires("pure"),
-    pytest.mark.timeout(600),
-    pytest.mark.parametrize(("writer", "reader"), [(OLD, NEW), (NEW, OLD)], ids=["upgrade", "rollback"]),
-]
+pytestmark = [*SIDE_BY_SIDE, pytest.mark.parametrize(("writer", "reader"), [UPGRADE, ROLLBACK])]
 
 FAILING_LOOP = """
 import asyncio, synod

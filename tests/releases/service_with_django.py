@@ -1,4 +1,4 @@
-"""A Django project that was written for 0.7.0, with sessions, binary bytes and long records. Do not adapt it to later versions.
+"""A Django project with sessions, binary bytes and long records.
 
 Its records are in the database of `BANK_DATABASE`, or else in the cell.
 """

@@ -1,8 +1,8 @@
-"""A program that was written for 0.2.0. It uses a service, `fenced`, jobs, a limit and settings, and prints what it saw.
+"""A program that uses a service, `fenced`, jobs, a limit and settings, and prints what it saw.
 
-    program_0_2_0.py DISCOUNT
+    program_with_a_login.py DISCOUNT
 
-Its cell is that of `SYNOD_CONFIG`, and its database is in the working directory. Do not adapt it to later versions.
+Its cell is that of `SYNOD_CONFIG`, and its database is in the working directory.
 """
 
 import asyncio

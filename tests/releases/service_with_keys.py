@@ -1,4 +1,4 @@
-"""A FastAPI service that was correct in 0.2.0. Tests import it in the working tree, and run it with the frozen release.
+"""A FastAPI service with keys of many shapes. Tests import it in the working tree, and run it with the previous release.
 
 As a program it takes a cell and the service's name, joins, prints its templates, and then obeys lines such as
 `["direct", "/orders/5/pay"]`: it sends a POST to its own instance or through `Transport`, and prints the response.
@@ -50,7 +50,7 @@ def create(cell, name):
 
 async def main(hosts, name):
     service = create(hosts, name)
-    await service.start()  # under `async with`, old releases take a new FastAPI for one with a lifespan, and stand by
+    await service.start()
     async with synod.connect(hosts) as cell:
         print((await cell.get(f"/shards/{name}/settings"))[0].decode(), flush=True)
         transports = {"direct": httpx2.ASGITransport(service), "transport": synod.Transport(cell)}
