@@ -81,7 +81,7 @@ async def state(setup: Setup, **options: bool) -> object:
     """`synod.state()`: on PostgreSQL if there is a store, otherwise in the cell."""
     padding = "x" * int(os.environ.get(PADDING_BYTES, "0"))
     if RESPONSE_KEPT_S in os.environ:
-        from synod.framework.state.commit import _store  # a frozen release, which also runs this module, lacks it
+        from synod.framework.state.commit import _store
 
         assert _store.RESPONSE_KEPT_S, "the constant that this replaces must exist"
         _store.RESPONSE_KEPT_S = float(os.environ[RESPONSE_KEPT_S])

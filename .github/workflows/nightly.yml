@@ -26,6 +26,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          fetch-depth: 0 # the tests of upgrades take the previous release from the history
       - run: git config --global --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v2 # installs each Python
       # A container sees only the loop devices that existed at its start, and `make power-cuts` needs more.
@@ -44,6 +45,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          fetch-depth: 0 # the tests of upgrades take the previous release from the history
       - run: git config --global --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v2 # installs that Python
       - run: bash .ci/run --newest

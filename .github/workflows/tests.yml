@@ -61,6 +61,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          fetch-depth: 0 # the tests of upgrades take the previous release from the history
       - run: git config --global --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v2 # installs Python
       - run: bash .ci/run
