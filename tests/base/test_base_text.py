@@ -13,17 +13,11 @@ def test_a_byte_order_mark_is_no_text(text):
     assert text_of(text.encode()) == text_of(text.encode("utf-8-sig")) == text
 
 
-@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
-def test_another_encoding_is_named(encoding):
-    """UTF-16 is recognized with and without a byte-order mark."""
-    with pytest.raises(ValueError, match="saved as UTF-16: save it as UTF-8"):
-        text_of("id = 1\n".encode(encoding))
-
-
-def test_a_byte_that_is_no_utf_8_is_shown_with_its_line():
+@pytest.mark.parametrize("mark", [b"", b"\xef\xbb\xbf"])
+def test_another_encoding_is_refused_with_its_line(mark):
     """For example, a comment may be written in Latin-1."""
-    with pytest.raises(ValueError, match="line 2 contains the byte 0xe9, which is not UTF-8"):
-        text_of("id = 1\n# réplica\n".encode("latin-1"))
+    with pytest.raises(ValueError, match=r"^line 2 is not UTF-8\. Save the file as UTF-8$"):
+        text_of(mark + "id = 1\n#\xe9\n".encode("latin-1"))
 
 
 def test_only_one_of_a_thing_is_singular():

@@ -3,14 +3,28 @@
 from __future__ import annotations
 
 import codecs
-import textwrap
+import re
+import ssl
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 
+from _cells import synod
 from _certificates import CELL_ID, authority, replica_files
-from synod.certs import CertError, Files, Request, issue, load, read_pem, replica_uri, validity_of_login
+from _chains import DAMAGED, MIDDLE, OWN, ROOT, UNTIDY, as_bytes, der, shake_hands
+from synod.certs import (
+    Bundle,
+    CertError,
+    Files,
+    Request,
+    client_context,
+    issue,
+    load,
+    read_pem,
+    replica_uri,
+    validity_of_login,
+)
 from synod.server._security import contents
 
 NOW = datetime.now(UTC)
@@ -44,27 +58,53 @@ def test_a_byte_order_mark_is_ignored(tmp_path: Path) -> None:
     assert load(files).names == {replica_uri(CELL_ID, 1)}
 
 
-@pytest.mark.parametrize("separator", ["", "\n  "], ids=["joined", "indented"])
-def test_an_untidy_intermediate_authority_stays_in_the_chain(tmp_path: Path, separator: str) -> None:
-    """`load` shakes hands with itself, which fails without the intermediate authority."""
-    files = with_intermediate(tmp_path, days=5)
-    files.cert.write_text(files.cert.read_text().replace("-----\n-----", f"-----{separator}-----"))
-    assert load(files).expires - NOW < timedelta(days=6)
+def with_chain(directory: Path, chain: bytes | str) -> Files:
+    files = replica_files(directory)
+    files.cert.write_bytes(as_bytes(chain))
+    files.key.write_text(OWN.key)
+    return files
 
 
-def test_an_indented_authority_does_not_hide_the_next_one(tmp_path: Path) -> None:
+def login_of(files: Files) -> ssl.SSLContext:
+    return client_context(read_pem(files.ca), (read_pem(files.cert), read_pem(files.key, is_secret=True)))
+
+
+@pytest.mark.parametrize("name", UNTIDY)
+def test_a_replica_and_a_client_present_an_untidy_chain_whole(tmp_path: Path, name: str) -> None:
+    """Each side knows only the root, so it needs the other's intermediate authority."""
+    files = with_chain(tmp_path, UNTIDY[name](OWN.cert, MIDDLE.cert))
+    for presented in shake_hands(login_of(files), load(files).server):
+        assert presented[:2] == [der(OWN.cert), der(MIDDLE.cert)]
+
+
+@pytest.mark.parametrize("name", UNTIDY)
+@pytest.mark.parametrize("order", [1, -1])
+def test_each_authority_of_an_untidy_file_is_trusted(tmp_path: Path, name: str, order: int) -> None:
+    files = with_chain(tmp_path, OWN.cert + MIDDLE.cert)
+    files.ca.write_bytes(as_bytes(UNTIDY[name](*[authority("other").cert, ROOT.cert][::order])))
+    assert all(shake_hands(login_of(files), load(files).server))
+
+
+@pytest.mark.parametrize("name", DAMAGED)
+@pytest.mark.parametrize("file", ["ca", "cert", "key"])
+def test_a_file_that_cannot_be_read_whole_is_refused(tmp_path: Path, name: str, file: str) -> None:
+    """The handshake would succeed without the damaged certificate. It may be needed later, or by another machine."""
     files = replica_files(tmp_path)
-    files.ca.write_text(textwrap.indent(authority("other").cert, "  ") + files.ca.read_text())
-    assert load(files).names == {replica_uri(CELL_ID, 1)}
+    path = getattr(files, file)
+    key, first = (path.read_bytes(), files.cert) if file == "key" else (b"", path)
+    path.write_bytes(key + as_bytes(DAMAGED[name](first.read_text(), authority("other").cert)))
+    for use in (load, login_of):
+        with pytest.raises(CertError, match=f"^{re.escape(str(path))} (has|cannot be read)"):
+            use(files)
 
 
-def test_a_certificate_that_is_ignored_gets_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    files = replica_files(tmp_path)
-    files.cert.write_text(files.cert.read_text() + "issuer: " + files.ca.read_text())
-    files.ca.write_text(files.ca.read_text() + authority("other").cert[:200])
-    load(files)
-    assert "replica.pem has a certificate that is left out" in caplog.text
-    assert "ca.pem has a certificate that is incomplete" in caplog.text
+def test_a_change_of_the_ca_does_not_drop_a_damaged_authority(tmp_path: Path) -> None:
+    assert synod("init", "prod", "a.example", "b.example", "c.example", cwd=tmp_path).returncode == 0
+    path = tmp_path / "prod/ca/ca.pem"
+    path.write_text(damaged := path.read_text() + ROOT.cert[1:])
+    with pytest.raises(CertError, match=r"ca\.pem has an incomplete"):
+        Bundle.open(tmp_path / "prod").change_authority()
+    assert path.read_text() == damaged
 
 
 def test_a_key_that_every_user_can_read_counts_as_a_change(tmp_path: Path) -> None:

@@ -103,7 +103,7 @@ def open_to_all(files: Files, _: Files) -> None:
     ("damage", "sentence"),
     [
         (swapped, "replica.key does not belong to .*replica.pem"),
-        (cut, "replica.pem has no|replica.pem or .*replica.key cannot be read"),
+        (cut, "replica.pem has an incomplete certificate"),
         (gone, "replica.key cannot be read: No such file or directory"),
         (empty, "ca.pem has no certificate"),
         (open_to_all, "every user can read .*replica.key. Run `chmod 600 .*replica.key`"),

@@ -295,7 +295,7 @@ def test_a_config_that_cannot_be_read_is_refused(tmp_path):
     (tmp_path / "broken.toml").write_bytes(b"id = \xff\n")
     assert "broken.toml is not valid TOML" in refused(tmp_path / "broken.toml")
     (tmp_path / "broken.toml").write_bytes("id = 1\n".encode("utf-16"))
-    assert "it is saved as UTF-16: save it as UTF-8" in refused(tmp_path / "broken.toml")
+    assert "is not UTF-8. Save the file as UTF-8" in refused(tmp_path / "broken.toml")
     (tmp_path / "marked.toml").write_bytes(b"\xef\xbb\xbfid = 1\n")
     assert "the section [listen] is missing" in refused(tmp_path / "marked.toml")
 

@@ -27,11 +27,12 @@ from ._bundle import (
 )
 from ._errors import CertError
 from ._explain import explain
-from ._files import Pem, add_certificate, certificates_in, closing, read_pem
+from ._files import add_certificate, closing, read_pem
 from ._identity import Files, Identity, demand_host, expires_soon, load, names_of, replica_uri
 from ._issue import Pair, Request, checked_host, checked_name, issue, self_signed
 from ._keyring import OPERATOR_SUBJECT, Keyring, find_keyring, fingerprint_in, require_keyring
 from ._login import client_context, validity_of_login
+from ._pem import Pem, certificates_in, private_key_in, whole_chain
 from ._secret import NEW_CELL_WITHIN_S, SECRET, SECRET_FILE, Secret, is_older, is_superseded, parse_secrets
 from ._site import SiteId, site_in
 from ._subject import subject_in, subject_of
@@ -77,6 +78,7 @@ __all__ = [
     "load",
     "names_of",
     "parse_secrets",
+    "private_key_in",
     "read_pem",
     "replica_uri",
     "require_keyring",
@@ -86,6 +88,7 @@ __all__ = [
     "subject_of",
     "unpacked",
     "validity_of_login",
+    "whole_chain",
     "write_file",
     "write_user",
 ]

@@ -2,34 +2,16 @@
 
 from __future__ import annotations
 
-import codecs
-import logging
 import os
-import re
 import ssl
-from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
 
+from synod.base import text_of
 from synod.runtime.files import read_stream
-from synod.runtime.pem import describe_skipped, repair_chain
 from synod.runtime.platform import group_name, is_world_readable, owns, secret_as_file
 
 from ._errors import CertError
-
-_log: Final = logging.getLogger("synod.certs")
-
-_CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
-_BEGINNING: Final = re.compile(r"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----")
-_PRIVATE_KEY: Final = re.compile(r"-----BEGIN ([A-Z ]*)PRIVATE KEY-----")
-
-
-@dataclass(frozen=True, slots=True)
-class Pem:
-    """PEM text and its source: a path, or the key of a configuration that contains it."""
-
-    text: str = field(repr=False)
-    source: str
+from ._pem import Pem, private_key_in, whole_chain
 
 
 def read_pem(path: Path, *, is_secret: bool = False) -> Pem:
@@ -38,18 +20,20 @@ def read_pem(path: Path, *, is_secret: bool = False) -> Pem:
     It may be readable by a group, since Kubernetes gives secrets to a group.
 
     Raises:
-        CertError: the file cannot be read, or every user can read the secret.
+        CertError: the file cannot be read or is not UTF-8, or every user can read the secret.
     """
     try:
         with path.open("rb") as file:
             status = os.fstat(file.fileno())
-            data = read_stream(file).removeprefix(codecs.BOM_UTF8)
-            text = data.decode("ascii", "replace")  # other characters appear only in comments
+            text = text_of(read_stream(file))
     except PermissionError as failure:
         how = f". Run `{_opening(path)}`" if group_name() and os.access(path.parent, os.X_OK) else ""
         raise CertError(f"{path} cannot be read: {failure.strerror}{how}") from failure
     except OSError as failure:
         raise CertError(f"{path} cannot be read: {failure.strerror}") from failure
+    except ValueError as wrong:
+        binary = "" if is_secret else ". If it has a binary certificate, convert that with `openssl x509 -inform der`"
+        raise CertError(f"{path} cannot be read: {wrong}{binary}") from None
     if is_secret and is_world_readable(status):
         raise CertError(
             f"every user can read {path}. Run `{closing(path, status)}`. For a Kubernetes Secret, set `defaultMode: "
@@ -74,30 +58,16 @@ def _opening(path: Path) -> str:
     return f"sudo chgrp {group_name()} {path} && sudo chmod 640 {path}"
 
 
-def certificates_in(text: str) -> list[str]:
-    """Return each certificate of a PEM text, without other text in it."""
-    return [f"{found}\n" for found in _CERTIFICATE.findall(text)]
-
-
 def add_authorities(context: ssl.SSLContext, authorities: Pem) -> None:
     """Let a context trust these authorities.
 
     Raises:
         CertError: there is no certificate, or one is damaged.
     """
-    found = certificates_in(authorities.text)
+    found = whole_chain(authorities)
     if not found:
         raise CertError(f"{authorities.source} has no certificate. Copy the cell's ca.pem again")
-    if len(_BEGINNING.findall(authorities.text)) > len(found):
-        _log.warning(
-            "%s has a certificate that is incomplete or in another format, and is ignored. Copy the file again.",
-            authorities.source,
-        )
-    lines = "".join(found).splitlines()  # OpenSSL misses an indented END, and then drops the next certificate
-    try:
-        context.load_verify_locations(cadata="".join(f"{line.strip()}\n" for line in lines))
-    except ssl.SSLError as broken:
-        raise CertError(f"{authorities.source} has a corrupted certificate. Copy the cell's ca.pem again") from broken
+    context.load_verify_locations(cadata="".join(found))
 
 
 def add_certificate(context: ssl.SSLContext, cert: Pem, key: Pem) -> None:
@@ -106,20 +76,20 @@ def add_certificate(context: ssl.SSLContext, cert: Pem, key: Pem) -> None:
     Raises:
         CertError: the certificate or the key is missing or damaged, or they do not belong together.
     """
-    if not _CERTIFICATE.search(cert.text):
+    chain = whole_chain(cert)
+    if not chain:
         raise CertError(f"{cert.source} has no complete certificate. Copy the file again")
-    kind = _PRIVATE_KEY.search(key.text)
-    if kind is None:
+    private_key = private_key_in(key.text)
+    if private_key is None:
         raise CertError(f"{key.source} has no private key. Copy the file again")
-    if "ENCRYPTED" in kind[1] or "Proc-Type: 4,ENCRYPTED" in key.text:
+    if "ENCRYPTED" in private_key:
         raise CertError(
             f"{key.source} is encrypted, and synod cannot ask for a password. Store the key decrypted, with mode 600"
         )
-    chain = repair_chain(cert.text.encode("ascii", "ignore"))
-    if chain.skipped:
-        _log.warning("%s", describe_skipped(cert.source, chain.skipped))
+    # A certificate in the key's file goes first, so that `synod install` can replace both with one rename.
+    text = "".join([private_key, *whole_chain(key), *chain])
     try:
-        with secret_as_file(f"{key.text}\n{chain.text.decode()}") as path:
+        with secret_as_file(text) as path:
             context.load_cert_chain(path)
     except ssl.SSLError as broken:
         if broken.reason == "KEY_VALUES_MISMATCH":

@@ -14,8 +14,9 @@ from synod.runtime.dates import utc_time
 
 from ._errors import CertError
 from ._explain import EXPIRED, NOT_YET_VALID, RENEW_JOINED, UNKNOWN_CA, WRONG_NAME, WRONG_USAGE
-from ._files import Pem, add_authorities, add_certificate, certificates_in, read_pem
+from ._files import add_authorities, add_certificate, read_pem
 from ._handshake import Refused, greet
+from ._pem import Pem, certificates_in
 
 IGNORE_DATES: Final = 0x200000
 """OpenSSL's `X509_V_FLAG_NO_CHECK_TIME`, for which Python has no name."""

@@ -23,10 +23,11 @@ from synod.base import ConfigError
 from synod.runtime.durable import sync_input
 
 from ._errors import CertError
-from ._files import Pem, certificates_in, read_pem
+from ._files import read_pem
 from ._identity import Files, demand_host, load, replica_uri
 from ._issue import LOOPBACK_NAMES, Pair, Request, issue, issue_forever
 from ._login import client_context
+from ._pem import Pem, certificates_in
 from ._secret import SECRET, SECRET_FILE, Secret, secrets_in
 from ._site import SiteId
 from ._subject import issuer_in

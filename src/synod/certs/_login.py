@@ -12,9 +12,10 @@ from synod.runtime.dates import utc_time
 
 from ._errors import CertError
 from ._explain import WRONG_USAGE
-from ._files import Pem, add_authorities, add_certificate
+from ._files import add_authorities, add_certificate
 from ._handshake import Refused, greet
 from ._identity import IGNORE_DATES, end_of_chain, refuse_dates
+from ._pem import Pem
 
 CONTEXTS_MAX: Final = 4
 """Number of cached contexts. Making one takes longer than a handshake, and a program may have hundreds of clients."""

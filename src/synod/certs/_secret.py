@@ -207,7 +207,4 @@ def secrets_in(variables: Mapping[str, str] = os.environ) -> tuple[Secret, ...]:
             f"{SECRET_FILE} must be the path of an existing file, but it looks like a secret. Set {SECRET} instead."
         )
     source = f"the content of {named} ({SECRET_FILE})"
-    text = read_pem(Path(named), is_secret=True).text
-    if "\0" in text:  # as the `>` of Windows PowerShell writes it
-        raise ConfigError(f"{source} is UTF-16 or not text. Save the file as UTF-8.")
-    return parse_secrets(text, source)
+    return parse_secrets(read_pem(Path(named), is_secret=True).text, source)

@@ -217,10 +217,10 @@ class Credentials:
     @property
     def authorities(self) -> str | None:
         """The trusted CA certificates as PEM, without whatever else their file holds, such as a key; None without TLS."""
-        from synod.certs import certificates_in
+        from synod.certs import whole_chain
 
         known = self._pem("ca")
-        return None if known is None else "".join(certificates_in(known.text))
+        return None if known is None else "".join(whole_chain(known))
 
     @property
     def validity(self) -> tuple[datetime, datetime] | None:

@@ -17,8 +17,6 @@ MIB: Final = 1 << 20
 CONFIG_BYTES_MAX: Final = MIB
 """For configs and credentials. The largest real one is a bundle of all public CAs, which has a quarter of this size."""
 
-_PART_BYTES: Final = MIB
-
 
 class FileTooLarge(OSError):
     """A file exceeds its limit. It is an `OSError`, so callers report it like any other file that cannot be read."""
@@ -32,21 +30,16 @@ class FileTooLarge(OSError):
 
 
 def read_stream(stream: IO[bytes], bytes_max: int = CONFIG_BYTES_MAX) -> bytes:
-    """Read an open file to its end.
+    """Read an open file to its end. It must be buffered, or `read` returns only the first part of a pipe.
 
     Raises:
         FileTooLarge: more than `bytes_max` bytes are left in it.
         OSError: it cannot be read.
     """
-    parts, left = [], bytes_max + 1
-    while True:
-        wanted = min(left, _PART_BYTES)  # Python allocates as much as is asked for
-        parts.append(stream.read(wanted))
-        left -= len(parts[-1])
-        if not left:
-            raise FileTooLarge(bytes_max)
-        if len(parts[-1]) < wanted:  # another read would make a terminal wait for a second Ctrl-D
-            return b"".join(parts)
+    data = stream.read(bytes_max + 1)
+    if len(data) > bytes_max:
+        raise FileTooLarge(bytes_max)
+    return data
 
 
 def read_file(path: str | Path, bytes_max: int = CONFIG_BYTES_MAX) -> bytes:

@@ -19,10 +19,9 @@ import pytest
 from _backup_files import CONFIGURATION, file_of, written
 from _cells import clean_environment, synod
 from _waiting import wait_for
-from synod.base import SynodError, UserError
+from synod.base import UserError
 from synod.certs import Secret
 from synod.core.tree import Tree
-from synod.framework.settings._files import parse_file
 from synod.framework.state.admin._lines import parse_lines
 from synod.server import free_ports
 from synod.tools.backup._file import Damaged, as_regular_file, open_backup
@@ -72,14 +71,12 @@ def test_decompression_stops_at_the_size_of_the_backup(compress, tmp_path):
         tracemalloc.stop()
 
 
-def test_other_formats_are_named(tmp_path):
-    """During a recovery, "not a backup" would be alarming and wrong."""
+@pytest.mark.parametrize("kind", ["zip", "tar", "gztar"])
+def test_another_format_gets_its_remedy(kind, tmp_path):
+    """During a recovery, "not a backup" alone would be alarming."""
     written(tmp_path / "plain", BACKUP)
-    for kind, name in (("zip", "zip"), ("tar", "tar archive"), ("gztar", "tar archive")):
-        with pytest.raises(UserError, match=rf"{name}\. Nothing was changed"):
-            read(shutil.make_archive(str(tmp_path / "packed"), kind, tmp_path, "plain"))
-    with pytest.raises(UserError, match="zstd -dc"):
-        read(written(tmp_path / "packed", b"\x28\xb5\x2f\xfd" + bytes(20)))
+    with pytest.raises(UserError, match="unpack it first"):
+        read(shutil.make_archive(str(tmp_path / "packed"), kind, tmp_path, "plain"))
 
 
 def test_an_indented_or_compressed_export_gets_its_remedy():
@@ -88,15 +85,8 @@ def test_an_indented_or_compressed_export_gets_its_remedy():
     for value, program in (([row, row], r"'\.\[\]'"), (row, r"'\.'")):
         with pytest.raises(UserError, match=f"indented JSON with: jq -c {program}"):
             parse_lines(json.dumps(value, indent=2).encode(), "export")
-    with pytest.raises(UserError, match="compressed with xz"):
+    with pytest.raises(UserError, match="Decompress it first"):
         parse_lines(lzma.compress(json.dumps(row).encode()), "export")
-
-
-@pytest.mark.parametrize("text", ["a: 1\nb:\xa02\nc: 3\n", "\nb:\xa02\n", "a = 1\nb =\xa02\n", '{\n"b":\xa02}'])
-def test_a_no_break_space_is_reported_for_its_own_line(text):
-    """It is invisible in an editor."""
-    with pytest.raises(SynodError, match="Line 2 has the character NO-BREAK SPACE"):
-        parse_file(text.encode(), "settings")
 
 
 @pytest.mark.slow

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import threading
-import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,7 +13,7 @@ from bench.peers import free_ports
 
 from _cells import config_document, sentence, synod, write_config
 from synod import local
-from synod.base import BadArguments, NoNode, UserError, parse_toml
+from synod.base import BadArguments, NoNode, UserError
 from synod.client import connect
 from synod.framework.settings import Editor, Invalid, Typed, parse_file
 from synod.framework.state.admin import parse_lines
@@ -99,43 +98,18 @@ def test_a_file_of_exactly_the_limit_is_read(limit, tmp_path):
     [
         ("x = " + "[" * 5000 + "]" * 5000, "nested too deeply"),
         ("x = " + "{a = " * 5000 + "1" + "}" * 5000, "nested too deeply"),
-        ("x = " + "{a.a.a.a.a.a.a.a.a = " * 20 + "1" + "}" * 20, "nested too deeply"),
-        ("a." * 2000 + "a = 1", "nested too deeply"),
-        ("[" + '"a" . ' * 2000 + "a]", "nested too deeply"),
-        ("id = 0x" + "f" * 5000, "more than 1,000 characters"),
-        ("id =\u00a01", "U+00A0 is not a plain space"),
+        ("id = " + ("{" + "a." * 900 + "a = ") * 200 + "1" + "}" * 200, "nested too deeply"),
+        ("id = 0x" + "f" * 5000, "4300 digits"),
+        ("id =\u00a01", "line 2, column 5"),
     ],
-    ids=["arrays", "tables", "tables with dots", "dotted key", "dotted header", "number", "invisible"],
+    ids=["arrays", "tables", "tables with dots", "number", "invisible"],
 )
-def test_toml_beyond_the_limits_is_refused_with_its_line(kind, text, why, tmp_path):
-    """Python's parser would crash with a RecursionError, or take minutes and gigabytes."""
+def test_toml_that_python_cannot_handle_is_refused_with_its_file(kind, text, why, tmp_path):
+    """There is no traceback, from the parser or from a message that quotes the value."""
     (tmp_path / "deep.toml").write_text(f"# a comment\n{text}\n")
     said = refusal(kind, tmp_path / "deep.toml")
     assert why in said
-    assert "line 2" in said
-
-
-def test_the_number_of_tables_is_limited():
-    """A megabyte of dotted keys would take half a gigabyte of memory."""
-    with pytest.raises(ValueError, match="more than 100,000 tables"):
-        parse_toml("".join(f"k{number}{'.a' * 50} = 1\n" for number in range(2001)))
-
-
-def test_strings_comments_and_siblings_do_not_count_as_nesting():
-    """Valid TOML gives the same result as without the limits."""
-    noise = "[{.\u00a0" * 100 + "w" * 2000
-    text = "\n".join(
-        [
-            f"# {noise} '",
-            f'basic = "\\" {noise} \\\\"',
-            f"literal = '{noise}\\'",
-            f'long = """\n"" {noise}\\"""\n{noise}""""',
-            f"long_literal = '''\n'' {noise}\n{noise}''''",
-            f"list = [{'[1.5, {a.b = 2}], ' * 100}]",
-            *["[[peers]]\nlisten.client = 1.5"] * 100,
-        ]
-    )
-    assert parse_toml(text) == tomllib.loads(text)
+    assert "deep.toml" in said
 
 
 @pytest.mark.parametrize(

@@ -36,7 +36,7 @@ def test_a_stream_of_json_lines_is_taken_in_order() -> None:
         (b'{"id": "r", "type": "write", "key": "k", "op": "steal", "quantity": 1}', "its op is neither"),
         (b'{"id": "r", "type": "write", "key": "k", "op": "restock", "quantity": 0}', "its quantity must be"),
         (b'{"id": "r", "type": "write", "key": "k", "op": "restock", "quantity": true}', "its quantity must be"),
-        ('{"id": "r", "type": "read", "key": "k"}'.encode("utf-16"), "it is saved as UTF-16"),
+        ('{"id": "r", "type": "read", "key": "k"}'.encode("utf-16"), "Save the file as UTF-8"),
         (b"[", "it starts an array: write one request per line"),
         (b'{"id": "r-1", "type": "read", "key": "other"}', "reuses the id 'r-1' of line 1 for a different request"),
         (b'{"id": "r", "type": "read", "key": ".."}', "its key is '..', which cannot be part of a URL's path"),

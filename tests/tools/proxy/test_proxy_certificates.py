@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 import synod
 from _waiting import PATIENCE_S, wait_for, wait_until
-from synod.tools.proxy import ProxyOptions, _haproxy, _proxy, find_haproxy, read_certificate, run_proxy
+from synod.tools.proxy import ProxyOptions, _haproxy, _proxy, find_haproxy, run_proxy
 from synod.tools.proxy._expiry import ExpiryWatch
 from tools.proxy.proxy_parts import site as site
 
@@ -69,11 +69,6 @@ def test_a_warning_is_repeated_hourly_and_the_expiry_is_announced_at_once(caplog
         assert [message.split()[4] for message in caplog.messages] == words
 
 
-def test_dates_that_cannot_be_read_get_a_warning(caplog):
-    ExpiryWatch(certificate().replace(b"\nMI", b"\nXX", 1), Path("site.pem")).check(NOW)
-    assert "cannot read the dates" in caplog.text
-
-
 @pytest.mark.slow
 @pytest.mark.requires("haproxy")
 def test_the_proxy_starts_with_an_expired_certificate_and_watches_the_one_in_use(site, tmp_path):
@@ -97,9 +92,9 @@ def test_no_file_freezes_a_reload(site, tmp_path):
         (
             (certificate() * 600 + KEY_PEM, "limited to 140 KiB"),
             (certificate() * 3_000 + KEY_PEM, "larger than the limit of 1 MiB"),
-            (certificate() + many_keys, "has no private key"),
+            (certificate() + many_keys, "incomplete certificate or key"),
             (b"", "has no certificate"),
-            (random.Random(1).randbytes(100_000), "has no certificate"),
+            (random.Random(1).randbytes(100_000), "is not UTF-8"),
             (None, "within 5 s"),
         ),
         1,
@@ -127,7 +122,7 @@ def test_an_untidy_file_works_at_a_reload_and_at_a_start(site, tmp_path):
     proxy = site.proxy("--cert", pem)
     for spoil in (
         lambda text: text.replace(b"\n", b"\r\n"),
-        lambda text: b"\xef\xbb\xbf" + text.replace(b"-----\n-----", b"-----\n\0\n\xff\n-----"),
+        lambda text: b"\xef\xbb\xbf" + text.replace(b"-----\n-----", b"-----\n\0\n\xc3\xa9\n-----"),
         lambda text: b"#" * (_haproxy.RELOAD_BYTES_MAX - len(text) - 1) + b"\n" + text,
         lambda text: text.replace(b"\n", b"\n\n \n"),
     ):
@@ -186,7 +181,7 @@ async def test_a_reload_survives_a_hanging_file_system_and_small_socket_buffers(
 def test_the_search_for_a_key_takes_linear_time(tmp_path):
     """A quadratic search takes minutes for this file. It holds the interpreter's lock, so it runs in another process."""
     pem = tmp_path / "site.pem"
-    pem.write_bytes(certificate() + KEY_PEM + b"-----BEGIN PRIVATE KEY-----" * 28_000 + b"-----END " * 28_000)
-    program = "import pathlib, sys, synod.tools.proxy as proxy; proxy.read_certificate(pathlib.Path(sys.argv[1]), None)"
-    subprocess.run([sys.executable, "-c", program, pem], check=True, timeout=PATIENCE_S)
-    assert read_certificate(pem, None).endswith(KEY_PEM)
+    pem.write_bytes(certificate() + b"-----BEGIN PRIVATE KEY-----" * 28_000 + b"-----END " * 28_000 + KEY_PEM)
+    program = "import sys, synod.certs as certs; print(certs.private_key_in(open(sys.argv[1]).read()), end='')"
+    done = subprocess.run([sys.executable, "-c", program, pem], check=True, timeout=PATIENCE_S, capture_output=True)
+    assert done.stdout == KEY_PEM

@@ -83,7 +83,8 @@ class BackupHeader:
         """
         data = read(HEADER_BYTES)
         if data[:8] != _MAGIC[: len(data)] or not data:
-            raise UserError(f"{path} is not a backup of a cell: it {'has another file format' if data else 'is empty'}")
+            why = "has another file format. If it is archived, encrypted or compressed, unpack it first"
+            raise UserError(f"{path} is not a backup of a cell: it {why if data else 'is empty'}")
         if len(data) < HEADER_BYTES:
             raise Corruption(
                 f"{path} is truncated: it has {len(data)} bytes, but the header alone takes {HEADER_BYTES}"

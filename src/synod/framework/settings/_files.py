@@ -5,11 +5,10 @@ from __future__ import annotations
 import codecs
 import datetime as dt
 import re
-import unicodedata
 from pathlib import PurePath
 from typing import Any, Final
 
-from synod.base import parse_toml
+from synod.base import parse_toml, text_of
 
 from ._errors import Invalid
 from ._input import Scalar, number, parse_json, unique
@@ -42,10 +41,9 @@ def parse_file(data: bytes, name: str) -> dict[str, Any]:
     """
     is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
-        text = data.decode("utf-16" if is_utf16 else "utf-8-sig")
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise Invalid(f"{name}, line {line}, is not UTF-8. Nothing was published. Save the file as UTF-8.") from None
+        text = data.decode("utf-16") if is_utf16 else text_of(data)
+    except ValueError as error:
+        raise Invalid(f"{name} cannot be read: {error}. Nothing was published.") from None
     text = re.sub(r"\r\n?", "\n", text)
     form = PurePath(name).suffix.lower().removeprefix(".").replace("yml", "yaml")
     if form not in _PARSERS:
@@ -54,21 +52,10 @@ def parse_file(data: bytes, name: str) -> dict[str, Any]:
         values = _PARSERS[form](text)
     except (ValueError, RecursionError) as error:
         why = "it is nested too deeply" if isinstance(error, RecursionError) else error
-        raise Invalid(f"{name} is not valid {form.upper()}: {why}. Nothing was published.{_space_hint(text)}") from None
+        raise Invalid(f"{name} is not valid {form.upper()}: {why}. Nothing was published.") from None
     if not isinstance(values, dict) or not values:
-        raise Invalid(
-            f"{name} must contain a mapping of setting names to values. Nothing was published.{_space_hint(text)}"
-        )
+        raise Invalid(f"{name} must contain a mapping of setting names to values. Nothing was published.")
     return values
-
-
-def _space_hint(text: str) -> str:
-    """Point to a character that only looks like a space. Parsers take it for text, and may blame a later line."""
-    found = re.search(r"[^\S\x00-\x7f]|\u200b", text)
-    if found is None:
-        return ""
-    line = text.count("\n", 0, found.start()) + 1
-    return f" Line {line} has the character {unicodedata.name(found[0], 'NEXT LINE')}, which is not an ordinary space."
 
 
 def _toml(text: str) -> object:

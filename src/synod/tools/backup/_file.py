@@ -18,7 +18,7 @@ from typing import IO, TYPE_CHECKING, Final
 
 from synod.base import Corruption, NotApplied, UserError
 from synod.runtime import platform
-from synod.runtime.compression import HEAD_BYTES, packing_of, unpacked
+from synod.runtime.compression import HEAD_BYTES, is_compressed, unpacked
 
 if TYPE_CHECKING:
     from synod.core.storage import BackupHeader, BackupReader
@@ -146,7 +146,7 @@ def _is_stream(path: str) -> bool:
         if not stat.S_ISREG(mode):
             return stat.S_ISFIFO(mode)
         with open(path, "rb", buffering=0) as file:  # noqa: PTH123
-            return packing_of(platform.read_at(file.fileno(), HEAD_BYTES, 0)) is not None
+            return is_compressed(platform.read_at(file.fileno(), HEAD_BYTES, 0))
     except OSError:
         return False  # opening it reports the reason
 

@@ -107,7 +107,7 @@ def _readdress_logins(bundle: Bundle) -> None:
     """Write the cell's addresses into the logins in its directory. Their certificates stay the same."""
     line = format_toml({"cell": bundle.clients}).strip()
     for path in bundle.directory.glob(f"*/{bundle.login.name}"):
-        write_file(path, re.sub(r"^cell = .*$", line, path.read_text("utf-8"), count=1, flags=re.MULTILINE))
+        write_file(path, re.sub(r"^cell = .*$", line, path.read_text("utf-8-sig"), count=1, flags=re.MULTILINE))
 
 
 def _new_hosts(hosts: Sequence[str], machines: Sequence[Machine]) -> list[str]:

@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
 from synod.base import ZXIDS_PER_MILLISECOND, UserError
-from synod.certs import CertError, certificates_in, fingerprint_in, load, replica_uri
+from synod.certs import CertError, certificates_in, fingerprint_in, load, read_pem, replica_uri
 from synod.tools.common import Report
 
 from ._file import open_backup
@@ -89,10 +89,7 @@ def _uses_a_secret(config: Config) -> bool:
     if config.tls is None:
         return False
     load(config.tls)  # explains an unusable file
-    return any(
-        fingerprint_in(ssl.PEM_cert_to_DER_cert(one))
-        for one in certificates_in(config.tls.cert.read_text("ascii", "replace"))
-    )
+    return any(fingerprint_in(ssl.PEM_cert_to_DER_cert(one)) for one in certificates_in(read_pem(config.tls.cert).text))
 
 
 def check_clock(file: str, reader: BackupReader) -> None:

@@ -12,7 +12,6 @@ suspicious gets a warning. Start with `read_crontab`. Ref: crontab(5) of Debian'
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 import time
@@ -23,7 +22,7 @@ from typing import Final
 
 import click
 
-from synod.base import BadArguments, UserError
+from synod.base import BadArguments, UserError, text_of
 from synod.framework.jobs import NeverDue, cron_schedule, is_utc
 from synod.runtime.files import FileTooLarge, read_file
 from synod.tools.guarded import Entry, time_limit_of
@@ -60,17 +59,13 @@ def load_crontab(file: str, tz: str | None, *, time_limit: float | None, warn: W
     """
     path = Path(file)
     try:
-        data = read_file(path, BYTES_MAX)
+        text = text_of(read_file(path, BYTES_MAX))
     except FileTooLarge:
         raise UserError(
             f"{file} is larger than {BYTES_MAX >> 20} MiB, the limit for a crontab: check that it is the right file"
         ) from None
     except (OSError, ValueError) as failure:
         raise UserError(f"{file} cannot be read: {getattr(failure, 'strerror', None) or failure}") from failure
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        raise UserError(f"{file} is encoded as UTF-16: save it as UTF-8")
-    # Like cron, pass the bytes on to the shell whatever the locale is. Job names are UTF-8 on every host.
-    text = data.decode("utf-8-sig", errors="surrogateescape")
     is_system = path.absolute().parent.name == "cron.d" or path.absolute() == Path("/etc/crontab")
     try:
         entries = read_crontab(

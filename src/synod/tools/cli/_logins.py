@@ -6,6 +6,7 @@ import re
 import sys
 from typing import TYPE_CHECKING, Final
 
+from synod.base import text_of
 from synod.client._internal import split_chroot
 from synod.runtime.durable import write_file
 from synod.runtime.files import read_file
@@ -15,7 +16,7 @@ from ._output import print_error
 if TYPE_CHECKING:
     from synod.certs import Bundle
 
-_CELL: Final = re.compile(r'^cell = "([^"]*)"$', re.MULTILINE)
+_CELL: Final = re.compile(r'^cell = "([^"]*)"\r?$', re.MULTILINE)
 
 
 def update_logins(before: Bundle, after: Bundle) -> None:
@@ -25,7 +26,7 @@ def update_logins(before: Bundle, after: Bundle) -> None:
         return
     for path in (after.directory / user / after.login.name for user in after.users):
         try:
-            text = read_file(path).decode(errors="replace")
+            text = text_of(read_file(path))
             if (line := _CELL.search(text)) is None:
                 continue
             hosts, chroot = split_chroot(line[1])
@@ -33,8 +34,9 @@ def update_logins(before: Bundle, after: Bundle) -> None:
                 write_file(path, f"{text[: line.start(1)]}{after.clients}{chroot}{text[line.end(1) :]}")
         except FileNotFoundError:
             continue  # it was moved to where its user works
-        except OSError as failure:
-            print_error(f"{path} still has the old addresses ({failure.strerror}). Correct its `cell` line.")
+        except (OSError, ValueError) as failure:
+            why = getattr(failure, "strerror", failure)
+            print_error(f"{path} still has the old addresses ({why}). Correct its `cell` line.")
     sys.stderr.write(
         f"the cell's addresses are now {after.clients}. The client.toml files in {after.directory} have them; correct "
         "`cell` in all other copies, and SYNOD_CELL.\n"

@@ -5,79 +5,71 @@ The usual mistakes are explained here, because HAProxy's alerts would name only 
 
 from __future__ import annotations
 
-import logging
+import contextlib
 import os
-import re
+import ssl
+import warnings
 from pathlib import Path
-from typing import Final
 
-from synod.base import UserError
+from synod.base import UserError, text_of
+from synod.certs import Pem, private_key_in, whole_chain
 from synod.runtime.files import read_file
-from synod.runtime.pem import Chain, describe_skipped, find_binary_certificate, repair_chain
-
-_log: Final = logging.getLogger("synod.proxy")
-
-_KEY: Final = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----(?:(?!-----).)*?-----END \1-----", re.DOTALL)
-"""An attempt ends at the next marker. Otherwise, a file with many beginnings would take quadratic time."""
-
-CERTIFICATE: Final = re.compile(
-    rb"^-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE)-----$[^-]*-----END \1-----", re.MULTILINE
-)
-"""A certificate that HAProxy reads, in a result of `read_certificate`."""
-
-_NOT_TEXT: Final = bytes([0, *range(128, 256)])
-"""Only comments and byte order marks have these bytes. HAProxy's runtime API would stop reading at a null byte."""
 
 
-def read_certificate(chain_file: Path, key_file: Path | None, *, warns: bool = True) -> bytes:
-    """Return the chain and its key, as ASCII without blank lines. By default, the key is in the chain's file or beside it.
+def read_certificate(chain_file: Path, key_file: Path | None) -> bytes:
+    """Return the chain and its key, without blank lines, which would end a command of HAProxy's runtime API.
 
-    With `warns`, this logs which certificates of the file HAProxy will skip.
+    By default, the key is in the chain's file or beside it.
 
     Raises:
         UserError: a file is unusable, or the key belongs to another certificate.
     """
-    pem = _read_pem(chain_file, "--cert", warns=warns)
-    if b"CERTIFICATE-----" not in pem:
+    from cryptography import x509
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+    chain = "".join(whole_chain(_read_pem(chain_file, "--cert"))).encode()
+    if not chain:
         raise UserError(
             f"{chain_file} has no certificate in PEM format: pass the chain as --cert, and its private key as --key."
         )
+    try:
+        with warnings.catch_warnings(action="ignore"):  # about the oddities of old root certificates
+            public_key = x509.load_pem_x509_certificates(chain)[0].public_key()
+    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion) as error:
+        raise UserError(f"{chain_file} has a certificate that cannot be read ({error}): replace it.") from None
     key_file = key_file or find_key(chain_file)
-    key = _KEY.search(_read_pem(key_file, "--key"))
-    if key is None:
-        raise UserError(f"{key_file} has no private key in PEM format: pass the file with the key as --key.")
-    if b"ENCRYPTED" in key[0]:
+    key = (private_key_in(_read_pem(key_file, "--key").text) or "").encode()
+    if b"ENCRYPTED" in key:
         raise UserError(f"the private key in {key_file} has a passphrase: remove it with `openssl pkey`.")
-    key_pem = b"".join(line.strip() + b"\n" for line in key[0].splitlines() if line.strip())
-    chain = repair_chain(pem)
-    if _is_other_key(chain=chain, key=key_pem):  # the site's own certificate may be indented
-        chain = repair_chain(pem, repairs_first=True)
-    if _is_other_key(chain=chain, key=key_pem):
-        if chain.skipped:
-            raise UserError(
-                describe_skipped(chain_file, chain.skipped)
-                + f" The chain must begin with the certificate of the private key in {key_file}."
-            )
+    try:  # only the public half is used, and validating a long RSA key can take minutes
+        private_key = load_pem_private_key(key, None, unsafe_skip_rsa_key_validation=True)
+    except ValueError, UnsupportedAlgorithm:
+        raise UserError(f"{key_file} has no private key in PEM format: pass the file with the key as --key.") from None
+    if private_key.public_key() != public_key:
         raise UserError(
             f"the private key in {key_file} does not match the first certificate in {chain_file}: pass that "
             "certificate's key as --key, and check that the chain begins with the site's own certificate."
         )
-    if warns and chain.skipped:
-        _log.warning("%s", describe_skipped(chain_file, chain.skipped))
-    # A blank line would end a command of HAProxy's runtime API.
-    lines = _KEY.sub(b"", chain.text).splitlines()
-    return b"".join(line + b"\n" for line in lines if line.strip()) + key_pem
+    return chain + key
 
 
-def warn_of_unrepaired_chain(chain_file: Path) -> None:
-    """Log which certificates HAProxy skips if it reads the file by itself.
+def check_haproxy_reads_chain(chain_file: Path) -> None:
+    """Refuse a chain of which HAProxy would skip a certificate, if it reads the file by itself.
 
     Raises:
-        UserError: the file is unusable.
+        UserError: it would, or the file is unusable.
     """
-    chain = repair_chain(_read_pem(chain_file, "--cert", warns=True))
-    if line_numbers := sorted(chain.repaired + chain.skipped):
-        _log.warning("%s", describe_skipped(chain_file, line_numbers))
+    pem = _read_pem(chain_file, "--cert")
+    expected = len({*whole_chain(pem)})
+    store = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    with contextlib.suppress(ValueError, ssl.SSLError):  # HAProxy ends the chain where OpenSSL fails
+        store.load_verify_locations(cadata=pem.text.encode("ascii", "replace").decode())
+    if store.cert_store_stats()["x509"] < expected:
+        raise UserError(
+            f"HAProxy by itself would skip a certificate of {chain_file}: begin each certificate on a new line, and "
+            "remove indentation, blank lines and byte-order marks."
+        )
 
 
 def find_key(chain_file: Path) -> Path:
@@ -86,43 +78,19 @@ def find_key(chain_file: Path) -> Path:
     Raises:
         UserError: the chain's file is unusable.
     """
-    if not _KEY.search(_read_pem(chain_file, "--cert")):
+    if private_key_in(_read_pem(chain_file, "--cert").text) is None:
         for name in (f"{chain_file.name}.key", f"{chain_file.stem}.key", "privkey.pem"):
             if os.path.lexists(chain_file.with_name(name)):
                 return chain_file.with_name(name)
     return chain_file
 
 
-def _read_pem(path: Path, option: str, *, warns: bool = False) -> bytes:
+def _read_pem(path: Path, option: str) -> Pem:
     try:
-        contents = read_file(path)
+        return Pem(text_of(read_file(path)), str(path))
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror}. Check {option}.") from error
-    if warns and (line_number := find_binary_certificate(contents)):
-        _log.warning(
-            "%s has a binary certificate that is left out of the chain, at line %d. Convert the certificate with "
-            "`openssl x509 -inform der -in FILE`, and put the result in its place.",
-            path,
-            line_number,
-        )
-    pem = contents.translate(None, _NOT_TEXT)
-    if pem.count(b"-----BEGIN ") > pem.count(b"-----END "):
-        raise UserError(f"{path} has an incomplete certificate or key: copy the file again.")
-    return pem
-
-
-def _is_other_key(*, chain: Chain, key: bytes) -> bool:
-    """Whether the key does not belong to the first certificate that HAProxy reads, or there is no such certificate."""
-    from cryptography import x509
-    from cryptography.exceptions import UnsupportedAlgorithm
-    from cryptography.hazmat.primitives.serialization import load_pem_private_key
-
-    first = CERTIFICATE.search(chain.text)
-    if first is None:
-        return True
-    try:
-        # Only the public half is used. Validating a long RSA key can take minutes.
-        public_key = load_pem_private_key(key, None, unsafe_skip_rsa_key_validation=True).public_key()
-        return x509.load_pem_x509_certificate(first[0]).public_key() != public_key
-    except ValueError, UnsupportedAlgorithm, x509.InvalidVersion:
-        return False  # OpenSSL reads some files that this library refuses
+    except ValueError as error:
+        raise UserError(
+            f"cannot read {path}: {error}. If it has a binary certificate or key, convert that to PEM with `openssl`."
+        ) from None

@@ -8,8 +8,6 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ._certificate import CERTIFICATE
-
 _log: Final = logging.getLogger("synod.proxy")
 
 NOTICE: Final = timedelta(days=14)
@@ -37,8 +35,6 @@ class ExpiryWatch:
         self._validities = _validities(chain)
         self._logged: list[str] = []
         self._logged_at: datetime | None = None
-        if not any(validity.position == 1 for validity in self._validities):
-            _log.warning("cannot read the dates of the certificate in %s. Watch its end date in another way.", path)
 
     def check(self, now: datetime) -> None:
         """Log the warnings that are due. This is cheap enough for every step of the proxy."""
@@ -69,15 +65,9 @@ class ExpiryWatch:
 def _validities(chain: bytes) -> list[_Validity]:
     from cryptography import x509
 
-    found = []
-    for position, block in enumerate(CERTIFICATE.finditer(chain), 1):
-        try:
-            with warnings.catch_warnings(action="ignore"):  # about the oddities of old root certificates
-                certificate = x509.load_pem_x509_certificate(block[0])
-            found.append(_Validity(position, certificate.not_valid_before_utc, certificate.not_valid_after_utc))
-        except ValueError, x509.InvalidVersion:
-            continue  # OpenSSL reads some certificates that this library refuses
-    return found
+    with warnings.catch_warnings(action="ignore"):  # about the oddities of old root certificates
+        found = enumerate(x509.load_pem_x509_certificates(chain), 1)
+        return [_Validity(position, one.not_valid_before_utc, one.not_valid_after_utc) for position, one in found]
 
 
 def _text_of(time: datetime) -> str:

@@ -31,7 +31,7 @@ from synod.runtime.resolver import in_thread
 from synod.tools.common import not_ignored
 
 from ._backend import ServerStatus
-from ._certificate import find_key, read_certificate, warn_of_unrepaired_chain
+from ._certificate import check_haproxy_reads_chain, find_key, read_certificate
 from ._config import POLICIES, Listeners, standalone_config
 from ._discovery import Discovery
 from ._expiry import ExpiryWatch
@@ -64,12 +64,12 @@ async def current_config(cell: Cell, options: ProxyOptions) -> str:
     It retries no write that it has sent, because nothing updates it when a later release stops storing responses.
 
     Raises:
-        UserError: there is no such machine, or HAProxy would not find the file of `--key`.
+        UserError: there is no such machine, or HAProxy would skip a certificate or not find the file of `--key`.
     """
     if options.certificate is not None:
         _check_haproxy_finds_key(options.certificate, options.key)
-        with contextlib.suppress(UserError):  # the file may be on another machine
-            warn_of_unrepaired_chain(options.certificate)
+        if os.access(options.certificate, os.R_OK):  # the file may be on another machine
+            check_haproxy_reads_chain(options.certificate)
     async with _instances(cell, options.service) as instances:
         machines, warnings = machines_of(instances.view, is_weighted=POLICIES[options.policy].is_weighted)
     for warning in warnings:

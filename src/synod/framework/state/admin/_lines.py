@@ -25,7 +25,7 @@ from synod.framework.state.bulk import Progress, Row
 from synod.framework.state.commit import CALL_BYTES_MAX, NEVER_MS
 from synod.framework.state.location import TTL_S_MAX
 from synod.framework.state.models import EMPTY, encode, encode_and_copy, to_text
-from synod.runtime.compression import packing_of
+from synod.runtime.compression import is_compressed
 from synod.runtime.dates import utc_time
 
 _KEY_BYTES_MAX: Final = 65_536
@@ -173,10 +173,12 @@ def _decoded(data: bytes, source: str) -> str:
     try:
         return data.decode(encoding)
     except UnicodeDecodeError as error:
+        if is_compressed(data):
+            raise UserError(f"{source} is compressed. Nothing was imported. Decompress it first.") from None
         number = error.object[: error.start].decode(encoding, "replace").count("\n") + 1
-        packing = packing_of(data)
-        problem = f"is {packing.description}" if packing else f"is not valid {error.encoding} in line {number}"
-        raise UserError(f"{source} {problem}. Nothing was imported. Save it as UTF-8 text.") from None
+        raise UserError(
+            f"{source} is not valid {error.encoding} in line {number}. Nothing was imported. Save it as UTF-8 text."
+        ) from None
 
 
 def _row_of(line: str, default_expiry: float | None) -> Row | StoredCall:
