@@ -33,7 +33,8 @@ def test_each_directory_of_tests_is_in_the_quick_tier() -> None:
         return {"/".join(path.parent.relative_to(ROOT / "tests").parts[:2]) for path in files}
 
     missing = directories((ROOT / "tests").rglob("test_*.py")) - directories(FILES)
-    assert missing == {"core/model"}, "add a test of these to tests/quick.toml, except core/model, which only searches"
+    exempt = {"core/model", "releases"}  # the first only searches, and the second needs the repository's history
+    assert missing == exempt, "add a test of these to tests/quick.toml"
 
 
 def test_each_package_is_in_the_quick_tier() -> None:

@@ -6,15 +6,16 @@ Other tests cover the remaining fields: `canonical_keys` and `link` in `test_rel
 
 import asyncio
 import json
-from dataclasses import dataclass, field
 from pathlib import Path
 
 import httpx2
+from pydantic import BaseModel
 
 import synod
+from _cells import config_document, write_config
 from _waiting import wait_until
 from releases import PREVIOUS
-from releases.processes import NEW, PATIENCE_S, SIDE_BY_SIDE, SYNOD
+from releases.processes import NEW, PATIENCE_S, SIDE_BY_SIDE, SYNOD, Site
 from synod.formats.services import Instance
 
 pytestmark = SIDE_BY_SIDE
@@ -37,14 +38,12 @@ def test_an_old_instance_still_checks_who_calls_its_functions(cell_site, synod_c
         assert (response.status_code, "only the writers" in response.text) == (403, True)
 
 
-@dataclass(frozen=True)
-class Limits:
+class Limits(BaseModel, frozen=True):
     uploads: int = 1
 
 
-@dataclass(frozen=True)
-class Shop:
-    limits: Limits = field(default_factory=Limits)
+class Shop(BaseModel, frozen=True):
+    limits: Limits = Limits()
 
 
 async def test_the_old_command_changes_a_nested_setting_of_a_running_program(cell_site, synod_cell):
@@ -55,9 +54,14 @@ async def test_the_old_command_changes_a_nested_setting_of_a_running_program(cel
         await wait_until(lambda: settings.now.limits.uploads == 5, "the new value")
 
 
-def test_the_old_command_lists_the_locks_of_a_chroot(cell_site, synod_cell):
+def test_the_old_command_lists_the_locks_of_a_chroot(tmp_path):
     """It refuses to show a chroot if the replica's response lacks the header `X-Chroot`."""
-    synod_cell.connect_blocking().create("/team")
-    with synod.BlockingCell(f"{synod_cell.hosts}/team") as cell, cell.lock("/locks/report"):
-        listed = cell_site.run(PREVIOUS, *SYNOD, "locks", "--json", SYNOD_CELL=f"{synod_cell.hosts}/team")
+    document = config_document(tmp_path)
+    config, hosts = write_config(tmp_path / "replica.toml", document), document["listen"]["client"]
+    site = Site(tmp_path, SYNOD_CELL=f"{hosts}/team")
+    site.run(NEW, *SYNOD, "format", config)
+    with site.process(NEW, *SYNOD, "serve", config):
+        site.run(NEW, *SYNOD, "create", "/team", "--cell", hosts, "--timeout", str(PATIENCE_S))
+        with synod.BlockingCell(f"{hosts}/team") as cell, cell.lock("/locks/report"):
+            listed = site.run(PREVIOUS, *SYNOD, "locks", "--json")
     assert [lock["path"] for lock in json.loads(listed)["locks"]] == ["/locks/report"]

@@ -1,4 +1,4 @@
-"""A `--join` deployment of the previous release is upgraded machine by machine."""
+"""A `--join` deployment of the previous release is upgraded machine by machine, under load."""
 
 import collections
 import contextlib
@@ -7,6 +7,7 @@ import json
 import shutil
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import httpx2
@@ -15,6 +16,7 @@ import pytest
 from _cells import free_ports
 from _waiting import wait_for
 from releases import PREVIOUS
+from releases.fleet import under_load
 from releases.processes import (
     NEW,
     PATIENCE_S,
@@ -83,6 +85,21 @@ class Deployment:
 
         wait_for(is_complete, "writes in every direction", PATIENCE_S)
 
+    def keep_writing(self, sku, number):
+        """Write as a caller behind a load balancer does: after a failure, at the next machine and with the same key."""
+        ports, headers = itertools.cycle(self.ports[number % 3 :] + self.ports), {"Idempotency-Key": str(number)}
+
+        def attempt():
+            with contextlib.suppress(httpx2.TransportError):
+                response = self.http.post(f"http://127.0.0.1:{next(ports) + 3}/items/{sku}", headers=headers)
+                if response.status_code not in (502, 503, 504):
+                    return response
+            return None
+
+        response = wait_for(attempt, f"write {number} of {sku}", PATIENCE_S)
+        self.counts[sku] += 1
+        assert response.json().get("count") == self.counts[sku], response.text
+
     def command(self, version, *words):
         return self.site.run(version, *SYNOD, *words, "--timeout=60", SYNOD_CELL=",".join(self.entries))
 
@@ -120,12 +137,16 @@ def test_a_join_deployment_is_upgraded_machine_by_machine(deployment, tmp_path):
     assert history
     assert len(identities) == 6
 
-    for number, version in [(0, NEW), (1, NEW), (2, NEW), (0, PREVIOUS)]:
-        deployment.stop(number)
-        deployment.write_in_every_direction()
-        deployment.start(number, version)
-        deployment.write_in_every_direction()
-        assert pay(number) == {"count": 1, "owner": PREVIOUS}
+    with under_load(*(partial(deployment.keep_writing, f"busy-{name}") for name in "abc")) as wait_for_calls:
+        for number, version in [(0, NEW), (1, NEW), (2, NEW), (0, PREVIOUS)]:
+            wait_for_calls(5)
+            deployment.stop(number)
+            wait_for_calls(5)
+            deployment.write_in_every_direction()
+            deployment.start(number, version)
+            deployment.write_in_every_direction()
+            assert pay(number) == {"count": 1, "owner": PREVIOUS}
+        wait_for_calls(5)
 
     for sku, count in deployment.counts.items():
         assert deployment.request(0, "GET", f"/items/{sku}") == {"count": count}
