@@ -54,7 +54,7 @@ async def test_the_old_command_changes_a_nested_setting_of_a_running_program(cel
         await wait_until(lambda: settings.now.limits.uploads == 5, "the new value")
 
 
-def test_the_old_command_lists_the_locks_of_a_chroot(tmp_path):
+def test_the_old_command_shows_a_lock_of_a_chroot(tmp_path):
     """It refuses to show a chroot if the replica's response lacks the header `X-Chroot`."""
     document = config_document(tmp_path)
     config, hosts = write_config(tmp_path / "replica.toml", document), document["listen"]["client"]
@@ -63,5 +63,5 @@ def test_the_old_command_lists_the_locks_of_a_chroot(tmp_path):
     with site.process(NEW, *SYNOD, "serve", config):
         site.run(NEW, *SYNOD, "create", "/team", "--cell", hosts, "--timeout", str(PATIENCE_S))
         with synod.BlockingCell(f"{hosts}/team") as cell, cell.lock("/locks/report"):
-            listed = site.run(PREVIOUS, *SYNOD, "locks", "--json")
+            listed = site.run(PREVIOUS, *SYNOD, "locks", "/locks/report", "--json")
     assert [lock["path"] for lock in json.loads(listed)["locks"]] == ["/locks/report"]
