@@ -138,7 +138,6 @@ def issue_certificates(cell_id: str) -> tuple[str, ...]:
     assert lines is not None, made.stderr
     for name in NAMES.values():
         with tarfile.open(f"prod/{name}.tar") as archive:
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.2 has none
             archive.extractall(name)
     user = synod("certs", "user", "app")
     assert user.returncode == 0, user.stderr

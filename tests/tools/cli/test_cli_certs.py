@@ -234,7 +234,6 @@ def test_certs_find_the_directory_of_the_cell(run: Run, tmp_path: Path, monkeypa
 def machine(made: Path, room: Path, number: int = 1) -> Path:
     """Unpack the files of a machine; return the path of its config."""
     with tarfile.open(made / f"127.0.0.{number}.tar") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.2 has none
         archive.extractall(room)
     return room / "replica.toml"
 
@@ -1562,7 +1561,6 @@ def test_a_running_cell_can_change_to_tls(run: Run, tmp_path: Path) -> None:
     assert lines is not None
     with tarfile.open(tmp_path / "prod" / "127.0.0.1.tar") as archive:
         for name in ("ca.pem", "replica.pem", "replica.key"):
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.2 has none
             archive.extract(name, tmp_path)
     config.write_text("\n".join([*lines.groups(), config.read_text()]))
     login = {"SYNOD_CONFIG": str(tmp_path / "prod" / "admin" / "client.toml")}

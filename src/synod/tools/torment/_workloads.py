@@ -303,7 +303,6 @@ class Watches(Worker):
             await cell.submit(GetData(path, True), path, take, watcher=hear, repeatable=True)
             arm()
             for _ in range(self.rng.randrange(4, 60)):
-                # `asyncio.wait_for` of Python 3.11 can lose a cancellation that meets the timeout.
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(self.rng.uniform(0.005, 0.05)):
                         await fired.wait()
