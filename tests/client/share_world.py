@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from synod.client._limit_ledger import Ledger, Mark
 from synod.client._limit_shares import Demand, Share
 
@@ -89,9 +87,6 @@ class World:
         for copy in copies:
             self.send(copy, need, want=want)
             self.arrive(copy, answered=True)
-
-    def write_as_old_release(self) -> None:
-        self.ledger, self.version = replace(self.ledger, lending=None), self.version + 1
 
     def release(self, copy: int) -> None:
         if self.sent.get(copy) is None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 
 import pytest
 
@@ -10,7 +11,7 @@ from client.share_world import BURST, COPIES, JUMP_S, RATE, World
 from synod.client._limit_ledger import Ledger, Lending, Loan, Mark, Portion
 from synod.client._limit_lending import LOAN_S, with_loan
 
-FAULTS = ("late write", "lost response", "release", "restart", "old release", "give back")
+FAULTS = ("late write", "lost response", "release", "restart", "give back")
 
 
 def play(seed, *, is_clock_set):
@@ -41,9 +42,6 @@ def play(seed, *, is_clock_set):
             case "restart":
                 world.sent.pop(copy, None)
                 world.copies[copy] = world.start()
-            case "old release":
-                if rng.random() < 0.2:
-                    world.write_as_old_release()
             case "give back":
                 world.give_back(copy, 1)
         loans += bool(world.ledger.lending and world.ledger.lending.loans)
@@ -183,15 +181,10 @@ def test_a_copy_that_joins_after_the_clock_was_set_back_prolongs_no_loan(step_s)
     assert "copy-1" not in world.ledger.lending.loans
 
 
-def test_a_write_of_an_older_release_stops_the_lending():
-    """That release drops each loan, so the lent rate would be lost."""
+def test_a_stored_ledger_without_lending_begins_to_lend():
+    """0.10.0 has stored such ledgers."""
     world = lending_world()
-    for _ in range(4):
-        world.write_as_old_release()
-        for _ in range(5):
-            world.now += 0.5
-            world.look(0, 1)
-            assert not (world.ledger.lending and world.ledger.lending.loans)
+    world.ledger, world.version = replace(world.ledger, lending=None), world.version + 1
     for _ in range(10):
         world.now += 0.5
         world.look(0, 1)

@@ -285,8 +285,8 @@ def test_a_waiting_call_fails_if_the_burst_drops_below_its_size():
     with_workers(1, story)
 
 
-def test_the_values_stay_while_a_copy_of_an_older_release_is_listed():
-    """That copy would raise an error for any other values."""
+def test_a_stored_ledger_without_terms_takes_the_values_of_its_next_user():
+    """0.2.0 has stored such ledgers."""
     old = {
         "limit": [50, 50],
         "free": 20,
@@ -299,6 +299,6 @@ def test_the_values_stay_while_a_copy_of_an_older_release_is_listed():
     async def story(cell):
         await cell.create("/api", json.dumps(old).encode())
         assert await cell.limit("/api", rate=30).take(timeout=0)
-        assert json.loads((await cell.get("/api"))[0])["limit"] == [50, 50]
+        assert json.loads((await cell.get("/api"))[0])["limit"] == [30, 30]
 
     with_workers(1, story)

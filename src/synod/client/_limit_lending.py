@@ -24,8 +24,6 @@ Measuring from one writer's upper bound to the next writer's lower bound would l
 busy limit is written dozens of times per second. The ledger therefore notes those seconds as `owed_s`, and the next writer adds their
 permits. Nothing is owed that the free permits would not have gained, had they been refilled without a gap.
 
-Releases up to 0.10 drop all of this from the ledger when they write, and do not count their calls. Lending then stops for some seconds.
-
 Start with `Lender.read`, then `Lender.rate_to_lend`. `Share.plan` calls both.
 """
 
@@ -54,9 +52,6 @@ SLACK_CALLS: Final = 5.0
 
 RECOVERY_S: Final = 1.0
 """Seconds of the rate by which the backlog can grow beyond a calm one. So a limit is calm again soon after a flood."""
-
-OLD_RELEASE_S: Final = 5.0
-"""Seconds of the rate that a write by an older release adds to a calm backlog: twice the time between its writes."""
 
 OWED_S_MAX: Final = 0.05
 """The most time that a ledger owes: a slow round trip. After a freeze, a jump of the cell's clock would look like owed time."""
@@ -163,10 +158,8 @@ class Lender:
         """
         calm_backlog = ledger.burst + SLACK_S * ledger.rate + SLACK_CALLS * self.call_size
         owed_s = 0.0
-        if ledger.mark is None:
+        if ledger.mark is None or ledger.lending is None:
             lending = Lending(version)
-        elif ledger.lending is None:
-            lending = Lending(version, backlog=calm_backlog + OLD_RELEASE_S * ledger.rate)
         else:
             lending = ledger.lending
             owed_s = max(

@@ -80,11 +80,6 @@ class Process:
 
         self._transact = transact
 
-    def without_narrow_guards(self):
-        """Name itself and use the guards as 0.6.0 does."""
-        self.books._catalog.value_guards = lambda: None
-        return self
-
     async def run(self, handler):
         """Run a transaction of its own, even from inside another one."""
         self.runs = 0

@@ -138,15 +138,20 @@ def test_a_task_does_not_wait_for_the_periodic_scan(close_ports):
     assert starts(simulate(script)) == dict.fromkeys(range(16), 1)
 
 
-def test_tasks_in_the_random_buckets_of_earlier_releases_run_once(close_ports, monkeypatch):
+def test_tasks_that_0_7_0_has_stored_in_random_buckets_run_once_after_the_ports_open(close_ports, monkeypatch):
     names = [str(number) for number in range(30)]
 
     async def script(bank):
         await balanced(bank)
+        loop_class = type(asyncio.get_running_loop())
+        connect = loop_class.create_connection
         close_ports(bank)
         with monkeypatch.context() as patch:
             patch.setattr(_outbox, "is_creation_key", lambda _key: False)
             await send_each(bank, names, lambda instance, name: instance.work.send(name, 12))
+        await asyncio.sleep(45)
+        assert len(starts(bank)) < len(names)
+        monkeypatch.setattr(loop_class, "create_connection", connect)
         await asyncio.sleep(45)
         await check_applied_once(bank, names)
 

@@ -29,7 +29,6 @@ def of_another_version(town, patch):
 
 
 NEWCOMERS = {
-    "0.6.0": lambda town, _: town.new().without_narrow_guards(),
     "more-indexes": lambda town, _: town.new(index=(*INDEXES, "pages")),
     "no-indexes": lambda town, _: town.new(index=(), unique=()),
     "another-type": lambda town, _: town.new(model=Numbered),
@@ -75,21 +74,21 @@ async def test_a_process_with_the_same_indexes_keeps_narrow_guards_on(town, pair
     assert await town.cost_of_other_write(newcomer, writer) == UNDISTURBED
 
 
-async def test_a_reader_of_0_6_0_that_is_no_longer_listed_sees_no_impossible_state(town, pair):
-    """Its session has ended, which it has not noticed. Without a write, it has no receipt that would fail."""
+async def test_a_reader_that_is_no_longer_listed_sees_no_impossible_state(town, pair):
+    """It has other indexes, and its znode was deleted. Without a write, it has no receipt that would fail."""
     _, writer = pair
-    old = await town.join(town.new().without_narrow_guards())
-    await writer.put(Book(title="b"))
+    reader = await town.join(index=(*INDEXES, "pages"))
+    await writer.put(Book(pages=6))
 
     async def total():
-        count = await old.books.count(title="a")
-        if old.runs == 1:
-            await town.cell.delete(old.znode)
-            await writer.put(Book(title="a"))
-            await asyncio.create_task(old.books.count(), context=Context())  # 0.6.0 passes a barrier for each query
-        return count + await old.books.count(title="b")
+        count = await reader.books.count(pages=5)
+        if reader.runs == 1:
+            await town.cell.delete(reader.znode)
+            await writer.put(Book(pages=5))
+            await asyncio.create_task(reader.books.count(), context=Context())  # its copy gets that write
+        return count + await reader.books.count(pages=6)
 
-    assert await old.run(total) == 1
+    assert await reader.run(total) == 1
 
 
 async def test_only_one_writer_advances_the_guard_of_a_table_after_a_join(town):
@@ -118,9 +117,9 @@ async def test_a_listing_of_the_clients_ends_with_its_session(town, synod_cell):
     listed = (await town.cell.exists(CLIENTS)).version
     async with town.expired(synod_cell, writer):
         await town.admin.delete()
-        old = await town.join(town.new().without_narrow_guards())
+        other = await town.join(index=(*INDEXES, "pages"))
     assert (await town.cell.exists(CLIENTS)).version == listed
-    assert await counted(town, old, lambda: writer.put(Book(title="emma")), title="emma") == 1
+    assert await counted(town, other, lambda: writer.put(Book(pages=5)), pages=5) == 1
 
 
 async def import_records(town, *records):

@@ -211,12 +211,11 @@ async def test_under_another_server_an_instance_starts_unready_and_without_keys(
             await wait_for_entries(synod_cell, lambda entries: [each.weight for each in entries] == [1, 1])
 
 
-@pytest.mark.parametrize("is_port_served", [True, None], ids=["told", "supervisor of 0.6.0"])
-async def test_a_replacement_whose_load_stalls_does_not_start(loads, monkeypatch, supervise, is_port_served):
+async def test_a_replacement_whose_load_stalls_does_not_start(loads, monkeypatch, supervise):
     async with serving(Shop().app) as client:
         await wait_for_health(client, 200)
         stall(loads, monkeypatch)
-        events, shop = supervise(is_port_served=is_port_served), Shop()
+        events, shop = supervise(is_port_served=True), Shop()
         with pytest.raises(synod.Unavailable, match="no progress"):
             async with asyncio.timeout(PATIENCE_S / 4), shop.app:
                 pass
@@ -259,7 +258,7 @@ async def test_successors_load_the_tables_that_were_queried_and_no_others(loads,
 
 
 async def test_all_tables_are_loaded_beside_an_instance_that_does_not_name_its_own(loads, monkeypatch, synod_cell):
-    """That is an instance of 0.6.0. The next successor does not inherit the guess."""
+    """That is an instance of a release without tables. The next successor does not inherit the guess."""
     with monkeypatch.context() as patch:
         patch.setattr(InstanceViews, "copied", None)
         await (old := Shop()).app.start()

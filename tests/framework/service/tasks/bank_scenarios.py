@@ -1,8 +1,7 @@
-"""The clients and faults of `simulated_bank`: random faults, and three scenarios that random faults would rarely produce.
+"""The clients and faults of `simulated_bank`: random faults, and two scenarios that random faults would rarely produce.
 
 Money moves between six keys, whose state is in the cell. Besides the faults of the seed's plan, instances are killed,
-paused, partitioned and restarted, and lose replies to their saves. Their clocks differ by up to 6 s. In every fifth seed,
-one instance imitates 0.3.0 until the faults end.
+paused, partitioned and restarted, and lose replies to their saves. Their clocks differ by up to 6 s.
 
 `cd tests; python -m framework.service.tasks.bank_scenarios 0 500` runs seeds by hand and prints those that fail.
 """
@@ -31,10 +30,9 @@ QUOTA = 20
 
 
 def random_faults(bank: Bank) -> None:
-    """Add faults of the instances to those of the plan. The seed decides the skew, and whether one instance is old."""
+    """Add faults of the instances to those of the plan. The seed decides the skew."""
     world, rng = bank.world, bank.world.rng
     bank.skew_s = (0.0, 0.5, 6.0)[world.seed % 3]
-    bank.old = {0} if world.seed % 5 == 4 else set()
     if world.seed % 4:  # under many plans, a service that is not running yet cannot start before the faults end
         world._world.calm_until = round(START_S * SECOND)
     for number, process in enumerate(bank.instances):
@@ -74,7 +72,6 @@ async def _disturb_instances(bank: Bank) -> None:
             bank.must_restart.add(number)
         if kind == "clock step":
             process.set_wall_clock(rng.uniform(0, bank.skew_s))
-    bank.upgrade()
 
 
 async def _pay(bank: Bank) -> None:
@@ -123,20 +120,6 @@ def lost_reply(bank: Bank) -> None:
             await request
 
     bank.client(order)
-
-
-def old_instance(bank: Bank) -> None:
-    """A call is delivered to an instance of release 0.3.0, which is then upgraded."""
-    bank.old = {1}
-
-    async def pay_and_upgrade(bank: Bank) -> None:
-        client = PeerClient()
-        while bank.seen["call at an old instance"] < 3:
-            accounts = await _owners(bank, client)
-            await bank.attempt(client, 0, bank.transfer("plain", accounts[0], accounts[1]))
-        bank.upgrade()
-
-    bank.client(pay_and_upgrade)
 
 
 def small_quota(bank: Bank) -> None:

@@ -33,7 +33,6 @@ from synod.framework.http.asgi import UNAPPLIED
 from synod.framework.http.peers import Broken, NotSent, PeerClient
 from synod.framework.http.peers._client import Peer
 from synod.framework.http.serving._internal_port import InternalPort
-from synod.framework.service._dispatcher import Dispatcher
 from synod.framework.service.tasks import _outbox
 from synod.framework.state.cell import _cell_store
 from synod.sim import Outcome, Plan, Simulation, run
@@ -57,15 +56,12 @@ class Bank:
         self.drain_s = DRAIN_S
         self.skew_s = 0.0
         """The largest difference between the wall clocks of two instances."""
-        self.old: set[int] = set()
-        """The instances that start as release 0.3.0."""
         self.must_restart: set[int] = set()
         self.services: dict[int, synod.Service] = {}
         self.ports: dict[int, Peer] = {}
         self.instances = [world.process(self._instance, number, forever=True) for number in range(INSTANCES)]
         self._clients = []
         self._loops: dict[int, asyncio.AbstractEventLoop] = {}
-        self._old_loops: set[asyncio.AbstractEventLoop] = set()
         self._failed: set[int] = set()
         self._views: dict[int, list] = {}  # the ledger that each instance's watcher has seen last
         self._longest_view: list = []
@@ -77,7 +73,7 @@ class Bank:
         async def app(scope, _receive, send) -> None:
             number, status = scope["path"].rpartition("/")[2], 200
             if number != "owner":
-                status = 404 if self.is_old() else await begin(self.transfers[int(number)])
+                status = await begin(self.transfers[int(number)])
             await send({"type": "http.response.start", "status": status, "headers": []})
             await send({"type": "http.response.body", "body": b"%d" % instance})
 
@@ -143,9 +139,8 @@ class Bank:
             self.world.violated(f"{self.transfers[number]} ran {early_s} s early, with a skew of {self.skew_s} s")
 
     async def _instance(self, number: int) -> None:
-        loop = self._loops[number] = asyncio.get_running_loop()
+        self._loops[number] = asyncio.get_running_loop()
         while True:
-            (self._old_loops.add if number in self.old else self._old_loops.discard)(loop)
             async with self._service(number) as service:
                 port = InternalPort(service)  # stands for the web server
                 await port.open()
@@ -156,19 +151,11 @@ class Bank:
                 watcher.cancel()
             await port.close(0.0)
 
-    def is_old(self) -> bool:
-        """Whether the calling process behaves as release 0.3.0."""
-        return asyncio.get_running_loop() in self._old_loops
-
     async def run_calls_at(self, instance: int) -> int:
         """Have an instance deliver all due calls, whoever owns their shards. Return their number."""
         task = self._loops[instance].create_task(self.services[instance].run_calls(within_s=0))
         await until(task.done)
         return task.result()
-
-    def upgrade(self) -> None:
-        self.must_restart |= self.old
-        self.old = set()
 
     # -- its clients ----------------------------------------------------------------------------------------
 
@@ -201,7 +188,7 @@ class Bank:
             self.world.violated(f"{transfer} got {status} {body!r}")
         if status == 200:
             transfer.outcome = "applied"
-        elif is_unapplied or status == 404:  # the application of an old instance has no transfers
+        elif is_unapplied:
             transfer.outcome = before
         self.seen[transfer.outcome] += 1
         return status
@@ -278,21 +265,6 @@ def _use_one_bucket_per_shard(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(_usage, "_DIRECTORIES", 1 + SHARDS)
 
 
-def _imitate_old_release(patch: pytest.MonkeyPatch, banks: list[Bank]) -> None:
-    """Release 0.3.0 delivers no calls, ignores their header, and takes `.sent` for the name of an unknown function."""
-    serve, start = Dispatcher.internal, _outbox.Outbox.start
-
-    def serve_as_released(dispatcher, scope, *arguments, **options):
-        if banks[0].is_old():
-            headers = [header for header in scope["headers"] if header[0] != b"stored-call"]
-            banks[0].seen["call at an old instance"] += len(headers) < len(scope["headers"])
-            scope = {**scope, "headers": headers, "path": scope["path"].replace("/.sent/", "/unknown/")}
-        return serve(dispatcher, scope, *arguments, **options)
-
-    patch.setattr(Dispatcher, "internal", serve_as_released)
-    patch.setattr(_outbox.Outbox, "start", lambda outbox: None if banks[0].is_old() else start(outbox))
-
-
 def run_bank(scenario: Callable[[Bank], None], seed: int, plan: Plan | None = None) -> tuple[Outcome, Counter[str]]:
     """Run one seed; return its outcome, and what has happened in it. Without a plan, the seed draws the cell's faults."""
     banks: list[Bank] = []
@@ -303,6 +275,5 @@ def run_bank(scenario: Callable[[Bank], None], seed: int, plan: Plan | None = No
 
     with repeatable_writes(seed, banks) as patch:
         _use_one_bucket_per_shard(patch)
-        _imitate_old_release(patch, banks)
         outcome = run(start, seed=seed, plan=plan, seconds=FAULTS_S, patience=2 * DRAIN_S)
     return outcome, banks[0].seen

@@ -8,7 +8,7 @@ import pytest
 
 from framework.keys.saving.simulated_world import CALM_CELL
 from framework.service.tasks.bank_audit import Transfer, violation_in
-from framework.service.tasks.bank_scenarios import QUOTA, lost_reply, old_instance, random_faults, small_quota
+from framework.service.tasks.bank_scenarios import QUOTA, lost_reply, random_faults, small_quota
 from framework.service.tasks.simulated_bank import run_bank
 
 
@@ -58,14 +58,6 @@ def test_a_save_that_only_sends_is_not_resent():
     outcome, seen = run_bank(lost_reply, 0, CALM_CELL)
     assert outcome.violation is None
     assert seen["ran before the reply"]
-
-
-@pytest.mark.slow
-def test_a_call_waits_for_the_upgrade_of_an_old_owner():
-    """Release 0.3.0 would run the function and leave the record, so the call would run again."""
-    outcome, seen = run_bank(old_instance, 0, CALM_CELL)
-    assert outcome.violation is None
-    assert seen["applied"]
 
 
 @pytest.mark.slow

@@ -35,11 +35,11 @@ class Supervisor:
     Args:
         pipe: the file descriptor; None if no supervisor has started this process.
         is_port_served: whether another instance served the public port when this one was started, as in a rolling
-            restart. None if the supervisor does not tell, as up to version 0.6.0.
+            restart.
         has_replica: whether the supervisor also runs a replica.
     """
 
-    def __init__(self, pipe: int | None, *, is_port_served: bool | None = None, has_replica: bool = False) -> None:
+    def __init__(self, pipe: int | None, *, is_port_served: bool = False, has_replica: bool = False) -> None:
         self.has_replica = has_replica
         self._pipe = pipe
         self.is_port_served = is_port_served
@@ -60,7 +60,7 @@ class Supervisor:
         if not pipe.isdecimal():
             return cls(None)
         channel = inherited_channel(int(pipe))  # non-blocking: a supervisor that is paused must not stop the event loop
-        return cls(channel, is_port_served=served == "1" if served else None, has_replica=has_replica)
+        return cls(channel, is_port_served=served == "1", has_replica=has_replica)
 
     @property
     def is_there(self) -> bool:

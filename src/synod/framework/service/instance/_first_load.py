@@ -100,7 +100,7 @@ class FirstLoad:
     async def _wait(self, find_others: Callable[[], Awaitable[Collection[Instance]]]) -> None:
         began, others, may_start = self._now(), await find_others(), False
         while True:
-            is_port_served = self._is_port_served(others)
+            is_port_served = supervisor.is_waiting and supervisor.is_port_served
             self._views.load_for(others, is_replacement=is_port_served)
             if self._views.is_loaded or may_start:
                 return
@@ -116,14 +116,6 @@ class FirstLoad:
                 self._warn_of_stall()
             is_late = not supervisor.is_waiting and self._now() - began >= UNSUPERVISED_LOAD_S
             may_start = self._has_stalled or is_late or not (is_port_served or _has_working(others))
-
-    def _is_port_served(self, others: Iterable[Instance]) -> bool:
-        """Return whether `synod run` waits for this instance while another one serves its port."""
-        if not supervisor.is_waiting:
-            return False
-        if supervisor.is_port_served is None:
-            return _has_working(filter(self._own.shares_port_with, others))
-        return supervisor.is_port_served
 
     def _extend_start(self, until: float) -> None:
         """Keep the time until then from counting toward `--start`."""

@@ -6,11 +6,10 @@ finds it without help. The sender forwards a task only to save it the wait for a
     while an owner cannot be reached   what happens
     ---------------------------------  --------------------------------------------------------------------------------
     at the other instances             they leave its tasks alone. Postponing one would make a running attempt fail
-    at that owner                      it scans more often, and also searches the other buckets for *strays*
+    at that owner                      it scans more often. It learns of the problem from the probes of other instances
 
-A stray is a task of 0.6.0 or 0.7.0, which chose the bucket at random. It cannot be moved, because the bucket is part of its
-idempotency key. An owner learns that it cannot be reached from the probes of up to three other instances. If only further
-instances are cut off from it, their strays wait.
+0.6.0 and 0.7.0 stored a task in a random bucket. Such a task cannot be moved, because the bucket is part of its idempotency
+key. The owner of that bucket forwards it, so it waits while the ports are closed.
 """
 
 from __future__ import annotations

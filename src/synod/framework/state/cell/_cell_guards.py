@@ -4,11 +4,11 @@
     guards/nXX/YY    a narrow guard. A block of them is created when one of them is first used
 
 A writer may advance narrow guards only while every process that can run queries computes the same ones. Each such process has
-its signature in its name below `clients`, and advances the version of `clients` before its first query. 0.6.0 does the latter
-too. So the writer lists them, and its commits check that version.
+its signature in its name below `clients`, and advances the version of `clients` before its first query.
+So the writer lists them, and its commits check that version.
 
-A process that has lost its session is no longer listed, and 0.6.0 may still check the guard of a table for it. So a narrow
-commit also advances that guard, unless it has moved since the last process joined or left.
+A process whose znode an operator has deleted is no longer listed, and only a commit that writes would notice that. Its queries
+check the guard of their table, so a narrow commit also advances that guard, unless it has moved since the last process joined or left.
 
 A query reads its guards first. If the copy already has their latest change, the query runs without a barrier, and its commit
 checks these versions without reading them again.

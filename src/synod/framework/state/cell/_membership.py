@@ -7,7 +7,7 @@ from typing import Final, NamedTuple, Protocol
 from synod.framework.state.commit import Fence, Narrowing
 
 WITH_TABLES: Final = "tables-"
-"""Begins the name of a client with tables. Its signature follows, except in 0.6.0."""
+"""Begins the name of a client with tables. With tables in the cell, its signature follows."""
 
 
 class Member(NamedTuple):
