@@ -72,6 +72,7 @@ class Workspace:
         self._output = directory / "output"
         self._temporary = directory / "t"  # short, because tests create Unix sockets below it
         shutil.copytree(source, self._root, ignore=_NOT_COPIED, symlinks=True)
+        (self._root / ".git").symlink_to(source.resolve() / ".git")  # some tests take the previous release from it
 
     @contextlib.contextmanager
     def mutated(self, mutant: Mutant) -> Iterator[None]:
