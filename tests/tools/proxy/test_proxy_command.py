@@ -12,10 +12,15 @@ import ssl
 import subprocess
 import time
 from collections import Counter
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from websockets.sync.client import connect
 
 import synod
@@ -253,6 +258,15 @@ app.mount("/v1", synod.Service("shop", api, key="/items/{sku}"))
 """
 
 
+def weak_certificate() -> bytes:
+    """Return a readable certificate with its key, which is too short for HAProxy's OpenSSL."""
+    key = rsa.generate_private_key(65_537, 1024)
+    name, now = x509.Name.from_rfc4514_string("CN=localhost"), datetime.now(UTC)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now, now + timedelta(days=1))
+    key_pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    return builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM) + key_pem
+
+
 def test_https_in_front_of_a_mounted_service(site, tmp_path):
     """Uploads and large headers pass, and forged ones do not. A WebSocket survives a renewal, and HTTPS a bad file."""
     pem = tmp_path / "my site.pem"
@@ -295,7 +309,7 @@ def test_https_in_front_of_a_mounted_service(site, tmp_path):
         assert json.load(response) == [3_000_000, "127.0.0.5", "https", ["x-forwarded-for", "x-forwarded-proto"]]
         assert not response.will_close
 
-        pem.write_text(pem.read_text().replace("\nMI", "\nXX", 1))
+        pem.write_bytes(weak_certificate())
         proxy.process.send_signal(signal.SIGHUP)
         proxy.logs("HAProxy did not accept")
         assert shown() == renewed

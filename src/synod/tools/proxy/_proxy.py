@@ -230,7 +230,7 @@ class _Proxy:
             certificate = await self._read_certificate(self._options.certificate)
             await self._processes.set_certificate(certificate)
         except UserError as error:
-            _log.error("%s The previous certificate stays in use.", error)
+            _log.error("%s. The previous certificate stays in use.", str(error).removesuffix("."))
         except HAProxyFailed as failure:
             _log.error(
                 "HAProxy did not accept %s (%s). The previous certificate stays in use.",
