@@ -107,7 +107,7 @@ async def test_a_record_outlives_the_next_run_of_its_job(hosts, client, app):
     ],
 )
 def test_other_dialects_are_translated(written, meant):
-    """Into standard fields, which processes of an earlier release can read."""
+    """Into standard fields, which every reader of the stored schedule understands."""
     assert str(cron_schedule(written)) == meant
 
 

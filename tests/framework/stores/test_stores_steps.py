@@ -141,7 +141,7 @@ def test_another_request_cannot_continue_the_steps(connection: sqlite3.Connectio
 
 
 def test_a_step_is_not_stored_as_the_answer_of_its_request(connection: sqlite3.Connection) -> None:
-    """Version 0.2.0 looks only for the idempotency key, and must not mistake a step for a complete request."""
+    """A retry must not mistake a step for a complete request."""
     query = "SELECT answer FROM synod_answers WHERE id = '1'"
     with attempt():
         with synod.fenced(connection, final=False) as write:

@@ -1,4 +1,4 @@
-"""A task's stored calls, template and signature are those of 0.6.0, so that two releases run each other's calls."""
+"""A task's stored calls, template and signature are those of 0.6.0, so that the calls that any release has stored run."""
 
 import re
 from decimal import Decimal

@@ -30,7 +30,7 @@ class ReportRequest(NamedTuple):
 
     Attributes:
         share: of the callers that should report.
-        every_s: the pause between two reports of an instance; 0 from a replica of 0.2.0, which asks only callers.
+        every_s: the pause between two reports of an instance; 0 asks for none.
         is_scraped: whether Prometheus reads the reports. Instances then report without a time limit.
     """
 
@@ -84,8 +84,8 @@ class Refusal(NamedTuple):
 
     `service` is empty if the name is unknown. `refused` counts the 503s of the supervisor since its start, without those
     for health checks. `address` is its public port as `IP:PORT`, or `:PORT` on all addresses, and is empty until that
-    port is open. Versions up to 0.7.0 report none of these three. `is_out_of_memory` says that the kernel has killed the
-    latest instance for lack of memory, which versions up to 0.10.0 do not notice.
+    port is open. `is_out_of_memory` says that the kernel has killed the
+    latest instance for lack of memory.
     """
 
     host: str

@@ -46,8 +46,8 @@ class RouteCounts(NamedTuple):
         name: the method and the template, such as `POST /items/{sku}`.
         total: the counts since the instance started.
         recent: the same counts per second, over the last 20 to 30 s. Empty if they are all 0.
-        causes: the types of the exceptions that have led to a 5xx in that time, never their messages. 0.6.0 reports none.
-        dropped_writes: how many writes admission has dropped since the instance started. 0.8.0 reports none.
+        causes: the types of the exceptions that have led to a 5xx in that time, never their messages.
+        dropped_writes: how many writes admission has dropped since the instance started.
     """
 
     name: str

@@ -24,7 +24,7 @@ class SettingsEntry(NamedTuple):
         shape: of the class. 0.11.0 refuses dotted names while an entry lacks it.
         version: of the settings that it uses.
         refused: why it does not use the latest version.
-        environment: None if the instance does not tell.
+        environment: None in the empty entry that stands for an unreadable one.
         variables: the fields that its environment variables override.
     """
 

@@ -41,7 +41,7 @@ class CallSummary(NamedTuple):
         due: groups of calls, each as its latest due time and its number of calls.
         calls: the first failing calls, and the first other calls.
         set_aside: how many of the failing calls wait for an operator.
-        groups: the calls by function and error. Instances up to 0.6.0 report none.
+        groups: the calls by function and error.
     """
 
     pending: int = 0
@@ -64,7 +64,7 @@ class CallSummary(NamedTuple):
             (fields, "groups"),
             *((call, "arguments") for call in fields["calls"]),
         ):
-            if not each[name]:  # 0.4.0 lacks these fields
+            if not each[name]:
                 del each[name]
         return json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode(errors="replace")
 

@@ -85,7 +85,7 @@ class EditOutcome(NamedTuple):
         warning: lines for the operator.
         claims: of a check: the keys that would take unique values, by the fields' names, a colon and a digest of the value.
         same: of a comparison: the keys that would not change.
-        is_mismatch: whether an edit is invalid because a state does not fit its model. 0.6.0 omits this.
+        is_mismatch: whether an edit is invalid because a state does not fit its model.
     """
 
     result: str = "done"

@@ -45,8 +45,7 @@ class ModelSchema(NamedTuple):
         ttl_s: the lifetime of a table's records.
         digest: changes with the model's types, constraints and validators.
         misfit: an example, if a check has found one.
-        changed: an example of a record that loads, but then shows another value than queries see. It is not a `misfit`,
-            which 0.6.0 would report as a record that cannot be loaded.
+        changed: an example of a record that loads, but then shows another value than queries see. It is not a `misfit`.
     """
 
     template: str
@@ -109,7 +108,7 @@ class Schemas(NamedTuple):
         refused_ms: the wall time of that start.
         defaults: for each field of a recent release, the JSON texts of the defaults that its starts have had.
         releases: the sorted digests of each recent release that has not been rolled back, the newest first.
-        withdrawn: the accepted digests that only a release had which was rolled back. 0.6.0 drops this and `releases`.
+        withdrawn: the accepted digests that only a release had which was rolled back. 0.6.0 has stored neither this nor `releases`.
     """
 
     models: tuple[ModelSchema, ...] = ()

@@ -6,8 +6,8 @@
 DUE has 13 digits, in milliseconds since 1970, so names sort by time. ID has 32 hex digits, of which the first two are the
 bucket whose owner delivers it. A call keeps its ID for life, and is stored under one name at a time. This format must never change.
 
-"used" and "unfinished" (`AttemptCounts`) may precede "failures". 0.4.0 ignores them, and exports omit them. A call that is set
-aside has failed and is due in the year 2286, so 0.4.0 also leaves it alone, and can list, retry and drop it.
+"used" and "unfinished" (`AttemptCounts`) may precede "failures". Exports omit them. A call that is set
+aside has failed and is due in the year 2286.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Chooses a form for each field with bytes, because a pydantic class decides how it reads them.
 
 `Base64Bytes`, `val_json_bytes` and validators decode a stored text, and a serializer may write text that nothing decodes. So a
-field tries its spellings in turn until its bytes come back. Text comes first, since 0.6.0 reads it too.
+field tries its spellings in turn until its bytes come back. Text comes first, since stored records and their indexes have that form.
 """
 
 # ruff: noqa: ANN401 -- a value can have any type

@@ -1,6 +1,6 @@
 """Converts a whole state. The details of the field `due` are stored beside it, as `due.details`.
 
-To 0.4.0, and to a class without that field, the details are an unknown field, which they keep. A class that forbids or
+To a class without that field, the details are an unknown field, which it keeps. A class that forbids or
 exposes unknown fields therefore gets no details, and a warning instead.
 """
 

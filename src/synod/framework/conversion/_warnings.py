@@ -1,4 +1,4 @@
-"""Reports what a conversion cannot preserve. Released programs convert such values, so they are not refused."""
+"""Reports what a conversion cannot preserve. Such values are converted with a warning."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The only way from a service to the older modes.
 
-An instance with only tables still lends keys, because an instance of 0.6.0 borrows them for `synod state --set`. The
-first loan imports the older modes.
+An instance with only tables still lends keys, because during a deploy, a release with keyed functions borrows them from their
+owners. The first loan imports the older modes.
 """
 
 from __future__ import annotations

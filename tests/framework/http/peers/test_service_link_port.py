@@ -68,7 +68,7 @@ async def test_what_the_link_cannot_carry_travels_by_http(request_, link, takes_
 @pytest.mark.parametrize("encrypt", [False, True])
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 def test_a_sender_that_stops_reading_pauses_the_owner_and_loses_nothing(loop, encrypt, monkeypatch):
-    """Then the port closes, and waits for the responses. Like a sender of 0.4.0, this one also writes to a silent link."""
+    """Then the port closes, and waits for the responses. This sender also writes to a silent link."""
     monkeypatch.setattr(_link_sender.Link, "is_stale", property(lambda _: False, lambda *_: None), raising=False)
     body, errors = bytes(range(256)) * (WINDOW_BYTES // 128), []
 

@@ -57,5 +57,5 @@ def test_the_flag_is_published_only_if_it_holds_for_every_write(synod_cell, tabl
         assert client.get("/flag").json() is expected
 
 
-def test_an_entry_of_an_older_version_lacks_the_flag():
+def test_an_entry_without_the_flag_promises_nothing():
     assert not Instance.decode("old", b'{"address":"a:1","is_atomic":true,"copied":[]}').stores_responses

@@ -3,7 +3,7 @@
 Whoever could read the instance's entry knows the secret: a user, or an edge site. So after each such change, the instance
 
 1. makes a new secret, and accepts both,
-2. publishes the new secret in its entry, which callers of every version follow,
+2. publishes the new secret in its entry, which callers follow,
 3. waits until they have seen the entry, and then rejects the old secret.
 
 A caller that is later than that gets a refusal which says that its request was not applied, and so it can retry.

@@ -72,8 +72,8 @@ class Transport(_Base):
     connection breaks. It does neither if the body is a stream or is larger than 1 MiB.
 
     If the service has tables or `atomic=True`, the transport also retries any such write that has your own
-    `Idempotency-Key`. It does not if the service has keys without `fenced=True`, uses `busy="share"`, has no table but
-    Django's sessions, or has an instance of synod 0.7.0 or older. A write may be what crashes its instance, so it is
+    `Idempotency-Key`. It does not if the service has keys without `fenced=True`, uses `busy="share"`, or has no table but
+    Django's sessions. A write may be what crashes its instance, so it is
     lost at most three times, and its third attempt never goes to the last instance. A write that times out is not retried.
 
     You can pass two options for each request, as `extensions={"synod": {...}}`. `"read": True` marks a POST as safe to

@@ -6,7 +6,7 @@
 Without that, a retry would see the balance after its own debit, and take another branch. Results that no change follows are
 never stored. So a rejected request can succeed after a deposit, a stored call can poll, and reading needs no commit and no quota.
 
-Each result is stored where its own call looks for one, so an owner with 0.4.0 returns it too. Such an owner stores none.
+Each result is stored where its own call looks for one.
 
 A retry still reads again in two races: if the owner fails between a function's `synod.fenced` block and its return, and if
 the retry's call waits in a pipeline behind the first attempt's change, because a pipeline looks up records in advance.

@@ -12,8 +12,6 @@ Arguments differ if they hold a timestamp or a random id. Positions differ if co
 
 A stored result is misleading if the request went on to undo that call, as with a refund. `with_later_changes` therefore looks for
 the request's later results for the same key. They were saved atomically with their changes, so this also works after a crash.
-
-On an owner that runs 0.3.0, other arguments cause `OutcomeUnknown`, and an undone call returns its stored result.
 """
 
 from __future__ import annotations

@@ -86,7 +86,7 @@ class InstanceViews:
     def load_for(self, others: Collection[Instance], *, is_replacement: bool) -> None:
         """Begin to load the indexed tables, and those that the other instances copy.
 
-        If that is unknown, as beside version 0.6.0 or at an edge site, this loads all tables. Such a guess is not passed on.
+        If that is unknown, as beside a release without tables or at an edge site, this loads all tables. Such a guess is not passed on.
         PostgreSQL is always prepared, also for scripts.
 
         Args:

@@ -72,4 +72,4 @@ class InstanceKeys(Protocol):
         """Return the loans for a commit that holds no key of its own."""
 
     def lend(self, write: Write, receive: Receive, send: Send) -> Awaitable[None]:
-        """Lend a key to another instance. Even a service with only tables does: 0.6.0 borrows the records that it edits."""
+        """Lend a key to another instance. Even a service with only tables does: see `_load_keys`."""

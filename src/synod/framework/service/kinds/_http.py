@@ -23,10 +23,10 @@ from synod.framework.state.commit import Delivery
 from ._write import Kind, LoanRequest, Write
 
 SENT_PREFIX: Final = FUNCTIONS_PREFIX + ".sent/"
-"""Begins the path of a stored call. 0.3.0 rejects it. At the usual path, it would run the function and leave the record."""
+"""Begins the path of a stored call."""
 
 LEND_PATH: Final = FUNCTIONS_PREFIX + ".lend"
-"""0.4.0 rejects this path as an unknown function."""
+"""The path of a request for a loan."""
 
 LOAN_HEADER: Final = b"loan"
 

@@ -4,8 +4,7 @@ Such a record belongs to an idempotency key that synod has generated. That key i
 and the store has just a hash of it. So the encryption key is derived from it. The request's fingerprint is encrypted too, because
 it would let a reader test guesses of a password.
 
-A sealed record is `_HEAD`, a nonce of 12 bytes, and the record in AES-GCM. Versions up to 0.5.0 take `_HEAD` for the record of
-another request. They refuse the retry without running it, and its sender then reports an unknown outcome.
+A sealed record is `_HEAD`, a nonce of 12 bytes, and the record in AES-GCM.
 """
 
 from __future__ import annotations

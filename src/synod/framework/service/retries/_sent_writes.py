@@ -3,7 +3,7 @@
 Before the first such write, the owner stores a mark under the transaction's idempotency key. An attempt that synod has resent
 does not run if it finds the mark. A client's own retry ignores the mark, because its client has asked for that retry.
 
-The mark is a record of its own, with the short lifetime of a generated key, so older versions never see it.
+The mark is a record of its own, with the short lifetime of a generated key.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ signatures (`FunctionRecord`), and calls are read only while a function is a *su
 The last row waits for the old instances, which send calls until they stop. A search ends once it has an example for each
 suspect. It is repeated when an example is gone.
 
-Not noticed: a change in code that a validator calls, and calls that 0.4.0 stores after a rollback. A call does not say for
+Not noticed: a change in code that a validator calls. A call does not say for
 which key template it was sent, so only the start that changes a template reports that.
 """
 
@@ -74,7 +74,7 @@ class ReleaseCheck:
         ownership: of the instance, which joins the service before `run`.
         calls: of the service.
         functions: of this release, by name.
-        old_shapes: of the keys at the previous start, which 0.4.0 has recorded too.
+        old_shapes: of the keys at the previous start.
     """
 
     def __init__(

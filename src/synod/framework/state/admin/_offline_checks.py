@@ -46,7 +46,7 @@ async def check_offline(
 ) -> None:
     """Raise `UserError` if a new state does not fit its table or view, or repeats a unique value.
 
-    An import may hold forms that validators convert. It only warns for a view, because 0.5.0 accepted such states.
+    An import may hold forms that validators convert. It only warns for a view, because the stored states of a view need not fit it.
     """
     schemas, _ = await read_schemas(locator.cell, locator.name)
     matchers, warnings = [(model, pattern_of([model.shape]).fullmatch) for model in schemas.models], []

@@ -1,7 +1,7 @@
 """Tells the reader of a watched key when to read again. A signal carries no state, so a needless one is harmless.
 
-The cell has watches. PostgreSQL is polled: `NOTIFY` serializes commits, does not pass a transaction pooler, and would be
-sent neither by 0.3.0 nor by an expiry.
+The cell has watches. PostgreSQL is polled: `NOTIFY` serializes commits, does not pass a transaction pooler, and would not be
+sent by an expiry.
 """
 
 from __future__ import annotations

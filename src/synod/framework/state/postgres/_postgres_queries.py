@@ -5,7 +5,7 @@
     writes                     are repeated by its commit, which first locks the guards of their tables
     writes no record           are repeated in one snapshot with its keys, without a lock on a guard
     has a slow query, or the   are *guarded*: this process reads the guards and repeats the queries, and the commit fails
-    database lacks functions   if a guard has moved since. That is the only way that 0.6.0 has
+    database lacks functions   if a guard has moved since
 
 A commit skips the repetition if no guard has moved since before its queries, and none of their records can expire.
 

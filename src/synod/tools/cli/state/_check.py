@@ -101,8 +101,8 @@ async def _published(admin: StateAdmin) -> list[Model]:
     schemas, _ = await read_schemas(admin.locator.cell, admin.name)
     if not schemas.models:
         raise UserError(
-            f"{admin.name} has published no schema. A service does that when it starts with a table or a view, on synod "
-            "0.6.0 or later. To check against the application's code, add --app MODULE:APP."
+            f"{admin.name} has published no schema. A service does that when it starts with a table or a view. "
+            "To check against the application's code, add --app MODULE:APP."
         )
     if schemas.refused:
         print_error("the latest release was refused, so this checks the one before it. Use --app for the refused one")
