@@ -163,7 +163,12 @@ class Sample(contextlib.ExitStack):
 
     @functools.cached_property
     def _postgres(self):
-        return self.enter_context(postgres_server.server())
+        """While a sample is written, the server's clock is far ahead: it decides when stored responses expire."""
+        if not self.is_writing:
+            return self.enter_context(postgres_server.server())
+        library = subprocess.check_output(["faketime", "now", "printenv", "LD_PRELOAD"], text=True).strip()
+        clock = {"LD_PRELOAD": library, "FAKETIME": f"+{FOREVER_S}", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+        return self.enter_context(postgres_server.server(**clock))
 
     def _run_postgres(self, program, *words):
         command = [postgres_server.programs() / program, f"--host={self._postgres}", "--username=postgres", *words]

@@ -36,8 +36,12 @@ def user() -> str | None:
 
 
 @contextmanager
-def server() -> Iterator[str]:
-    """Run a server, and return the directory of its socket. The user `postgres` may do everything, without a password."""
+def server(**variables: str) -> Iterator[str]:
+    """Run a server, and return the directory of its socket. The user `postgres` may do everything, without a password.
+
+    Args:
+        variables: for the server's environment.
+    """
     at, owner = programs(), user()
     assert at is not None
     # Not below pytest's own directory: only root may enter that one, and a socket's path has at most 107 bytes.
@@ -55,7 +59,7 @@ def server() -> Iterator[str]:
             process = subprocess.Popen(
                 [at / "postgres", "-D", data, *settings],
                 user=owner,
-                env=environment,
+                env=environment | variables,
                 cwd=directory,
                 stdout=log,
                 stderr=log,

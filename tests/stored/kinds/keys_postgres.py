@@ -1,0 +1,7 @@
+"""State by key in PostgreSQL."""
+
+from stored.kinds import keys
+
+
+class StateByKey(keys.StateByKey):
+    is_in_postgres = True

@@ -1,0 +1,7 @@
+"""Tables in PostgreSQL."""
+
+from stored.kinds import tables
+
+
+class Tables(tables.Tables):
+    is_in_postgres = True

@@ -1,0 +1,7 @@
+"""Transactions and views in PostgreSQL."""
+
+from stored.kinds import views
+
+
+class Views(views.Views):
+    is_in_postgres = True
