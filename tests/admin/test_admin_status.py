@@ -16,15 +16,7 @@ from synod.server._status import STATUS
 from synod.tools.cli._status import table
 from synod.tools.cli._survey import StatusCredentials, row_of
 
-FOR_JOIN = {
-    "first_members": [],
-    "origin": None,
-    "restored_from": None,
-    "has_data": True,
-    "refused": None,
-    "votes": True,
-    "generation": 0,
-}
+FOR_JOIN = ("first_members", "origin", "restored_from", "has_data", "refused", "votes", "generation")
 
 
 def received(status: object) -> Probe:
@@ -36,7 +28,7 @@ def test_the_server_shows_the_fields_of_the_model() -> None:
 
 
 def test_a_status_of_another_version_is_passed_on_unchanged() -> None:
-    """Unknown fields and roles stay, and the fields that are missing get no defaults."""
+    """Unknown fields and roles stay."""
     sent = status_with(role="witness", zone="a", peers=[peer_with(zone="b")])
     sent["measures"]["sync_seconds"]["mean"] = 0  # JSON has one type for all numbers
     assert json.dumps(received(sent).status) == json.dumps(sent)
@@ -68,11 +60,25 @@ def test_an_invalid_status_is_no_status(status: object, reason: str) -> None:
 @pytest.mark.parametrize("missing", FOR_JOIN)
 def test_a_machine_assumes_nothing_that_a_replica_does_not_report(missing: str) -> None:
     """With a default such as `has_data=False`, machines could create a new cell over an old one."""
-    status = status_with(**FOR_JOIN)
+    status = status_with()
     assert Report.of(received(status).status).has_data
     del status[missing]
-    with pytest.raises(KeyError, match=missing):
-        Report.of(received(status).status)
+    found = received(status)
+    assert (found.status, found.reason) == (None, f"response.{missing} is missing")
+
+
+@pytest.mark.parametrize("version", ["0.1.0", "0.9.0", "0.10.0"])
+def test_a_replica_that_is_too_old_gets_advice_whatever_fields_it_lacks(version: str) -> None:
+    found = received({"role": "leader", "version": version})
+    assert (found.status, found.failure) == (None, "too old")
+    advice = table([row_of(found, StatusCredentials())], 400)[-1]
+    assert advice.startswith(f"db1:2181: the replica runs synod {version}, which is too old")
+    assert "Upgrade the cell to 0.11.0 first" in advice
+
+
+@pytest.mark.parametrize("version", ["0.11.0", "0.11.0.dev1", "0.100.0", "1.0.0", "custom"])
+def test_the_previous_release_and_later_ones_are_accepted(version: str) -> None:
+    assert received(status_with(version=version)).status is not None
 
 
 @pytest.mark.slow

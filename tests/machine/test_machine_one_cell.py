@@ -30,7 +30,7 @@ def learner(voters: str, list_of_a: str | None, first: str = "a", **seen) -> Ste
 
 @pytest.mark.parametrize(("voters", "listed"), [("a", "a"), ("abdef", "abd"), ("a", None)])
 def test_a_learner_takes_no_vote_that_makes_a_list_a_minority(voters: str, listed: str | None) -> None:
-    """It serves, and names the cure. A first member of version 0.3.0 may have kept its first list."""
+    """It serves, and names the cure. A first member that reports no list may have kept its first list."""
     chosen = learner(voters, listed)
     assert (chosen.action, chosen.is_ready, chosen.is_final) == ("serve", True, False)
     assert "Restart a with the list a,b,c" in chosen.text

@@ -187,7 +187,7 @@ def test_the_list_of_members_shows_silence(capsys: pytest.CaptureFixture[str]) -
         }
         for id_, (_, connected, silent_ms) in enumerate(shown, 1)
     ]
-    show_members({"leader": 1, "election_timeout_ms": 500, "members": members}, as_json=False)
+    show_members({"leader": 1, "election_timeout_ms": 500, "members": members, "sites": []}, as_json=False)
     lines = [re.split(r"  +", line) for line in capsys.readouterr().out.splitlines()]
     assert lines[0] == ["id", "role", "incarnation", "address", "connected", "slots behind"]
     assert [line[4] for line in lines[1:]] == [text for text, _, _ in shown]

@@ -33,6 +33,7 @@ from ._status import (
     SyncSummary,
     TlsStatus,
 )
+from ._validation import ReplicaTooOld
 
 if TYPE_CHECKING:
     from ._client import REQUEST_ERRORS, AdminClient, AdminResponse, AsyncAdminClient, NotLeader
@@ -74,6 +75,7 @@ __all__ = [
     "RefusedByCell",
     "ReplicaEndpoint",
     "ReplicaStatus",
+    "ReplicaTooOld",
     "SiteStatus",
     "SyncSummary",
     "TlsStatus",

@@ -24,7 +24,7 @@ from synod.base import OutcomeUnknown, UserError, split_address
 
 from ._endpoint import REFUSALS, RefusedByCell
 from ._status import ChangedMembers, MemberList, ReplicaStatus
-from ._validation import validated
+from ._validation import validated, validated_status
 
 REQUEST_ERRORS: Final = (OSError, EOFError, ValueError, http.client.HTTPException)
 """The connection failed or timed out, or the response was incomplete or malformed."""
@@ -98,7 +98,7 @@ class AdminClient:
 
     def status(self) -> ReplicaStatus:
         """Return the replica's status."""
-        return validated(ReplicaStatus, self.request("/status").json())
+        return validated_status(self.request("/status").json())
 
     def is_ready(self) -> bool:
         """Whether the replica is in contact with a leader that has a quorum."""
@@ -178,7 +178,7 @@ class AsyncAdminClient:
 
     async def status(self, *, tls: ssl.SSLContext | None = None) -> ReplicaStatus:
         """See `AdminClient.status`."""
-        return validated(ReplicaStatus, (await self.request("/status", tls=tls)).json())
+        return validated_status((await self.request("/status", tls=tls)).json())
 
     async def is_ready(self, *, tls: ssl.SSLContext | None = None) -> bool:
         """See `AdminClient.is_ready`."""

@@ -29,7 +29,7 @@ class ReplicaEndpoint:
         tls: a context with the user's credentials; None if the admin port has no TLS.
         cell_id: the id of the replica's cell.
         applied: the last slot that the replica has applied.
-        origin: identifies the creation of the cell; empty if the replica is too old to report it.
+        origin: identifies the creation of the cell; empty while the replica's disk belongs to no cell.
     """
 
     id: int

@@ -20,11 +20,11 @@ from synod.base import Address, is_ip_address
 from synod.runtime.platform import error_text, in_dialing_order
 
 from ._status import ReplicaStatus
-from ._validation import validated
+from ._validation import ReplicaTooOld, validated_status
 
-Failure = Literal["name", "refused", "timeout", "hung", "tls", "plaintext", "login", "stranger"]
+Failure = Literal["name", "refused", "timeout", "hung", "tls", "plaintext", "login", "too old", "stranger"]
 """Why there is no status. `timeout`: no connection was made. `hung`: one was made, but no response came. `plaintext`: the replica
-accepts only TLS. `stranger`: the response is not that of a replica."""
+accepts only TLS. `too old`: see `ReplicaTooOld`. `stranger`: the response is not that of a replica."""
 
 ONLY_TLS: Final = "accepts only TLS"
 """Part of the response of a replica with certificates to a request in plaintext."""
@@ -47,7 +47,7 @@ class Probe:
         address: that was asked.
         status: the response; None if there is a `failure`.
         failure: why there is no status.
-        reason: the failure in the words of the operating system or of TLS, or the field that makes a status invalid.
+        reason: the failure in the words of the operating system or of TLS, or why a status was not accepted.
         clock_ms: the least and the most by which the replica's clock can be ahead of the asking machine's; None if unknown.
     """
 
@@ -120,8 +120,10 @@ async def probe(address: Address, timeout_s: float, *, tls: ssl.SSLContext | Non
         found = read_response(address, await exchange.ask(request, timeout_s))
     except OSError as error:
         return _failed(exchange, error)
-    wall_ms = found.status.get("wall_ms") if found.status else None
-    return found if wall_ms is None else replace(found, clock_ms=(wall_ms - _wall_ms(), wall_ms - exchange.sent_ms))
+    if found.status is None:
+        return found
+    wall_ms = found.status["wall_ms"]
+    return replace(found, clock_ms=(wall_ms - _wall_ms(), wall_ms - exchange.sent_ms))
 
 
 async def why_closed(address: Address, timeout_s: float) -> str | None:
@@ -144,7 +146,9 @@ def read_response(address: Address, response: str) -> Probe:
         status = None
     if isinstance(status, dict) and "role" in status:
         try:
-            return Probe(address, validated(ReplicaStatus, status))
+            return Probe(address, validated_status(status))
+        except ReplicaTooOld as old:
+            return Probe(address, None, "too old", str(old))
         except ValueError as invalid:
             return Probe(address, None, "stranger", str(invalid))
     if response.startswith(("HTTP/", "\0")):  # a replica's HTTP and peer ports also say that they need TLS

@@ -16,10 +16,10 @@ SITE_AGE_MS_MAX: Final = 60_000
 
 def sites_of(statuses: Iterable[ReplicaStatus]) -> list[SiteStatus]:
     """Return the sites that the best-informed replica lists, by name. Every reported age is a bound, so the lowest counts."""
-    statuses = sorted(statuses, key=lambda one: (one["readable"], one.get("generation", 0)), reverse=True)
+    statuses = sorted(statuses, key=lambda one: (one["readable"], one["generation"]), reverse=True)
     reports: dict[tuple[str, int, int], list[SiteStatus]] = {}
     for status in statuses:
-        for site in status.get("sites", ()):
+        for site in status["sites"]:
             key = status["cell_id"], site["id"], site["incarnation"]
             if status is statuses[0] or key in reports:
                 reports.setdefault(key, []).append(site)

@@ -9,7 +9,32 @@ from __future__ import annotations
 from types import UnionType
 from typing import Any, NotRequired, TypeVar, Union, cast, get_args, get_origin, is_typeddict
 
+from synod.base import printable
+from synod.runtime.version import OLDEST_SUPPORTED, is_too_old
+
+from ._status import ReplicaStatus
+
 T = TypeVar("T")
+
+
+class ReplicaTooOld(ValueError):
+    """A status comes from a release that this one does not work with."""
+
+
+def validated_status(document: dict[str, Any]) -> ReplicaStatus:
+    """Return parsed JSON as a status. Commands, dashboards and machines all read it here, so nothing else checks versions.
+
+    Raises:
+        ReplicaTooOld: the replica runs a release before `OLDEST_SUPPORTED`.
+        ValueError: as for `validated`.
+    """
+    version = document.get("version")
+    if isinstance(version, str) and is_too_old(version):
+        raise ReplicaTooOld(
+            f"the replica runs synod {printable(version)}, which is too old for this version. Upgrade the cell to "
+            f"{OLDEST_SUPPORTED} first, with that version's commands, or stop all replicas before you upgrade them"
+        )
+    return validated(ReplicaStatus, document)
 
 
 def validated(model: type[T], document: object) -> T:

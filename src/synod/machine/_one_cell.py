@@ -4,7 +4,7 @@ Empty machines that make up a whole list create a cell, because they cannot tell
 other voters are a majority without them, there are then two cells. So a learner takes no vote that would turn a voter's list
 into a minority (`why_no_vote`).
 
-A list can still be rolled back later (`short_list_warning`), and version 0.3.0 lacks that rule. So machines also look for a
+A list can still be rolled back later (`short_list_warning`). So machines also look for a
 *rival*: another cell with data and the same CA, where neither cell is a recovery of the other. Both sides rank the two cells alike,
 and the one with more members wins.
 
@@ -16,7 +16,7 @@ and the one with more members wins.
 
 The winner never yields, even to a loser that keeps serving: that would leave clients with only the empty cell.
 
-Each replica reports its machine's list. A first member that does not is assumed to have its first list. A machine with
+Each replica reports its machine's list. A first member that is silent is assumed to have its first list. A machine with
 a short list learns of a rival from the hellos that its replica rejects. No hello arrives if the two cells give the machine
 different ids, so a machine that sees a rival also introduces itself to that rival over HTTPS.
 """
@@ -69,7 +69,7 @@ def why_no_vote(view: View, members: Members, learner: Entry) -> str:
             return (
                 f"this machine serves, but does not vote yet: {voter} {'still runs' if known else 'may still run'} with "
                 f"the list {_joined(listed)}, which would create a second cell on empty disks. Restart {voter} with the "
-                f"list {','.join(map(str, view.listed))}{'' if known else ', and with synod 0.4.0 or later'}. Until "
+                f"list {','.join(map(str, view.listed))}. Until "
                 f"then, the cell depends on {names(map(entry_at, voters))}."
             )
     return ""

@@ -19,6 +19,7 @@ from synod.admin import (
     MemberEntry,
     NotLeader,
     ReplicaStatus,
+    ReplicaTooOld,
 )
 from synod.base import SynodError, parse_address
 from synod.certs import Keyring, fingerprint_in
@@ -127,7 +128,7 @@ class Surveyor:
         return not isinstance(status, Findings) and bool(Report.of(status).callers)
 
     def introduce(self, entry: Entry, *, to: Entry) -> None:
-        """Make a machine one of the `Report.callers` of another machine. Versions before 0.5.0 refuse the request."""
+        """Make a machine one of the `Report.callers` of another machine."""
         with contextlib.suppress(*REQUEST_ERRORS, SynodError), self._connect(to.address("http")) as client:
             client.operate("introduce", {"client": entry.address("client")})
 
@@ -158,7 +159,7 @@ class Surveyor:
         try:
             with self._connect(address) as client:
                 status = client.status()
-            Report.of(status)
+            Report.of(status)  # a malformed address in it makes the status invalid
         except ssl.SSLError:  # either side may have rejected the other one
             fingerprint = _fingerprint_at(address)
             if fingerprint is not None and fingerprint != self._fingerprint:
@@ -166,7 +167,9 @@ class Surveyor:
             why = f"fails the TLS handshake on port {entry.ports['http']}"
         except socket.gaierror:
             why = "does not resolve"
-        except (*REQUEST_ERRORS, KeyError):
+        except ReplicaTooOld as old:
+            why = f"is ignored, because {old}"
+        except REQUEST_ERRORS:
             why = _no_response(entry)
         else:
             return status
@@ -174,7 +177,7 @@ class Surveyor:
 
     def _members(self, leader: str) -> Members | None:
         """Return the members, if the replica at this address leads them with a quorum."""
-        with contextlib.suppress(*REQUEST_ERRORS, SynodError, KeyError), self._connect(leader) as client:
+        with contextlib.suppress(*REQUEST_ERRORS, SynodError), self._connect(leader) as client:
             listed, status = client.members(), client.status()
             if status["role"] == "leader" and status["readable"] and status["generation"] == listed["generation"]:
                 seats = self._absences.seats(listed["members"], time.monotonic())

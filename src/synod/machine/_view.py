@@ -60,7 +60,7 @@ class Report:
         is_serving: whether it is in contact with a quorum, with or without a vote.
         learners: how many of its `members` do not vote.
         creates_with: the peer addresses with which its machine would create a cell on an empty disk. Empty if the machine
-            would create none, and None if its version does not say.
+            would create none, and None if the replica was started without its machine's command.
         callers: the machines whose replicas have this cell's id, and were recently rejected or unknown when they called.
     """
 
@@ -87,13 +87,9 @@ class Report:
 
     @classmethod
     def of(cls, status: ReplicaStatus) -> Self:
-        """Read a replica's status.
-
-        Raises:
-            KeyError: its version does not report what a step depends on. A default could get a disk replaced.
-        """
-        machine = status.get("machine")
-        roles = [status.get("member_role"), *(peer.get("member_role") for peer in status["peers"])]
+        """Read a replica's status."""
+        machine = status["machine"]
+        roles = [status["member_role"], *(peer["member_role"] for peer in status["peers"])]
         lacks_vote = [role in ("learner", "observer") for role in roles]
         return cls(
             cell=CellKey(status["cell_id"], tuple(status["first_members"]), status["origin"], status["restored_from"]),
@@ -106,7 +102,7 @@ class Report:
             is_learner=lacks_vote[0],
             learners=sum(lacks_vote),
             creates_with=None if machine is None else tuple(machine["creates_with"]),
-            callers=tuple(Entry(*parse_address(address)) for address in status.get("unknown_callers", ())),
+            callers=tuple(Entry(*parse_address(address)) for address in status["unknown_callers"]),
         )
 
 

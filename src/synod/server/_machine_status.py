@@ -26,7 +26,7 @@ def machine_status() -> MachineStatus | None:
     told = json.loads(os.environ[MACHINE_VARIABLE])
     listed = told["list"] if time.time() < told["deadline"] else []
     status: MachineStatus = {"creates_with": listed, "restores": bool(listed) and told["restores"]}
-    with contextlib.suppress(KeyError, OSError):  # a supervisor of 0.5.0 names no file
+    with contextlib.suppress(OSError):  # the file exists only while backups fail
         status["backup_failure"] = Path(told["backup_failure"]).read_text("utf-8", "replace")
     return status
 

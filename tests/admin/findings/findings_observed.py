@@ -11,7 +11,6 @@ from synod.base import Address
 
 DAY_MS = 86_400_000
 NOW_MS = 20_000 * DAY_MS
-SINCE_0_3 = ("not_ready", "member_role", "uses_join", "disk", "wall_ms", "last_backup", "refused", "has_data")
 
 
 class Cell:
@@ -37,10 +36,9 @@ class Cell:
             | {"id": id_, "cell_id": "c", "http": f"db{id_}:8101", "peers": peers, "election_timeout_ms": 500}
             | {"role": "leader" if id_ == 1 else "follower", "member_role": "voter", "applied_slot": 9, "damage": []}
             | {"readable": True, "read_only": False, "abstaining": False, "has_data": True, "refused": None}
-            | {"version": "0.3.0", "supported_level": 3, "uses_join": False, "not_ready": None, "insecure": False}
+            | {"supported_level": 3, "uses_join": False, "not_ready": None, "insecure": False}
             | {"wall_ms": NOW_MS, "last_backup": NOW_MS // 1_000 - 3_600}
-            | {"disk": {"has_space": True, "is_deleted": False, "syncs": 100, "sync_ms": 2, "stalls": 0}}
-            | {"tls": {"begins_ms": 0, "expires_ms": NOW_MS + 100 * DAY_MS, "accept_plain": []}}
+            | {"tls": {"begins_ms": 0, "expires_ms": NOW_MS + 100 * DAY_MS, "accept_plain": [], "unusable": None}}
         )
 
     def all(self, **fields: Any) -> Cell:
@@ -50,7 +48,7 @@ class Cell:
 
     def one(self, id_: int, **fields: Any) -> Cell:
         for name, value in fields.items():
-            self.statuses[id_][name] = self.statuses[id_].get(name, {}) | value if isinstance(value, dict) else value
+            self.statuses[id_][name] = (self.statuses[id_][name] or {}) | value if isinstance(value, dict) else value
         return self
 
     def seen(self, id_: int, by: tuple[int, ...] = (), **fields: Any) -> Cell:
@@ -86,17 +84,6 @@ class Cell:
         for id_ in self.statuses:
             self.seen(id_, connected=False)
         return self.leaderless().all(has_data=False, first_members=[f"db{id_}:7101" for id_ in self.statuses])
-
-    def old(self, *ids: int) -> Cell:
-        """Let replicas report as version 0.2.0 does."""
-        for id_ in ids:
-            status = self.one(id_, version="0.1.0", supported_level=2).statuses[id_]
-            self.statuses[id_] = {name: value for name, value in status.items() if name not in SINCE_0_3}
-            self.clocks[id_] = None
-            del status["tls"]["begins_ms"]
-            for peer in status["peers"]:
-                del peer["member_role"], peer["unreachable"], peer["rejected"]
-        return self
 
     def clock(self, id_: int, low: int, high: int) -> Cell:
         self.clocks[id_] = (low, high)

@@ -11,9 +11,8 @@ def growing() -> Cell:
 
 
 def test_a_learner_that_waits_for_a_list_names_the_cure() -> None:
-    """A voter of version 0.3.0 reports no list. After the secret's deadline, no list holds a learner back."""
+    """After the secret's deadline, no list holds a learner back."""
     cell = growing()
-    assert "Restart the machine of replica 1 (db1) with the full" in advice(cell.observed(), "replica-not-promoted")
     cell.statuses[1]["machine"] = {"creates_with": ["db1:7101"], "restores": False}
     assert "Restart the machine of replica 1 (db1) with the full" in advice(cell.observed(), "replica-not-promoted")
     assert "warning list-outdated:1" in found(cell.observed())

@@ -31,7 +31,7 @@ from _certificates import replica_files
 from _forks import Forked, started
 from _statuses import status_with
 from _waiting import PATIENCE_S, wait_for
-from synod.admin import ReplicaEndpoint
+from synod.admin import RefusedByCell, ReplicaEndpoint
 from synod.base import ZXIDS_PER_MILLISECOND, Configuration, Member, OutcomeUnknown, UserError
 from synod.certs import (
     Bundle,
@@ -980,6 +980,19 @@ def test_a_restored_cell_that_never_began_can_be_restored_again(
     for ballot, code in (([3, 1], 1), ([0, 0], 0)):
         status["ballot"] = ballot
         assert run("restore", file, "--bundle", made, "--machine", "127.0.0.1")[0] == code
+
+
+def test_a_restore_is_refused_beside_a_replica_that_is_too_old_to_give_its_status(
+    made: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the old cell would keep serving beside the restored one."""
+
+    async def answer(*_: object) -> str:
+        return json.dumps({"role": "leader", "version": "0.10.0"})
+
+    monkeypatch.setattr(_restore, "ask", answer)
+    with pytest.raises(RefusedByCell, match="is still running"):
+        _restore._refuse_if_running(Bundle.open(made), str(made))
 
 
 def test_an_interrupted_restore_leaves_the_old_cell_its_directory(

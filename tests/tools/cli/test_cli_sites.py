@@ -77,15 +77,6 @@ def test_a_refused_command_changes_nothing(cell) -> None:
     assert site_ids(cell) == [16]
 
 
-def test_every_replica_must_be_known_to_be_upgraded(cell, monkeypatch) -> None:
-    rows = _member_sites.with_status
-    monkeypatch.setattr(_member_sites, "with_status", lambda all_: [{**row, "version": "0.4.0"} for row in rows(all_)])
-    assert "Upgrade all machines first" in fails(cell, "add-edge", "a")
-    monkeypatch.setattr(_member_sites, "with_status", lambda _: [])
-    assert "does not respond" in fails(cell, "add-edge", "a")
-    assert (site_ids(cell), list(cell.path.iterdir())) == ([], [])
-
-
 @pytest.mark.parametrize("failure", [OSError(errno.ENOSPC, "No space left on device"), OutcomeUnknown("no response")])
 def test_a_member_without_a_file_gets_one_with_renew(cell, monkeypatch, failure) -> None:
     def write_file(*_: object) -> None:

@@ -230,11 +230,19 @@ async def test_members_are_shown_without_a_leader():
         assert (await asyncio.to_thread(find_member, f"127.0.0.1:{ports[0]}", Deadline(TIMEOUT_S))).id in (1, 2)
 
 
-async def test_an_older_replica_does_not_name_the_others():
+async def test_a_command_tells_once_how_to_upgrade_a_cell_that_is_too_old():
+    ports = free_ports(2)
+    async with answering(ports, [{"role": role, "version": "0.5.0"} for role in ("leader", "follower")]):
+        with pytest.raises(Unavailable) as refusal:
+            await asyncio.to_thread(find_leader, ",".join(f"127.0.0.1:{port}" for port in ports), Deadline(TIMEOUT_S))
+    assert str(refusal.value).count("Upgrade the cell to 0.11.0 first") == 1
+
+
+async def test_a_replica_that_has_not_met_the_leader_cannot_name_its_address():
     """Then the message says which replica the user must name."""
     ports = free_ports(1)
-    older = said(1, leader=2, peers={}) | {"peers": [peer_with(id=2)]}
-    async with answering(ports, [older]):
+    follower = said(1, leader=2, peers={}) | {"peers": [peer_with(id=2)]}
+    async with answering(ports, [follower]):
         with pytest.raises(Unavailable, match=r"the leader, replica 2, is unreachable from here.* --cell"):
             await asyncio.to_thread(find_leader, f"127.0.0.1:{ports[0]}", Over())
 

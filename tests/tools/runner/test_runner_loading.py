@@ -130,14 +130,14 @@ def test_in_development_routes_are_served_during_a_load_and_the_command_waits(ma
 
 
 def test_a_supervisor_that_tells_no_progress_is_still_waited_for(monkeypatch):
-    """Up to 0.6.0, it closes a connection with any other request."""
+    """A failed request for the progress must not end the wait for the result."""
     monkeypatch.setattr(_reload_socket, "STATUS_S", 0.01)
 
     def serve(listening):
         with listening.accept()[0] as first:
             first.recv(7)
             listening.accept()[0].close()
-            first.sendall(b'{"failure": null}\n')
+            first.sendall(b'{"failure": null, "warnings": []}\n')
 
     with _reload_socket.reload_socket() as listening:
         thread = threading.Thread(target=serve, args=(listening,))

@@ -98,7 +98,7 @@ def _no_waiting(monkeypatch):
         pytest.param([PAUSED] * 300, {}, [], id="pdb"),
         pytest.param([ATTACHED, *[b""] * 300], {}, [], id="IDE"),
         pytest.param([PAUSED, *[BLOCKED] * 300], {}, [DUMP, DUMP, KILL], id="hang after a breakpoint"),
-        pytest.param([b""] * 300, {}, [], id="earlier version without heartbeats"),
+        pytest.param([b""] * 300, {}, [], id="no heartbeat yet"),
     ],
 )
 async def test_only_a_lasting_block_outside_a_debugger_is_a_hang(beats, limits, signals):

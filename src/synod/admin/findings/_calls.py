@@ -34,7 +34,7 @@ def _stuck(row: Document) -> Iterator[Finding]:
             [["Keep the old function until its tasks have run, or list them with `{0}` and drop them.", command]],
             _TAB,
         )
-    if set_aside := row.get("set_aside", 0):  # a replica of 0.4.0 counts them only as failing
+    if set_aside := row["set_aside"]:
         errors = _errors(row, is_set_aside=True)
         yield Finding(
             "warning",
@@ -73,7 +73,7 @@ def _stuck(row: Document) -> Iterator[Finding]:
 
 def _errors(row: Document, *, is_set_aside: bool) -> list[Sentence]:
     """Name the function without the call's key, because `--retry` and `--drop` accept that name."""
-    calls = [call for call in row["calls"] if call["failures"] and call.get("is_set_aside", False) == is_set_aside]
+    calls = [call for call in row["calls"] if call["failures"] and call["is_set_aside"] == is_set_aside]
     return [["A task of {0} failed with: {1}", call["to"].partition("/")[0], call["error"]] for call in calls]
 
 

@@ -57,10 +57,10 @@ class Finding:
 
     @classmethod
     def of(cls, document: Mapping[str, Any]) -> Self:
-        """Read a finding from the data of a dashboard, which may be that of an older version."""
+        """Read a finding from the data of a dashboard."""
         id_, _, subject = document["id"].partition(":")
         level = next((level for level in LEVELS if _KINDS[level] == document["kind"]), LEVELS[1])
-        return cls(level, id_, subject, document["title"], document["why"], document.get("advice", ()))
+        return cls(level, id_, subject, document["title"], document["why"], document["advice"])
 
 
 def english(sentence: Sentence) -> str:

@@ -15,7 +15,7 @@ def machines(cell: CellView, seen: Observations) -> Iterator[Finding]:
     """Yield what has split the cell, and what could split it or roll it back after a loss of disks."""
     yield from _two_cells(seen)
     for member in cell.voters:
-        if member.status and member.status.get("machine") and _has_short_list(member, cell):
+        if _has_short_list(member, cell):
             yield Finding(
                 "warning",
                 "list-outdated",
@@ -25,7 +25,7 @@ def machines(cell: CellView, seen: Observations) -> Iterator[Finding]:
                 [["Restart its machine with the full list, or finish shrinking the cell with `synod member remove`."]],
             )
     if restoring := [
-        one.name for one, status in cell.responses if (machine := status.get("machine")) and machine["restores"]
+        one.name for one, status in cell.responses if (machine := status["machine"]) and machine["restores"]
     ]:
         yield Finding(
             "note",
@@ -41,18 +41,16 @@ def promotion_advice(cell: CellView) -> Sentence:
     """Return what gives a learner its vote."""
     if short := [member.name for member in cell.voters if _has_short_list(member, cell)]:
         return [
-            "An old --join list could split the cell. Restart the machine of replica {0} with the full list, and with synod 0.4.0 or later.",
+            "An old --join list could split the cell. Restart the machine of replica {0} with the full list.",
             listed(short),
         ]
     return ["Its machine promotes it automatically. If this lasts, read that machine's log."]
 
 
 def _has_short_list(member: Member, cell: CellView) -> bool:
-    """Version 0.3.0 does not report its list, so a first member is assumed to have kept its first list."""
-    if member.status is None:
+    if member.status is None or member.status["machine"] is None:
         return False
-    first, machine = member.status.get("first_members", ()), member.status.get("machine")
-    entries = machine["creates_with"] if machine else first if member.told("address") in first else ()
+    entries = member.status["machine"]["creates_with"]
     own = next(iter(entries), "")  # a member that nobody else reports on is on its own list
     seats = [one.told("address") or own for one in cell.members if one.role != "observer"]
     return bool(entries) and not is_majority_of(entries, seats)
@@ -62,7 +60,7 @@ def _two_cells(seen: Observations) -> Iterator[Finding]:
     cells: dict[str, dict[str, list[object]]] = {}
     for probe in seen.probes:
         status = probe.status
-        if status and status.get("uses_join") and status.get("has_data") and (origin := status.get("origin")):
+        if status and status["uses_join"] and status["has_data"] and (origin := status["origin"]):
             cells.setdefault(status["cell_id"], {}).setdefault(origin, []).append(probe.address)
     for one, *others in (origins.values() for origins in cells.values()):
         if others:

@@ -1,7 +1,4 @@
-"""Combines the statuses of the replicas that responded into one picture of each member.
-
-Replicas of versions before 0.3.0 report fewer fields, so the newer fields are always read with `get`.
-"""
+"""Combines the statuses of the replicas that responded into one picture of each member."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ from synod.base import Address, host_of, is_loopback
 DISK_LOST: Final = "disk was wiped"
 """Part of every reason for which a replica rejects a peer's disk."""
 
-RUNNING: Final = ("tls", "plaintext", "login")
+RUNNING: Final = ("tls", "plaintext", "login", "too old")
 """The failures of a probe that only a running replica causes."""
 
 
@@ -48,7 +45,7 @@ class Member:
 
     def told(self, key: Literal["address", "client", "http"]) -> str:
         """Return an address that another replica reports for this member; empty if none does."""
-        return next((str(seen[key]) for seen in self.seen_by.values() if seen.get(key)), "")
+        return next((str(seen[key]) for seen in self.seen_by.values() if seen[key]), "")
 
     @property
     def host(self) -> str:
@@ -73,7 +70,7 @@ class Member:
         return {
             id_: reason
             for id_, seen in self.seen_by.items()
-            if (reason := seen.get("rejected")) and not seen.get("unreachable")
+            if (reason := seen["rejected"]) and not seen["unreachable"]
         }
 
     @property
@@ -81,7 +78,7 @@ class Member:
         """The slots by which it is behind, which only the leader knows."""
         if self.status and self.status["role"] == "leader":
             return 0
-        return next((seen["lag"] for seen in self.seen_by.values() if seen.get("lag") is not None), None)
+        return next((seen["lag"] for seen in self.seen_by.values() if seen["lag"] is not None), None)
 
 
 @dataclass(slots=True)
@@ -117,8 +114,8 @@ class CellView:
         for id_ in ids:
             witnesses = [best, *(status for status in reports if status["id"] in ids)]
             seen_by = {one["id"]: peer for one in witnesses for peer in one["peers"] if peer["id"] == id_}
-            role = best.get("member_role") if id_ == best["id"] else seen_by[best["id"]].get("member_role")
-            view.members.append(Member(id_, role or _role_in(own.get(id_)), seen_by, own.get(id_)))
+            role = best["member_role"] if id_ == best["id"] else seen_by[best["id"]]["member_role"]
+            view.members.append(Member(id_, role or "voter", seen_by, own.get(id_)))
         view._match()
         return view
 
@@ -165,28 +162,25 @@ class CellView:
     @property
     def has_data(self) -> bool:
         """Whether a replica that responded has taken part in the cell."""
-        return any(has_data(status) for status in self.statuses)
+        return any(status["has_data"] for status in self.statuses)
 
     @property
     def uses_join(self) -> bool:
         """Whether the machines manage their replicas themselves, as with `--join`."""
-        return any(status.get("uses_join") for status in self.statuses)
+        return any(status["uses_join"] for status in self.statuses)
 
     @property
     def is_edge_site(self) -> bool:
         """Whether only an edge site responded, which reports nothing about the cell's machines."""
-        return bool(self.statuses) and all(status.get("at_site") for status in self.statuses)
+        return bool(self.statuses) and all(status["at_site"] for status in self.statuses)
 
     def is_disk_lost(self, member: Member) -> bool:
         """Whether the cell has rejected a member's disk. The member may have stopped for that reason."""
         if member.connected_to:
             return False
-        if (member.status and member.status.get("refused")) or any(
-            DISK_LOST in (seen.get("rejected") or "") for seen in member.seen_by.values()
-        ):
+        if member.status and member.status["refused"]:
             return True
-        is_old_and_empty = member.status is not None and "refused" not in member.status and not has_data(member.status)
-        return is_old_and_empty and member.role == "voter" and self.has_data
+        return any(DISK_LOST in (seen["rejected"] or "") for seen in member.seen_by.values())
 
     def is_hung(self, member: Member) -> bool:
         """Whether a member's machine accepts or keeps connections, but its process does not respond."""
@@ -203,30 +197,23 @@ class CellView:
             return False
         statuses = {status["id"]: status for status in self.statuses}
         heard = [
-            not silence_ms(seen, statuses[id_])
-            for id_, seen in member.seen_by.items()
-            if seen.get("silent_ms") is not None
+            not silence_ms(seen, statuses[id_]) for id_, seen in member.seen_by.items() if seen["silent_ms"] is not None
         ]
         if heard:
             return all(heard)
         # The leader gave no status, if there is one. Its followers still know that it has a majority, and try their peers' ports.
-        is_reached = any(not member.seen_by[id_].get("unreachable") for id_ in member.connected_to)
+        is_reached = any(not member.seen_by[id_]["unreachable"] for id_ in member.connected_to)
         return self.is_serving and is_reached and member.failure != "hung"
-
-
-def has_data(status: ReplicaStatus) -> bool:
-    """Whether a replica has taken part in its cell."""
-    return bool(status.get("has_data", status["applied_slot"] > 0 or not status["abstaining"]))
 
 
 def is_disk_full(status: ReplicaStatus) -> bool:
     """Whether a replica reports that it is out of disk space."""
-    return "disk" in status and not status["disk"]["has_space"]
+    return not status["disk"]["has_space"]
 
 
 def is_disk_hanging(status: ReplicaStatus) -> bool:
     """Whether a replica reports that its disk has stopped finishing writes."""
-    return "disk" in status and status["disk"].get("waiting_ms", 0) >= HANGS_MS
+    return status["disk"]["waiting_ms"] >= HANGS_MS
 
 
 def listed(ids: Iterable[object]) -> str:
@@ -235,13 +222,7 @@ def listed(ids: Iterable[object]) -> str:
 
 
 def _recency(status: ReplicaStatus) -> tuple[object, ...]:
-    return status["readable"], status.get("generation", 0), status["role"] == "leader", status["applied_slot"]
-
-
-def _role_in(probe: Probe | None) -> str:
-    """Return the role of a member in a cell of an older version, which only the member itself reports."""
-    role = None if probe is None or not probe.status or not has_data(probe.status) else probe.status["role"]
-    return role if role in ("learner", "observer") else "voter"
+    return status["readable"], status["generation"], status["role"] == "leader", status["applied_slot"]
 
 
 def _is_same(address: Address, announced: str) -> bool:
@@ -252,4 +233,4 @@ def _is_same(address: Address, announced: str) -> bool:
 
 def _is_at(status: ReplicaStatus, peer_address: str) -> bool:
     """Whether a replica began with this peer address. Its status lists that only among the first members."""
-    return peer_address in {*status.get("first_members", ())} - {peer["address"] for peer in status["peers"]}
+    return peer_address in set(status["first_members"]) - {peer["address"] for peer in status["peers"]}

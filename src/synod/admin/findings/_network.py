@@ -8,7 +8,7 @@ from typing import Final
 from synod.admin import Probe
 
 from ._finding import Finding, Level, Sentence, quoted
-from ._members import CellView, Member, has_data, listed
+from ._members import CellView, Member, listed
 from ._observations import Observations
 
 REINSTALL: Final[Sentence] = [
@@ -121,6 +121,12 @@ def _no_status(probe: Probe, level: Level, seen: Observations) -> Finding:
                 ["{0} requires credentials", at],
                 ["Set SYNOD_CONFIG to your client.toml, or SYNOD_SECRET to the cell's secret."],
             )
+        case "too old":
+            return found(
+                "replica-too-old",
+                ["The replica at {0} runs a version of synod that is too old", at],
+                ["Follow the steps for an upgrade in {0}.", "docs/operations/machines.md"],
+            )
         case _:
             return found(
                 "not-a-replica",
@@ -141,7 +147,7 @@ def ports(cell: CellView, seen: Observations) -> Iterator[Finding]:
 
 def _unresolved_names(cell: CellView) -> Iterator[Finding]:
     for member, status in cell.responses:
-        if unresolved := status.get("unresolved"):
+        if unresolved := status["unresolved"]:
             yield Finding(
                 "warning",
                 "dns-failing",
@@ -221,11 +227,7 @@ def _why_blocked(caller: Member, target: Member) -> str:
     view, back = target.seen_by[caller.id], caller.seen_by.get(target.id)
     if back is None or view["connected"] != back["connected"]:  # the statuses are from before and after a change
         return ""
-    if "unreachable" in view:
-        return str(view["unreachable"] or "")
-    # An older version gives no reason, and does not count its peers as connected until it has data.
-    have_data = all(one.status and has_data(one.status) for one in (caller, target))
-    return "no connection" if not view["connected"] and have_data else ""
+    return view["unreachable"] or ""
 
 
 def _http_ports(cell: CellView, seen: Observations) -> Iterator[Finding]:

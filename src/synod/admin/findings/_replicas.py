@@ -10,7 +10,7 @@ from synod.runtime.memory import Memory
 
 from ._finding import Finding, Sentence, quoted
 from ._machines import promotion_advice
-from ._members import CellView, Member, has_data, is_disk_full, is_disk_hanging, listed
+from ._members import CellView, Member, is_disk_full, is_disk_hanging, listed
 from ._network import REINSTALL
 from ._observations import Observations
 
@@ -123,7 +123,7 @@ def _why_rejected(cell: CellView) -> Finding | None:
 
 
 def _can_vote(member: Member, cell: CellView) -> bool:
-    is_empty = member.status is not None and not has_data(member.status)
+    is_empty = member.status is not None and not member.status["has_data"]
     return cell.is_running(member) and not is_empty and not cell.is_disk_lost(member)
 
 
@@ -151,7 +151,7 @@ def replicas(cell: CellView, _: Observations) -> Iterator[Finding]:
 def stalled_logs(cell: CellView) -> Iterator[Finding]:
     """Yield the replicas whose standard error is not being read."""
     for member, status in cell.responses:
-        if (stalled_ms := status.get("stderr_stalled_ms", 0)) >= HANGS_MS:
+        if (stalled_ms := status["stderr_stalled_ms"]) >= HANGS_MS:
             yield Finding(
                 "warning",
                 "log-stalled",
@@ -165,7 +165,7 @@ def stalled_logs(cell: CellView) -> Iterator[Finding]:
 def low_memory(cell: CellView) -> Iterator[Finding]:
     """Yield the replicas that are close to a memory limit."""
     for member, status in cell.responses:
-        memory = status.get("memory")
+        memory = status["memory"]
         if memory and Memory(memory["used_bytes"], memory["limit_bytes"]).is_low:
             used_mib, limit_mib = memory["used_bytes"] >> 20, memory["limit_bytes"] >> 20
             yield Finding(
@@ -213,7 +213,7 @@ def _not_in_step(member: Member, cell: CellView) -> Iterator[Finding]:
             "replica-not-ready",
             subject,
             ["Replica {0} is running, but serves no clients", member.name],
-            [quoted(reason)] if (reason := status.get("not_ready")) else [],
+            [quoted(reason)] if (reason := status["not_ready"]) else [],
             [["Resolve the other findings about this replica. If there are none and this lasts, read its log."]],
         )
     elif (member.lag or 0) > LAG_SLOTS_MAX:

@@ -337,7 +337,7 @@ def _of_service(service: Document, now_ms: int) -> Iterator[Finding]:
             _TAB,
         )
     versions = {
-        f"{one['version'] or '?'} (synod {one['synod'] or '<= 0.2.0'})"
+        f"{one['version'] or '?'} (synod {one['synod'] or '?'})"
         for one in instances
         if one["synod"] or one["shards"] is not None  # other programs can register instances too
     }

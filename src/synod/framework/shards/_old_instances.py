@@ -9,20 +9,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import re
 from typing import TYPE_CHECKING, Final
 
 from synod.base import SHARDS_PATH, NoAuth, NoNode, UserError, printable
 from synod.formats.services import Instance
+from synod.runtime.version import OLDEST_SUPPORTED, is_too_old
 
 if TYPE_CHECKING:
     from synod.client import Cell
 
 _log = logging.getLogger("synod.shards")
 
-_OLDEST: Final = "0.11.0"
-
-ADVICE: Final = f"Upgrade all instances to {_OLDEST} first, or stop them all before you start this version."
+ADVICE: Final = f"Upgrade all instances to {OLDEST_SUPPORTED} first, or stop them all before you start this version."
 
 _WAIT_S_MAX: Final = 40.0
 """Limits the wait for a session to expire. `synod run` gives an instance 60 s to start."""
@@ -31,14 +29,8 @@ _POLL_S: Final = 0.25
 
 
 def is_old(instance: Instance) -> bool:
-    """Return whether an instance runs a release before `_OLDEST`. The entries of 0.2.0 have no version."""
-    return not instance.synod or () < _release_of(instance.synod) < _release_of(_OLDEST)
-
-
-def _release_of(version: str) -> tuple[int, ...]:
-    """Return the first two numbers, so that `0.11.0.dev1` counts as 0.11. Return () for a version of another form."""
-    numbers = re.match(r"([0-9]{1,9})\.([0-9]{1,9})", version)
-    return tuple(map(int, numbers.groups())) if numbers else ()
+    """Return whether an instance runs a release before `OLDEST_SUPPORTED`. The entries of 0.2.0 have no version."""
+    return not instance.synod or is_too_old(instance.synod)
 
 
 def describe_old(service: str, instance: Instance) -> str:

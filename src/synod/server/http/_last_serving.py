@@ -8,8 +8,8 @@ phase of its application in a header of `/readyz`. The first row that applies de
     another voter starts that service, or an unknown one  it waits
     otherwise                                             it may stop, because there is nothing to wait for
 
-A voter without the header neither serves nor starts. It runs no instances, or a version up to 0.7.0. Machines without a
-vote do not count, because they stop without a reservation.
+A voter without the header neither serves nor starts. It runs no instances. Machines without a vote do not count, because
+they stop without a reservation.
 """
 
 from __future__ import annotations

@@ -109,8 +109,8 @@ class PageActions:
             with contextlib.suppress(NotApplied):  # the instance has started again, and has done it
                 await send_as_operator(self._host, *map(Delete, paths))
             raise Refused(
-                f"{instance} did not start draining within {FOLLOW_S:g} s and still accepts requests. It runs an "
-                "older version of synod, or has lost its connection to the cell"
+                f"{instance} did not start draining within {FOLLOW_S:g} s and still accepts requests. It may be "
+                "blocked, or have lost its connection to the cell"
             )
         self._shared.results.forget()
         await self._forget_old(chroot, service)

@@ -39,7 +39,7 @@ class _Peer:
     """The requests to one peer.
 
     Raises:
-        ValueError: the peer has announced no client address, as version 0.1.0 does.
+        ValueError: the peer has announced no valid client address.
     """
 
     def __init__(self, client: str, http: str) -> None:

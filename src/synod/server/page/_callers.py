@@ -3,8 +3,8 @@
 Both write reports only on request, and stop a minute later. The dashboard therefore keeps requesting reports while a
 user has the list of services open.
 
-An instance of a `synod.Service` reports every 2 s, or as rarely as every 20 s in a cell with many instances. Instances
-of 0.2.0 do not report. The page shows the ten keys with the oldest requests, each with its method, age and waiters.
+An instance of a `synod.Service` reports every 2 s, or as rarely as every 20 s in a cell with many instances.
+The page shows the ten keys with the oldest requests, each with its method, age and waiters.
 Only users who may list the instances can read the reports. For other instances, the numbers come from their callers.
 Among very many callers, a random sample of about 50 reports.
 """

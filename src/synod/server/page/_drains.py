@@ -3,8 +3,8 @@
 `/drains/SERVICE/INSTANCE` exists while the instance should take no new requests. It records who requested the drain,
 when and why. The instance watches that znode, and publishes a weight of 0 in response (`synod.framework.shards.Drain`).
 
-The dashboard cannot set the weight itself, because the instance would overwrite it. If an instance does not respond, as
-with an older version, the request is withdrawn and the operator is told.
+The dashboard cannot set the weight itself, because the instance would overwrite it. If an instance does not respond, the
+request is withdrawn and the operator is told.
 
 Any client that may change a service's entries below `/services` or `/shards` may also change its drain requests. A
 drained instance that is killed, and is back before its old session has expired, stays drained until it is resumed: it

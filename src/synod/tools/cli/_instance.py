@@ -1,6 +1,6 @@
 """`synod instance`, the hidden command by which `synod run` starts an instance.
 
-The supervisor of an earlier release starts this command after an upgrade, so its name and its options must stay.
+The supervisor of the previous release starts this command after an upgrade, so its name and its options must stay.
 """
 
 from __future__ import annotations

@@ -6,7 +6,6 @@ cure is the same: `--renew`.
 
 from __future__ import annotations
 
-import asyncio
 import os
 import re
 import sys
@@ -15,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from synod.admin import ChangedMembers, MemberEntry, MemberList
-from synod.base import REPLICA_ID_MAX, NotApplied, OutcomeUnknown, SynodError, UserError, parse_toml
+from synod.base import REPLICA_ID_MAX, OutcomeUnknown, SynodError, UserError, parse_toml
 from synod.base._internal import EDGE_DOMAIN, SITE_ID_MIN, is_edge_address, site_name
 from synod.certs import Keyring, SiteId, find_keyring
 from synod.client._internal import find_credentials, split_chroot
@@ -26,13 +25,9 @@ from synod.tools.common import raise_on_signals
 from ._access_left import PORTS_RENEWED
 from ._operator import Deadline, ask_leader, find_leader, members_at
 from ._output import print_error
-from ._survey import survey, with_status
 
 _NAME: Final = re.compile(r"(?![0-9]+$)[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 """A label of a host name that `synod member remove` cannot take for an id."""
-
-_FIRST_VERSION: Final = (0, 5)
-"""The first version whose replicas limit a site's certificate. Older ones take it for a login, also after a removal."""
 
 
 def add_site(hosts: str, name: str, timeout: float, *, renews: bool) -> tuple[int, Path]:
@@ -53,8 +48,6 @@ def add_site(hosts: str, name: str, timeout: float, *, renews: bool) -> tuple[in
     known = members_at(leader, deadline)
     id_ = _site_named(name, known)["id"] if renews else _id_for(name, known)
     _check_path(path, leader.cell_id, chroot, renews=renews)
-    if not renews:
-        _require_upgraded(hosts, leader.cell_id, known, deadline)
     at = Entry(name + EDGE_DOMAIN)
     asked: dict[str, Any] = {"id": id_, "generation": known["generation"], "role": "observer"}
     asked |= {"address": at.address("peer"), "client": at.address("client"), "http": at.address("http")}
@@ -156,23 +149,3 @@ def _is_for(path: Path, cell_id: str, chroot: str) -> bool:
     except SynodError:
         return False
     return (parse_toml(file.config)["cell_id"], file.chroot) == (cell_id, chroot)
-
-
-def _require_upgraded(hosts: str, cell_id: str, known: MemberList, deadline: Deadline) -> None:
-    """Ask each replica of the cell's machines for its version."""
-    rows = with_status(asyncio.run(survey(hosts, deadline.left / 2)))
-    versions = {row["id"]: row["version"] for row in rows if row["cell_id"] == cell_id}
-    for member in known["members"]:
-        if is_edge_address(member["address"]):
-            continue
-        replica, version = f"replica {member['id']} at {member['address']}", versions.get(member["id"])
-        if version is None:
-            raise NotApplied(
-                f"{replica} does not respond, so its version may be too old for edge sites. Nothing was changed. Start "
-                "it, or remove it."
-            )
-        if tuple(map(int, re.findall(r"[0-9]+", version)[:2])) < _FIRST_VERSION:
-            raise NotApplied(
-                f"{replica} runs synod {version}, which has no edge sites. Nothing was changed. Upgrade all machines "
-                "first."
-            )

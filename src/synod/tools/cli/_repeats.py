@@ -6,7 +6,8 @@
     takes a list, as its metavar `NAME,...` says   all count
     any other                                      the last counts, with a warning
 
-A refusal would break the wrappers that override their own default. Messages omit the values, which may be confidential.
+The last value counts, as in most commands, so a script can set a default and pass its own arguments after it. A list is merged
+instead, because dropping some of its items would be a wrong result. Messages omit the values, which may be confidential.
 """
 
 from __future__ import annotations

@@ -306,7 +306,10 @@ async def _running(bundle: Bundle) -> str | None:
     addresses = [*dict.fromkeys(address for cell in cells for address in parse_hosts(cell.clients))]
     answers = await asyncio.gather(*(ask(host, port, b"synd", QUERY_S, login) for host, port in addresses))
     for address, answer in zip(addresses, answers, strict=True):
-        status = read_response(address, answer or "").status
+        found = read_response(address, answer or "")
+        if found.failure == "too old":
+            return str(address)  # its status cannot be read, but it runs, and it has accepted this cell's certificate
+        status = found.status
         if status is None:
             continue
         is_waiting = bundle.begins_at > 0 and status["cell_id"] == bundle.cell_id and status["ballot"] == NO_BALLOT

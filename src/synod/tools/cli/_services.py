@@ -119,7 +119,7 @@ def _is_named(namespace: dict[str, Any], name: str) -> bool:
 
 def _lacks_reports(found: dict[str, Any]) -> bool:
     instances = (one for service in found["services"] for one in service["instances"])
-    return found["readable"] and any(one.get("can_report") and one["rate"] is None for one in instances)
+    return found["readable"] and any(one["can_report"] and one["rate"] is None for one in instances)
 
 
 def _drain(cell: str, service: str, instance: str, why: str, timeout: float, *, undo: bool) -> None:
@@ -152,12 +152,12 @@ def _choices(page: dict[str, Any], name: str, *, undo: bool) -> str:
         instance for service in page["services"] if service["name"] == name for instance in service["instances"]
     ]
     if undo:
-        instances = [instance for instance in instances if instance.get("drained")]
+        instances = [instance for instance in instances if instance["drained"]]
     if not instances:
         return "Run `synod services` to see all instances."
     choices = []
     for instance in instances[:_CHOICES_MAX]:
-        address, host = instance["address"] or instance["name"], instance.get("process", "").rpartition(":")[0]
+        address, host = instance["address"] or instance["name"], instance["process"].rpartition(":")[0]
         choices.append(f"{address} on {host}" if host else address)
     if len(instances) > _CHOICES_MAX:
         choices.append(f"and {len(instances) - _CHOICES_MAX} more that `synod services` lists")
@@ -228,8 +228,8 @@ def _instances_text(found: dict[str, Any], name: str) -> str:
     rows: list[dict[str, str]] = []
     for service in shown:
         rows += _rows(service, now_ms)
-        if not service["instances"] and not service.get("loading"):
-            state = "no instance is running" if service.get("is_down", True) else "no instance is visible to you"
+        if not service["instances"] and not service["loading"]:
+            state = "no instance is running" if service["is_down"] else "no instance is visible to you"
             rows.append({"service": service["name"], "state": state})
     lines = _table(_TITLES, rows)
     if any(row["state"].startswith("unreachable") for row in rows):
@@ -256,7 +256,7 @@ def _instances_text(found: dict[str, Any], name: str) -> str:
             one["process"],
         )
         for service in shown
-        for one in service.get("requests", ())
+        for one in service["requests"]
     ]
     if requests:
         lines += ["", *escaped_table([("service", "key in flight", "method", "age", "waiters", "process"), *requests])]
@@ -265,7 +265,7 @@ def _instances_text(found: dict[str, Any], name: str) -> str:
 
 def _rows(service: dict[str, Any], now_ms: int) -> list[dict[str, str]]:
     """Return the rows of the instances, and of those that join once their tables are loaded."""
-    loads = {load["name"]: str(Load.of(load)) for load in service.get("loading", ())}
+    loads = {load["name"]: str(Load.of(load)) for load in service["loading"]}
     rows = []
     for one in service["instances"]:
         rows.append(row := _row(service, one, now_ms))
@@ -275,25 +275,25 @@ def _rows(service: dict[str, Any], now_ms: int) -> list[dict[str, str]]:
 
 
 def _row(service: dict[str, Any], one: dict[str, Any], now_ms: int) -> dict[str, str]:
-    """Return the cells of an instance. A replica of 0.2.0 does not send the newer fields."""
-    share = "" if one.get("request_share") is None else f" ({one['request_share']:.0%})"
+    """Return the cells of an instance."""
+    share = "" if one["request_share"] is None else f" ({one['request_share']:.0%})"
     avoided = (
-        f", avoided by {one['avoided_by']} of {counted(service['callers'], 'caller')}" if one.get("avoided_by") else ""
+        f", avoided by {one['avoided_by']} of {counted(service['callers'], 'caller')}" if one["avoided_by"] else ""
     )
-    public = one.get("public_address", "")
+    public = one["public_address"]
     return {
         "service": service["name"],
         "instance": one["address"] or one["name"],
         "process": one["name"] if one["address"] else "",
         "public address": "" if public == one["address"] else public,
-        "version": one.get("version", ""),
-        "synod": one.get("synod", ""),
-        "age": _age(now_ms - one["started_ms"]) if one.get("started_ms") else "",
+        "version": one["version"],
+        "synod": one["synod"],
+        "age": _age(now_ms - one["started_ms"]) if one["started_ms"] else "",
         "zone": one["zone"],
         "weight": f"{one['weight']:g}",
         "shards": "" if one["shards"] is None else str(one["shards"]),
-        "requests/s": "" if one.get("rate") is None else f"{one['rate']:g}{share}",
-        "in flight": "" if one.get("in_flight") is None else str(one["in_flight"]),
+        "requests/s": "" if one["rate"] is None else f"{one['rate']:g}{share}",
+        "in flight": "" if one["in_flight"] is None else str(one["in_flight"]),
         "state": _state(one) + avoided,
     }
 
@@ -318,8 +318,8 @@ def _age(milliseconds: float) -> str:
 
 def _state(instance: dict[str, Any]) -> str:
     health, drained = (
-        instance.get("health") or ("serving" if instance["weight"] else "draining"),
-        instance.get("drained"),
+        instance["health"],
+        instance["drained"],
     )
     if health == "unreachable":
         return f"unreachable from {counted(instance['unreachable_from'], 'instance')}"

@@ -116,9 +116,7 @@ def show_status(hosts: str, *, timeout: float, as_json: bool, details: bool = Fa
         sys.stdout.write("".join(f"{line}\n" for line in table(shown, width, bold=sys.stdout.isatty())))
         if details:
             sys.stdout.write("".join(f"{line}\n" for line in ("", *details_table(answered))))
-        sys.stdout.write(
-            "".join(f"replica {row['id']}: {danger}\n" for row in answered for danger in row.get("dangers", ()))
-        )
+        sys.stdout.write("".join(f"replica {row['id']}: {danger}\n" for row in answered for danger in row["dangers"]))
         sys.stdout.write("".join(f"{line}\n" for line in _explanations(probes)))
         sys.stdout.write("".join(f"{line}\n" for line in sites_table(sites)))
     if all(row["state"] == UNREACHABLE for row in rows):
@@ -170,7 +168,7 @@ def table(rows: list[Row | FailedRow], width: int, *, bold: bool = False, now: f
                 lines += textwrap.wrap(more, max(width, 20), initial_indent=INDENT, subsequent_indent=2 * INDENT)
     if bold:
         lines[0] = f"\x1b[1m{lines[0]}\x1b[0m"
-    ends = [tls["expires_ms"] for row in answered if (tls := row.get("tls"))]
+    ends = [tls["expires_ms"] for row in answered if (tls := row["tls"])]
     if ends and min(ends) >= NEVER_MS:
         lines.append("the certificates never expire")
     elif ends:
@@ -229,7 +227,7 @@ def _cells(row: Row | FailedRow, lag: dict[int, int], now: float) -> list[str]:
         str(row["connections"]),
         row["version"] + core,
         f"{row['feature_level']} of {row['supported_level']}",
-        _age(row.get("age_ms")),
+        _age(row["age_ms"]),
         _election(row["last_election"], now),
     ]
 

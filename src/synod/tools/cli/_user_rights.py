@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
-from synod.base import UserError, read_json
+from synod.base import UserError
 from synod.client._internal import parse_hosts, split_chroot
 
 from ._interrupts import run
@@ -19,11 +19,7 @@ from ._output import print_error, report_errors
 from ._survey import StatusCredentials, ask, probe_cell
 
 if TYPE_CHECKING:
-    from synod.client import Cell
     from synod.core.replica import Rights
-
-RIGHTS_LEVEL: Final = 3
-"""The feature level at which every replica enforces rights, and none can be rolled back to a version that does not."""
 
 PROBE_S: Final = 2.0
 """How long to wait for a replica to say whether it requires a login."""
@@ -148,19 +144,6 @@ def document(rights: Rights | None) -> dict[str, object]:
     return {"kind": "unlimited", "below": []} if rights is None else {"kind": rights.kind, "below": rights.below}
 
 
-async def require_support(cell: Cell, rights: Rights | None) -> None:
-    """Refuse limits while the cell may have an old replica. It would reject the user, and leave open connections unlimited.
-
-    Raises:
-        UserError: that is so.
-    """
-    if rights is not None and read_json((await cell.get("/zookeeper/synod"))[0])["feature_level"] < RIGHTS_LEVEL:
-        raise UserError(
-            "a user can be limited only when every replica runs synod 0.3.0 or later. Nothing was changed. Finish "
-            f"the upgrade, and check that `synod status` shows feature level {RIGHTS_LEVEL}."
-        )
-
-
 def warn_unless_login_is_required(hosts: str, authorities: str) -> None:
     """Warn if a replica serves clients without a login, because a limited user could then leave out its token."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -180,7 +163,7 @@ def warn_unless_login_is_required(hosts: str, authorities: str) -> None:
     plain = [
         str(one.address)
         for one in run(probe_cell(hosts, PROBE_S))
-        if one.status and (tls := one.status.get("tls")) and "clients" in tls["accept_plain"]
+        if one.status and (tls := one.status["tls"]) and "clients" in tls["accept_plain"]
     ]
     if plain:
         print_error(

@@ -20,7 +20,7 @@ CONNECTIONS_MAX: Final = 128
 
 
 def handover_pipe() -> socket.socket | None:
-    """Return the instance's end of the socket pair; None under a supervisor of an earlier version."""
+    """Return the instance's end of the socket pair; None without a supervisor."""
     number = os.environ.pop(PIPE, "")
     if not number.isdecimal():
         return None

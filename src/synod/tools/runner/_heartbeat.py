@@ -129,7 +129,7 @@ class HeartbeatReceiver:
         self._pipe = pipe
         self._state: bytes | None = None
         self.silent_s = 0.0
-        """For how long the event loop has been blocked. Stays 0 for an earlier version of synod, which sends no beats."""
+        """For how long the event loop has been blocked. Stays 0 until the first beat."""
 
     @property
     def has_beaten(self) -> bool:

@@ -34,7 +34,7 @@ from ._heartbeat import PIPE as HEARTBEAT_PIPE
 from ._heartbeat import HeartbeatReceiver
 
 DRAIN_S: Final = 30.0
-"""The drain time of an instance that reports none: after a rollback, it may run an earlier version of synod."""
+"""The drain time of an instance until it is ready, and reports its own."""
 
 
 class InstanceProcess:
@@ -61,14 +61,13 @@ class InstanceProcess:
         self._process: GroupLeader | None = None
         self._channel: socket.socket | None = None
         self._handover: socket.socket | None = None
-        self._takes_connections = False  # after a rollback, it may run an earlier version of synod
         self._sessions: dict[int, dict[str, Any]] = {}
         self.oom_watch = OomWatch()
         self.oom_kill = ""
         """The cause and the cure, if the kernel has killed it for lack of memory."""
         self.began = time.monotonic()
         self.service = ""
-        """The name of its service, once it has loaded the application. Versions up to 0.7.0 do not tell."""
+        """The name of its service, once it has loaded the application."""
         self.is_ready = False
         self.extra_start_s = 0.0  # the wait for its views, which does not count toward --start
         self._start_pauses: dict[str, float] = {}  # for each `once` job that it runs or awaits, the latest end
@@ -149,8 +148,7 @@ class InstanceProcess:
                 elif event["event"] == "service":
                     self.service = event["name"]
                 elif event["event"] == "ready":
-                    self.drain_s, self.run_s = event.get("drain_s", DRAIN_S), event.get("run_s", 0.0)
-                    self._takes_connections = event.get("takes_connections", False)
+                    self.drain_s, self.run_s = event["drain_s"], event["run_s"]
                     self.is_ready = True
                     self.settled.set()
                 elif event["event"] == "extend start":
@@ -194,7 +192,7 @@ class InstanceProcess:
 
     def take_connections(self, connections: list[socket.socket]) -> bool:
         """Pass accepted connections to the instance, once it is ready. Return whether that was possible."""
-        if self._handover is not None and self._takes_connections:
+        if self._handover is not None and self.is_ready:
             with contextlib.suppress(OSError):  # it has ended
                 send_sockets(self._handover, connections, self.pid)
                 return True

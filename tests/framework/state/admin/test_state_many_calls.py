@@ -83,8 +83,17 @@ def test_only_the_failed_calls_of_a_function_can_be_chosen(shop):
 
 
 def test_a_finding_names_the_function_that_the_commands_accept():
-    calls = [{"to": "mail/5581e317ad4b2af0", "failures": 1, "error": "OSError: down"}]
-    row = {"name": "shop", "store": "cell", "pending": 1, "failing": 1, "overdue": 0, "usage": None, "calls": calls}
+    calls = [{"to": "mail/5581e317ad4b2af0", "failures": 1, "error": "OSError: down", "is_set_aside": False}]
+    row = {
+        "name": "shop",
+        "store": "cell",
+        "pending": 1,
+        "failing": 1,
+        "overdue": 0,
+        "set_aside": 0,
+        "usage": None,
+        "calls": calls,
+    }
     [finding] = call_findings([row])
     assert ["A task of {0} failed with: {1}", "mail", "OSError: down"] in finding.details
 

@@ -242,7 +242,7 @@ export const servicesTab = {
       const found = new Map(
         services.filter((s) => matches(s.name, s.chroot, ...s.instances.flatMap(texts))).map((s) => [serviceId(s), s]),
       );
-      const namespaces = d.namespaces ?? []; // after a failover to an older replica
+      const namespaces = d.namespaces;
       all.hidden = !found.size;
       note.hidden = found.size + showWorkers(workers, namespaces) > 0;
       note.textContent = nothing(d, t(services.length + namespaces.length ? "No service matches." : "No services are running."));

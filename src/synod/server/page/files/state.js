@@ -48,7 +48,7 @@ const databaseRow = (s) =>
       "div.small",
       {},
       h("p", {}, t("The data is in PostgreSQL at {0}, which replicas cannot read.", code(s.database))),
-      (s.lifetimes ?? []).map((one) => h("p", {}, lifetime(one))),
+      s.lifetimes.map((one) => h("p", {}, lifetime(one))),
       h("p.quiet", {}, t("To see a record and when it expires, run {0}", stateCommand(s, "KEY --database URL"))),
       h("p.quiet", {}, t("To edit it, run {0}", stateCommand(s, "KEY --edit --database URL"))),
     ),
@@ -67,7 +67,7 @@ export const stateTab = {
       browser,
     );
     return (d) => {
-      const elsewhere = d.databases ?? []; // an older replica sends none
+      const elsewhere = d.databases;
       head.hidden = !d.state.length;
       note.hidden = d.state.length + elsewhere.length > 0;
       note.textContent = nothing(d, t("No service keeps its data in the cell."));

@@ -50,8 +50,7 @@ export const summary = () => {
   ];
   const both = h(".briefs", {}, lists.map(({ section }) => section));
   const update = (cell) => {
-    both.hidden = !cell.summary; // after a failover to an older replica
-    if (cell.summary) for (const { update } of lists) update(cell);
+    for (const { update } of lists) update(cell);
   };
   return [both, update];
 };
