@@ -48,9 +48,9 @@ async def add_instance(cell, version, path=ENTRY):
 
 
 async def changes_in(cell, path="/"):
-    """Return the latest change of each znode."""
+    """Return the latest change of each znode, except those that the cell writes itself."""
     found = {path: (await cell.exists(path)).mzxid}
-    for name in await cell.children(path):
+    for name in {*await cell.children(path)} - {"zookeeper"}:
         found |= await changes_in(cell, f"{path.rstrip('/')}/{name}")
     return found
 
