@@ -153,7 +153,7 @@ async def test_the_finding_clears_after_the_failures(tmp_path, monkeypatch):
     ("instances", "percent"),
     [([(0, 40)], 100), ([(300, 0), (0, 100)], 25), ([(0, 3)], None), ([(1000, 20)], None), ([(990, 0), (0, 10)], None)],
 )
-def test_many_failures_are_needed_and_reports_of_0_6_0_count(instances, percent):
+def test_many_failures_are_needed_and_reports_without_causes_count(instances, percent):
     reports = []
     for succeeded, failed in instances:
         total = [0] * COUNTS
