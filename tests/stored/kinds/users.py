@@ -38,7 +38,8 @@ def abilities(hosts, login):
 
     def may(work):
         try:
-            with connected(hosts, login) as client:
+            with connected(hosts) as client:
+                client.add_auth("digest", login)  # `start` may miss a refusal, and wait until its timeout
                 work(client)
         except KazooException:
             return False

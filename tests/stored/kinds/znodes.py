@@ -94,9 +94,12 @@ def check_kinds_of_znodes(sample, name, backup):
     assert sorted(znodes) == sorted(sample.recorded(name))
 
 
-def same_tree(sample, name, hosts):
+def check_tree(sample, name, hosts):
     with connected(hosts, LOGIN) as client:
-        sample.same(name, znodes_below(client, "/app"))
+        found, recorded = znodes_below(client, "/app"), sample.recorded(name)
+    assert sorted(found) == sorted(recorded), sorted(found)
+    for path, znode in found.items():
+        assert znode == recorded[path], f"{path} is {znode}, but was {recorded[path]}"
 
 
 def check_sound(sample, path):
@@ -131,7 +134,7 @@ class Log(Kind):
             session_id, password = sample.recorded("session")
             with connected(cell.hosts, client_id=(session_id, bytes.fromhex(password))) as client:
                 assert client.client_id[0] == client.exists("/held").ephemeralOwner == session_id
-            same_tree(sample, "log", cell.hosts)
+            check_tree(sample, "log", cell.hosts)
             check_rules(sample, cell.hosts)
 
 
@@ -153,14 +156,14 @@ class Snapshot(Kind):
                 earlier = snapshots()
                 wait_for(lambda: client.set("/app", bytes(4_000)) and len(snapshots() - earlier) >= 2, "two snapshots")
                 client.create("/app/last", b"in the log")
-            same_tree(sample, "snapshot", cell.hosts)
+                sample.record("snapshot", znodes_below(client, "/app"))
             sample.synod("backup", BACKUP, "--cell", cell.hosts)
 
     def check(self, sample):
         with Replicas(sample, "snapshot") as cell:
             check_sound(sample, cell.directory(1))
             cell.start()
-            same_tree(sample, "snapshot", cell.hosts)
+            check_tree(sample, "snapshot", cell.hosts)
             check_rules(sample, cell.hosts)
 
 
