@@ -12,7 +12,7 @@ import multiprocessing
 import time
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -20,6 +20,7 @@ import httpx2
 import time_machine
 
 import synod
+from _waiting import wait_for
 from stored.sample import FOREVER_S, PATIENCE_S, Kind, Sample
 
 TIMER_S = FOREVER_S // 2
@@ -63,7 +64,7 @@ class Store:
         return _rows(self.command("--export").stdout)
 
     async def wait_for_failed_calls(self, count):
-        await until(lambda: sum("failures" in row for row in self.export()) == count)
+        await until(lambda: sum("failures" in row for row in self.export()) == count, "the failed calls")
 
     def keep_export(self):
         self._for_import()
@@ -77,11 +78,11 @@ class Store:
     def check_export(self):
         """Compare the state with the release's export of it. Return another store, into which that export is imported."""
         copy, kept = self._for_import(), self.kept_export()
+        assert_same(self.export(), kept)
         ends = [datetime.fromisoformat(row["expires_at"]).timestamp() for row in kept if "expires_at" in row]
         # An import drops a line that has expired, and refuses one that expires in more than ten years.
         copy.command("--import", str(self._export_file), clock=min(ends) - 86_400 if ends else None)
-        assert self.export() == kept, (self.export(), kept)
-        assert _timeless(copy.export()) == _timeless(kept), (copy.export(), kept)
+        assert_same(_timeless(copy.export()), _timeless(kept))
         return copy
 
     def _for_import(self):
@@ -112,9 +113,16 @@ def _rows(export):
     return sorted(rows, key=lambda row: (row.get("key", ""), row.get("call", "")))
 
 
+def assert_same(rows, kept):
+    """Compare two exports. A key outlives its `expires_at` in a stopped cell, and an export then shows a later end."""
+    if any(datetime.fromisoformat(row["expires_at"]) < datetime.now(UTC) for row in kept if row.get("expires_at")):
+        rows, kept = _timeless(rows), _timeless(kept)
+    assert rows == kept, [f"{row!r:.1000}" for row in rows + kept if row not in rows or row not in kept]
+
+
 def _timeless(rows):
-    """An import computes each end of a lifetime again."""
-    return [row | {"expires_at": "expires_at" in row} for row in rows]
+    """Show only whether each key has a lifetime."""
+    return [row | {"expires_at": None} if "expires_at" in row else row for row in rows]
 
 
 @contextlib.asynccontextmanager
@@ -153,12 +161,9 @@ def seen(response):
     return response.status_code, response.json(), "Idempotent-Replayed" in response.headers
 
 
-async def until(condition):
-    """Wait until a function, which may block, returns something true. Return that."""
-    async with asyncio.timeout(PATIENCE_S):
-        while not (result := await asyncio.to_thread(condition)):  # noqa: ASYNC110 -- nothing signals the change
-            await asyncio.sleep(0.05)
-    return result
+async def until(condition, what):
+    """Wait until a function, which may block, returns something true."""
+    await asyncio.to_thread(wait_for, condition, what)
 
 
 def set_timer(function, *arguments, **options):
@@ -178,7 +183,7 @@ def sql(url, statement):
 async def wait_for_indexes(store, count):
     built = "SELECT 1 FROM pg_index WHERE indisvalid AND indexrelid::regclass::text ^@ 'synod_state_view_'"
     if store.url:
-        await until(lambda: len(sql(store.url, built)) >= count)
+        await until(lambda: len(sql(store.url, built)) >= count, "the indexes")
 
 
 def functions_of(store):

@@ -17,6 +17,7 @@ from stored.services import (
     TIMER_S,
     TTL_S_MAX,
     ServiceKind,
+    assert_same,
     check_functions,
     forwarded,
     functions_of,
@@ -24,6 +25,7 @@ from stored.services import (
     seen,
     serving,
     set_timer,
+    until,
     wait_for_indexes,
 )
 
@@ -167,7 +169,7 @@ class Tables(ServiceKind):
             assert (await post(http, "/logins/other?device=laptop")).status_code == 409
 
             (await post(http, "/accounts")).raise_for_status()
-            assert records_in(await asyncio.to_thread(store.export)) == records_in(store.kept_export())
+            assert_same(records_in(await asyncio.to_thread(store.export)), records_in(store.kept_export()))
             await check_tasks(bank, store, mails)
             (await post(http, "/accounts/new?email=new@x&desk=8")).raise_for_status()
 
@@ -202,6 +204,7 @@ async def check_records(bank, http):
 
 async def check_tasks(bank, store, first_attempts):
     """One task has failed, one is set aside, and the others are not due. A repeated task keeps its idempotency key."""
+    await until(lambda: bank.mails, "the failed task")
     await bank.app.run_calls(within_s=3_600)
     assert bank.mails == [(1, first_attempts["1"])], (bank.mails, first_attempts)
     await bank.app.run_calls(within_s=TIMER_S)
