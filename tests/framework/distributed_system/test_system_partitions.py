@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import ast
 import asyncio
+import inspect
+from unittest import mock
 
 import pytest
 
@@ -84,6 +86,13 @@ def test_a_configured_cell_has_no_partition_to_show(local_hosts):
         for call in (lambda: system.leader, lambda: system.copies("k"), system.isolate("node1").__enter__):
             with pytest.raises(synod.UserError, match="inside this process"):
                 call()
+
+
+def test_a_system_without_a_leader_can_be_inspected_and_mocked(local_hosts):
+    """Both read every property, and skip only one that raises `AttributeError`."""
+    with synod.DistributedSystem(NODES, local_hosts) as system:
+        assert "read" in dict(inspect.getmembers(system))
+        assert callable(mock.create_autospec(system).read)
 
 
 def test_stopped_nodes_cause_no_advice_on_ports_and_backups(monkeypatch, caplog):
