@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import queue
 import socket
 import ssl
@@ -23,9 +24,12 @@ from synod.admin import (
 )
 from synod.base import SynodError, parse_address
 from synod.certs import Keyring, fingerprint_in
+from synod.runtime.version import OLDEST_SUPPORTED
 
 from ._list import Entry
 from ._view import Disk, Members, Report, Seat
+
+logger = logging.getLogger("synod.machine")
 
 ASK_S: Final = 3.0
 """Longest wait for a status. A machine that drops packets delays a round by this much, unless another one knows the leader."""
@@ -78,6 +82,7 @@ class Surveyor:
         self._tls = keyring.context()
         self._fingerprint = keyring.signer.fingerprint
         self._absences = Absences()
+        self._reported_as_old: set[Entry] = set()
 
     def survey(self, addresses: Mapping[Entry, str], disk: Disk | None = None, *, is_patient: bool = False) -> Findings:
         """Ask these HTTP addresses concurrently for their status, and then their leader for the members.
@@ -168,7 +173,10 @@ class Surveyor:
         except socket.gaierror:
             why = "does not resolve"
         except ReplicaTooOld as old:
-            why = f"is ignored, because {old}"
+            if entry not in self._reported_as_old:
+                self._reported_as_old.add(entry)
+                logger.error("%s: %s.", entry, old)
+            why = f"runs a version of synod before {OLDEST_SUPPORTED}"
         except REQUEST_ERRORS:
             why = _no_response(entry)
         else:
