@@ -91,9 +91,9 @@ async def test_a_machine_reports_each_replica_that_is_too_old_once(caplog: pytes
         for _ in range(2):
             found = await asyncio.to_thread(surveyor.survey, {Entry("a"): address})
             assert found.silent == {Entry("a"): "runs a version of synod before 0.11.0"}
-    (error,) = caplog.messages
-    assert error.startswith("a: the replica runs synod 0.10.0")
-    assert "Upgrade the cell to 0.11.0 first" in error
+    (warning,) = caplog.messages
+    assert warning.startswith("a: the replica runs synod 0.10.0")
+    assert "Upgrade the cell to 0.11.0 first" in warning
 
 
 async def test_only_the_leader_says_that_a_replica_is_safe_to_stop() -> None:

@@ -175,7 +175,7 @@ class Surveyor:
         except ReplicaTooOld as old:
             if entry not in self._reported_as_old:
                 self._reported_as_old.add(entry)
-                logger.error("%s: %s.", entry, old)
+                logger.warning("%s: %s.", entry, old)
             why = f"runs a version of synod before {OLDEST_SUPPORTED}"
         except REQUEST_ERRORS:
             why = _no_response(entry)
