@@ -9,8 +9,9 @@ from decimal import Decimal
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+import pytest
 from fastapi import FastAPI
-from pydantic import BaseModel
+from pydantic import BaseModel, create_model
 
 import synod
 from stored.services import (
@@ -76,17 +77,18 @@ QUERIES = {
 TIMERS = range(10, 22)
 """0.6.0 and 0.7.0 file each task in a random bucket, and later releases in that of the task's key."""
 LOG_IN = "/logins/long?device=laptop"
+SCHEMAS = "/state/bank/schemas"
 
 
 class Bank:
     """The service. In an outage, its tasks fail. `mails` has the number and the idempotency key of each attempt."""
 
-    def __init__(self, store, *, has_outage):
+    def __init__(self, store, *, has_outage, model=Account):
         api, self.mails = FastAPI(), []
         self.app = app = store.service(api)
         self.accounts = accounts = app.table(
             "/accounts/{name}",
-            Account,
+            model,
             unique=["email", ("branch", "desk")],
             index=["balance", "opened_at", "closes", "card", ("is_frozen", "balance"), "tags"],
         )
@@ -156,6 +158,8 @@ class Tables(ServiceKind):
         store = self.store(sample, "bank")
         cursors, mails, functions = sample.recorded("cursors"), sample.recorded("mails"), functions_of(store)
         bank = Bank(store, has_outage=False)
+        with synod.BlockingCell(sample.cell) as cell:
+            schemas, _ = cell.get(SCHEMAS)
         imported = store.check_export()
         check_offline_edits(store)
 
@@ -178,6 +182,7 @@ class Tables(ServiceKind):
             await check_records(bank, http)
             await check_tasks(bank, imported, mails)
         check_functions(functions, store, imported)
+        await check_changed_models(store, schemas)
 
 
 def records_in(rows):
@@ -192,6 +197,27 @@ def check_offline_edits(store):
     for field, value in [("email", "y@x"), ("desk", "none")]:
         refused = store.command("/accounts/zoë", "--set", json.dumps(zoe | {field: value}), code=2)
         assert field in refused.stderr, refused.stderr
+
+
+async def check_changed_models(store, schemas):
+    """One deploy upgrades synod and changes a model. Each start finds the schemas as the release has left them."""
+
+    async def accounts_with(*, without=None, **added):
+        kept = {name: (field.annotation, field) for name, field in Account.model_fields.items() if name != without}
+        bank = Bank(store, has_outage=False, model=create_model("Account", **kept, **added))
+        async with synod.connect(store.sample.cell) as cell:
+            await cell.set(SCHEMAS, schemas)
+        async with serving(bank.app):
+            return await bank.accounts.find(desk=7)
+
+    with pytest.raises(synod.UserError, match="If you renamed the field"):
+        await accounts_with(without="signature", autograph=(bytes, b""))
+    with pytest.raises(synod.UserError, match="currency"):
+        await accounts_with(currency=(str, ...))
+    [zoe] = await accounts_with(currency=(str, "EUR"))
+    assert dict(zoe) == dict(ACCOUNTS[2]) | {"currency": "EUR"}
+    [zoe] = await accounts_with(without="signature")
+    assert dict(zoe) | {"signature": b""} == dict(ACCOUNTS[2])
 
 
 async def check_records(bank, http):
