@@ -53,7 +53,7 @@ def write_sample(archive, kinds=()):
     """Let a release write a sample, and pack it."""
     with tempfile.TemporaryDirectory(prefix="synod-sample-") as temporary:
         work = Path(temporary)
-        source = _unpack_release(version_of(archive), work)
+        source = unpack_release(version_of(archive), work)
         (source / "sitecustomize.py").write_text(NEUTRAL_HOST)
         folder = work / "sample"
         folder.mkdir()
@@ -73,7 +73,8 @@ def check_sample(archive, kinds=()):
         _run_program("check", archive, kinds, work)
 
 
-def _unpack_release(version, work):
+def unpack_release(version, work):
+    """Return the folder with the source of a release, for `PYTHONPATH`."""
     source = subprocess.run(["git", "archive", COMMITS[version], "src"], cwd=ROOT, stdout=subprocess.PIPE, check=True)
     with tarfile.open(fileobj=io.BytesIO(source.stdout)) as packed:
         packed.extractall(work, filter="data")
