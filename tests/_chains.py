@@ -48,6 +48,12 @@ UNTIDY: dict[str, Spelling] = {
     "notes": lambda first, second: (
         f"{first}# ------\nBag Attributes\n  subject=CN = F\u0151tan\u00fas\u00edtv\u00e1ny\n{second}"
     ),
+    "a name from openssl pkcs12": lambda first, second: f"{first}  friendlyName: Z\u00fcrich\n{second}".encode(
+        "latin-1"
+    ),
+    "DH parameters": lambda first, second: (
+        f"{first}{second}-----BEGIN X9.42 DH PARAMETERS-----\nMAkCARcCAQICAQs=\n-----END X9.42 DH PARAMETERS-----\n"
+    ),
     "repeated": lambda first, second: first + second + second,
 }
 """Both certificates are read."""
@@ -72,6 +78,7 @@ DAMAGED: dict[str, Spelling] = {
     "two in one block": lambda first, second: ssl.DER_cert_to_PEM_cert(der(first) + der(second)),
     "binary": lambda first, second: first.encode() + der(second),
     "UTF-16": lambda first, second: first.encode() + second.encode("utf-16"),
+    "appended by PowerShell": lambda first, second: first.encode() + second.encode("utf-16-le"),
 }
 """A library would leave out the second certificate, or fail without naming the file."""
 

@@ -27,7 +27,7 @@ from ._bundle import (
 )
 from ._errors import CertError
 from ._explain import explain
-from ._files import add_certificate, closing, read_pem
+from ._files import add_certificate, closing, read_pem, read_secret
 from ._identity import Files, Identity, demand_host, expires_soon, load, names_of, replica_uri
 from ._issue import Pair, Request, checked_host, checked_name, issue, self_signed
 from ._keyring import OPERATOR_SUBJECT, Keyring, find_keyring, fingerprint_in, require_keyring
@@ -80,6 +80,7 @@ __all__ = [
     "parse_secrets",
     "private_key_in",
     "read_pem",
+    "read_secret",
     "replica_uri",
     "require_keyring",
     "self_signed",

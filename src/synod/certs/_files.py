@@ -15,17 +15,28 @@ from ._pem import Pem, private_key_in, whole_chain
 
 
 def read_pem(path: Path, *, is_secret: bool = False) -> Pem:
-    """Read a file. A file with a secret must not be readable by all users.
-
-    It may be readable by a group, since Kubernetes gives secrets to a group.
+    """Read a PEM file. Its comments may have any encoding: `openssl pkcs12` writes names in Latin-1.
 
     Raises:
-        CertError: the file cannot be read or is not UTF-8, or every user can read the secret.
+        CertError: the file cannot be read or is not text, or every user can read the secret.
     """
+    return Pem(_read_text(path, is_secret=is_secret, errors="replace"), str(path))
+
+
+def read_secret(path: Path) -> str:
+    """Read a file with a secret. It may be readable by a group, since Kubernetes gives secrets to a group.
+
+    Raises:
+        CertError: the file cannot be read or is not UTF-8, or every user can read it.
+    """
+    return _read_text(path, is_secret=True, errors="strict")
+
+
+def _read_text(path: Path, *, is_secret: bool, errors: str) -> str:
     try:
         with path.open("rb") as file:
             status = os.fstat(file.fileno())
-            text = text_of(read_stream(file))
+            text = text_of(read_stream(file), errors)
     except PermissionError as failure:
         how = f". Run `{_opening(path)}`" if group_name() and os.access(path.parent, os.X_OK) else ""
         raise CertError(f"{path} cannot be read: {failure.strerror}{how}") from failure
@@ -39,7 +50,7 @@ def read_pem(path: Path, *, is_secret: bool = False) -> Pem:
             f"every user can read {path}. Run `{closing(path, status)}`. For a Kubernetes Secret, set `defaultMode: "
             "0440` on its volume and `fsGroup` on the pod"
         )
-    return Pem(text, str(path))
+    return text
 
 
 def closing(path: Path, status: os.stat_result) -> str:

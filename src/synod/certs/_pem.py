@@ -23,7 +23,7 @@ _CERTIFICATE: Final = re.compile(
 )
 # An attempt ends at the next marker. Otherwise, a file with many beginnings would take quadratic time.
 _OTHER_BLOCK: Final = re.compile(
-    r"-----BEGIN ([A-Z0-9 ]*(?:KEY|PARAMETERS|REQUEST|CRL))-----(?:(?!-----).)*-----END \1-----", re.DOTALL
+    r"-----BEGIN ([A-Z0-9. ]*(?:KEY|PARAMETERS|REQUEST|CRL))-----(?:(?!-----).)*-----END \1-----", re.DOTALL
 )
 _FRAGMENT: Final = re.compile(r"-----(?:BEGIN|END)|MI[G-I][A-Za-z0-9+/]{57}")
 """A marker, or the first line of a certificate's Base64."""

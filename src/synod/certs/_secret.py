@@ -31,7 +31,7 @@ from typing import Final, Self
 
 from synod.base import CELL_ID_DIGITS, ConfigError
 
-from ._files import read_pem
+from ._files import read_secret
 
 SECRET: Final = "SYNOD_SECRET"  # noqa: S105 -- the name of a variable
 SECRET_FILE: Final = "SYNOD_SECRET_FILE"  # noqa: S105 -- likewise
@@ -207,4 +207,4 @@ def secrets_in(variables: Mapping[str, str] = os.environ) -> tuple[Secret, ...]:
             f"{SECRET_FILE} must be the path of an existing file, but it looks like a secret. Set {SECRET} instead."
         )
     source = f"the content of {named} ({SECRET_FILE})"
-    return parse_secrets(read_pem(Path(named), is_secret=True).text, source)
+    return parse_secrets(read_secret(Path(named)), source)

@@ -434,14 +434,14 @@ def _variables() -> dict[str, _Setting]:
     if "cell" not in found and (listed := os.environ.get(_JOIN)):
         found["cell"] = _Setting(listed, Path(), _JOIN)
     if named := os.environ.get(TOKEN_FILE):
-        from synod.certs import read_pem
+        from synod.certs import read_secret
 
         if not {"/", "."} & {*named} and not os.access(named, os.F_OK):  # it may be the token, which must not be shown
             raise ConfigError(
                 f"{TOKEN_FILE} must be the path of an existing file. Write the token to a file, and set the variable "
                 "to its path."
             )
-        token = read_pem(Path(named), is_secret=True).text.strip()
+        token = read_secret(Path(named)).strip()
         if not token:
             raise ConfigError(f"the token file {named} ({TOKEN_FILE}) is empty. Write the token to it.")
         found["token"] = _Setting(token, Path(), TOKEN_FILE, Path(named))

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from synod.base import ConfigError, format_toml, parse_toml
-from synod.certs import read_pem
+from synod.certs import read_secret
 
 FORMAT: Final = "synod-edge-site"
 VERSION: Final = 1
@@ -54,7 +54,7 @@ class SiteFile:
         Raises:
             UserError: it is missing, readable by all users, damaged, of a later version, or another kind of file.
         """
-        text = read_pem(path, is_secret=True).text
+        text = read_secret(path)
         try:
             document = parse_toml(text)
         except ValueError:  # the parser's message could quote the key

@@ -84,6 +84,15 @@ def test_utf_16_is_read_or_refused_with_its_cure(kind, tmp_path):
             read_as(kind, tmp_path, "utf-16", "\r\n")
 
 
+@pytest.mark.parametrize("kind", ["token", "secret", "edge site"])
+def test_a_secret_in_another_encoding_is_not_guessed(kind, tmp_path):
+    path = tmp_path / "saved"
+    path.write_text(f"\u00fc{KINDS[kind][0]}", "latin-1")
+    path.chmod(0o600)
+    with pytest.raises(SynodError, match="line 1 is not UTF-8"):
+        KINDS[kind][1](path)
+
+
 def save_as_notepad(path: Path) -> None:
     path.write_text(path.read_text("utf-8"), "utf-8-sig", newline="\r\n")
 

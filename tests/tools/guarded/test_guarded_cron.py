@@ -101,16 +101,16 @@ def test_one_line_may_stand_under_many_zones() -> None:
 
 
 def test_files_are_read_as_editors_save_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A byte order mark is harmless; another encoding and a huge file are refused."""
+    """A byte order mark and a Latin-1 comment are harmless; UTF-16 and a huge file are refused."""
     file = tmp_path / "crontab"
 
     def load(data: bytes) -> list[str]:
         file.write_bytes(data)
         return [entry.name for entry in load_crontab(str(file), "UTC", time_limit=None, warn=pytest.fail)]
 
-    assert load(b"\xef\xbb\xbf@daily echo \xc3\xbc\r\n") == ["echo \u00fc"]
+    assert load(b"\xef\xbb\xbf@daily echo \xc3\xbc\r\n# gr\xfc\xdfe") == ["echo \u00fc"]
     with pytest.raises(UserError, match="line 2 is not UTF-8"):
-        load(b"@daily true\n# gr\xfc\xdfe")
+        load(b"@daily true\n" + "@daily false".encode("utf-16-le"))
     monkeypatch.setattr(_crontab, "BYTES_MAX", 100)
     with pytest.raises(UserError, match="is larger than"):
         load(b"#" * 101)

@@ -59,7 +59,8 @@ def load_crontab(file: str, tz: str | None, *, time_limit: float | None, warn: W
     """
     path = Path(file)
     try:
-        text = text_of(read_file(path, BYTES_MAX))
+        # Like cron, pass the bytes on to the shell whatever the locale is. Job names are UTF-8 on every host.
+        text = text_of(read_file(path, BYTES_MAX), "surrogateescape")
     except FileTooLarge:
         raise UserError(
             f"{file} is larger than {BYTES_MAX >> 20} MiB, the limit for a crontab: check that it is the right file"

@@ -87,7 +87,7 @@ def find_key(chain_file: Path) -> Path:
 
 def _read_pem(path: Path, option: str) -> Pem:
     try:
-        return Pem(text_of(read_file(path)), str(path))
+        return Pem(text_of(read_file(path), "replace"), str(path))
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror}. Check {option}.") from error
     except ValueError as error:
