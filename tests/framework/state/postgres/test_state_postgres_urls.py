@@ -19,6 +19,7 @@ from framework.state.state_databases import server
 from synod.framework.state.location import options_of
 from synod.framework.state.postgres import Database
 from synod.framework.state.postgres._postgres_url import DatabaseUrl
+from synod.runtime.files import read_file
 
 pytestmark = [pytest.mark.requires("postgres", "pgbouncer"), pytest.mark.slow]
 
@@ -121,6 +122,15 @@ async def test_an_error_has_the_reason_and_no_password(show, url, why):
     with pytest.raises(synod.NotApplied, match=why) as caught:
         await show(url)
     assert "hunter2" not in "".join(traceback.format_exception(caught.value))
+
+
+@pytest.mark.parametrize("part", [slice(200), slice(1, None)], ids=["cut off", "a dash is missing"])
+async def test_a_damaged_root_certificate_is_named(show, server, tmp_path, part):
+    path = tmp_path / "roots.pem"
+    other, root = (read_file(f"{server}/{name}.pem") for name in ("other", "root"))
+    path.write_bytes(other + root[part])
+    with pytest.raises(synod.NotApplied, match=r"sslrootcert=.*roots\.pem is undamaged"):
+        await show(f"{HOSTED}sslrootcert={path}")
 
 
 async def test_a_protection_that_is_replaced_or_has_no_effect_is_logged(show, monkeypatch, caplog):

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import re
 import ssl
 from collections import deque
@@ -402,10 +403,13 @@ class Database:
             advice = roots if "root certificate" in str(error) else "Check the URL and the PG* variables."
             return UserError(f"{self._describe('has a connection parameter that is not valid', error)}. {advice}")
         sentences = [self._describe("is not available", error)]
+        files = self._url.tls_files()
         if isinstance(error, FileNotFoundError | PermissionError):
-            sentences += [f"Cannot read {file}" for file in self._url.unreadable_files()]
-        elif isinstance(error, ssl.SSLCertVerificationError):
-            sentences.append(" ".join([*self._url.warnings, roots]))
+            sentences += [f"Cannot read {name}={path}" for name, path in files.items() if not os.access(path, os.R_OK)]
+        elif isinstance(error, ssl.SSLError):  # OpenSSL refuses some damaged certificates, and skips others
+            sentences += [f"Check that {name}={path} is undamaged" for name, path in files.items()]
+            if isinstance(error, ssl.SSLCertVerificationError):
+                sentences.append(" ".join([*self._url.warnings, roots]))
         elif is_full(error):
             sentences.append(_FULL_ADVICE)
         elif isinstance(error, TimeoutError) and self._is_pooled:

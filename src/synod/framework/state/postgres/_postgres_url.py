@@ -165,10 +165,9 @@ class DatabaseUrl:
         """Return whether the driver tries TLS first, and then plaintext."""
         return _effective(self._parameters, "sslmode") in ("", "prefer")
 
-    def unreadable_files(self) -> list[str]:
-        """Return the TLS parameters whose files cannot be read. The errors of `ssl` do not name them."""
-        paths = {name: _effective(self._parameters, name) for name in _FILES}
-        return [f"{name}={path}" for name, path in paths.items() if path and not os.access(path, os.R_OK)]
+    def tls_files(self) -> dict[str, str]:
+        """Return the paths of the TLS files, by their parameters. The errors of `ssl` do not name them."""
+        return {name: path for name in _FILES if (path := _effective(self._parameters, name))}
 
     def _translate_tls(self, given: dict[str, str]) -> None:
         if _take(given, "requiressl", "1") and not _requires_tls(given):
