@@ -44,7 +44,6 @@ def _every_second(monkeypatch: pytest.MonkeyPatch) -> None:
         ("CRON_TZ=Mars", "no time zone"),
         ("export A=b", "without `export`"),
         ("SYNOD_TIME_LIMIT=soon", "such as 30m"),
-        ("0 3 * * * ./re\0port", "NUL"),
     ],
 )
 def test_a_line_that_would_be_misread_is_refused_with_its_number(line: str, cure: str) -> None:

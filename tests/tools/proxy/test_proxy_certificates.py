@@ -122,7 +122,7 @@ def test_an_untidy_file_works_at_a_reload_and_at_a_start(site, tmp_path):
     proxy = site.proxy("--cert", pem)
     for spoil in (
         lambda text: text.replace(b"\n", b"\r\n"),
-        lambda text: b"\xef\xbb\xbf" + text.replace(b"-----\n-----", b"-----\n\0\n\xc3\xa9\n-----"),
+        lambda text: b"\xef\xbb\xbf" + text.replace(b"-----\n-----", b"-----\n\xe9\n\xc3\xa9\n-----"),
         lambda text: b"#" * (_haproxy.RELOAD_BYTES_MAX - len(text) - 1) + b"\n" + text,
         lambda text: text.replace(b"\n", b"\n\n \n"),
     ):

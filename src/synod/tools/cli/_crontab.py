@@ -150,8 +150,6 @@ class _Reader:
 
     def read(self, line: str, number: int) -> list[str]:
         """Read a line that is neither empty nor a comment, and return its warnings."""
-        if "\0" in line:
-            raise UserError("it contains a NUL byte; save the file as plain text in UTF-8")
         if len(line) > LINE_LENGTH_MAX:
             raise UserError(f"it has more than {LINE_LENGTH_MAX:,} characters; put the command into a script")
         variable = _VARIABLE.fullmatch(line)
