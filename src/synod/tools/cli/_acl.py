@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from synod.base import InvalidACL, NoAuth, NoNode, SynodError, UserError, counted, printable
+from synod.base._internal import format_table
 from synod.client._internal import split_chroot
 from synod.tools.common import OPERATORS_ONLY, records
 from synod.wire import ACL, PERM_ADMIN, PERM_ALL, PERM_CREATE, PERM_DELETE, PERM_READ, PERM_WRITE, Id, validate_path
@@ -20,7 +21,6 @@ from synod.wire import ACL, PERM_ADMIN, PERM_ALL, PERM_CREATE, PERM_DELETE, PERM
 from ._connect import with_cell
 from ._options import Group, argument, cell_options, flag
 from ._output import print_error, print_json
-from ._text import format_table
 
 if TYPE_CHECKING:
     from synod.client import Cell

@@ -9,11 +9,12 @@ from pathlib import Path
 import click
 
 from synod.base import ConfigError, UserError, parse_toml
+from synod.base._internal import format_table
 from synod.certs import Bundle
 from synod.tools.common import raise_on_signals
 
 from ._options import Command, argument, days_option, option
-from ._text import format_list, format_table
+from ._text import format_list
 
 
 @click.command(cls=Command)

@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from synod.base._internal import format_table
+
 from ._options import Command, argument, flag, json_option, option
 from ._output import print_json
-from ._text import format_table
 
 if TYPE_CHECKING:
     from synod.framework.service import RouteKey

@@ -26,6 +26,7 @@ from typing import Final
 import click
 
 from synod.admin import Election, Probe, SiteStatus, silent_members, site_age, site_state, sites_of
+from synod.base._internal import format_table
 from synod.client._internal import find_credentials
 from synod.runtime.dates import utc_time
 from synod.tools.common import DONE, UNAVAILABLE, format_duration
@@ -43,7 +44,6 @@ from ._survey import (
     row_of,
     with_status,
 )
-from ._text import format_table
 
 COLUMNS: Final = (
     "id",

@@ -6,6 +6,7 @@ import bisect
 from typing import Any, Final
 
 from synod.base import printable, shortened
+from synod.base._internal import format_table
 from synod.client._internal import agreed_time
 from synod.formats.state import (
     CALL_OVERDUE_MS,
@@ -19,7 +20,6 @@ from synod.formats.state import (
 )
 from synod.framework.state.admin import StateAdmin, all_calls
 from synod.framework.state.commit import read_functions
-from synod.tools.cli._text import format_table
 from synod.tools.common import format_duration
 
 SHOWN_MAX: Final = 20
