@@ -95,17 +95,6 @@ def a_proposal_of_the_lower_vote(monitor: Monitor) -> None:
     monitor.writes(3, 1, Entry(2, HIGHEST, b"x"))
 
 
-def a_second_veteran(monitor: Monitor) -> None:
-    monitor.add_veteran(1, A)
-    monitor.add_veteran(1, SPARE)
-
-
-def a_veteran_that_is_not_named(monitor: Monitor) -> None:
-    for seat, disk in enumerate((A, B, C), 1):
-        monitor.add_veteran(seat, disk)
-    accept(monitor, (A, B), Entry(1, LOW, naming(A, B, SPARE)))
-
-
 @pytest.mark.parametrize(
     ("steps", "sentence"),
     [
@@ -118,8 +107,6 @@ def a_veteran_that_is_not_named(monitor: Monitor) -> None:
         (two_values_behind_an_open_slot, "two values are chosen in slot 3"),
         (a_proposal_without_promises, "no quorum of named disks lets replica 1 propose"),
         (a_proposal_of_the_lower_vote, "no quorum of named disks lets replica 3 propose"),
-        (a_second_veteran, "two disks of replica 1"),
-        (a_veteran_that_is_not_named, "names another disk for replica 3"),
     ],
     ids=lambda value: value.__name__ if callable(value) else "",
 )

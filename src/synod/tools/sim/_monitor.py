@@ -15,9 +15,7 @@ durable, and computes by itself which values are chosen. So it notices a wrong s
 
 The monitor never forgets a vote. A disk whose record is corrupted, or replaced by a snapshot, has still cast that vote.
 
-It covers two more cases that the model leaves out. In a restored cell, the creation is the slot after those of the backup.
-In a cell of 0.1.0 or 0.2.0, an unnamed seat belongs to its *veteran*, the disk that has promised a ballot under one of
-those versions. A seat must have only one veteran, and the log must later name that disk.
+It covers one more case that the model leaves out: in a restored cell, the creation is the slot after those of the backup.
 """
 
 from __future__ import annotations
@@ -53,7 +51,6 @@ class Monitor:
         self._promised: dict[Disk, Ballot] = {}
         self._votes: dict[Slot, dict[Disk, dict[Ballot, bytes]]] = {}
         self._proposals: set[Entry] = set()
-        self.veterans: dict[ReplicaId, Disk] = {}
 
     @property
     def has_begun(self) -> bool:
@@ -74,11 +71,6 @@ class Monitor:
             if known != BLANK:
                 self._violated(f"disk {disk:x} had the origin {known:x}, and now has the origin {origin:x}")
             self._origins[disk] = origin
-
-    def add_veteran(self, seat: ReplicaId, disk: Disk) -> None:
-        """Record that a first voter's disk has promised under a version that names no disks. It owns the unnamed seat."""
-        if self.veterans.setdefault(seat, disk) != disk:
-            self._violated(f"two disks of replica {seat} are veterans")
 
     def durable(self, disk: Disk, promised: Ballot, entries: Iterable[Entry]) -> None:
         """Record a promise and votes that are durable on a disk, and find the values that are chosen now."""
@@ -113,15 +105,11 @@ class Monitor:
         after = before.after(value) if is_change(value) else before
         self.mark += 1
         self._chosen[self.mark], self._members_after[self.mark] = value, after
-        for seat, veteran in self.veterans.items() if after is not before else ():
-            member = after.member(seat)
-            if member is not None and member.incarnation == 1 and member.disk not in (0, veteran):
-                self._violated(f"slot {self.mark} names another disk for replica {seat} than its veteran")
 
     def _voters(self, slot: Slot) -> list[Disk]:
-        """The disks that vote after a chosen slot: 0 for a seat that has neither a named disk nor a veteran."""
+        """The disks that vote after a chosen slot: 0 for a seat without a named disk."""
         members = self._members_after[slot].members
-        return [member.disk or self.veterans.get(member.id, 0) for member in members if member.role == "voter"]
+        return [member.disk for member in members if member.role == "voter"]
 
     def _winners(self, slot: Slot) -> set[bytes]:
         """The values that a quorum of named disks has accepted at one ballot. The previous slot must be chosen."""
