@@ -158,7 +158,7 @@ async def test_the_overflow_reaches_a_server_that_has_just_restarted(still, cell
 
 async def test_no_server_is_tried_after_the_lock_was_lost_at_a_full_one(cell, unique, servers):
     async def lose_lock(_asked):
-        [[lock]] = system.locks._held.values()
+        [[lock]] = system._connection.locks._held.values()
         for name in await cell.children(lock_path(unique)):
             await cell.delete(f"{lock_path(unique)}/{name}")
         await wait_until(lambda: not lock.is_held, "the loss of the lock")
