@@ -2,7 +2,7 @@
 
 This package imports no other part of synod and does no I/O. Start with `_types`, then the exception tree in `_errors`.
 
-Every export is public API. Share a new helper with other packages through `_internal` instead.
+Only the exceptions are public API. The other exports, and those of `_internal`, serve synod's own packages.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What every layer needs from the machine that it runs on. Unlike `base`, these modules do I/O, and none is public.
+"""What every layer needs from the machine that it runs on. Unlike `base`, these modules do I/O. None is public.
 
 - `platform` has what differs between Linux, macOS and Windows. Its Windows side calls `kernel32`.
 - `forks` resets what a forked child has inherited.
