@@ -19,6 +19,7 @@ PRELUDE = """
 import asyncio, inspect, os, sys, warnings
 warnings.simplefilter("ignore")
 import httpx2, synod
+from synod.framework.http.registry import service_path
 from synod.service import *
 
 HOSTS, NAME = sys.argv[1:]
@@ -193,7 +194,7 @@ def test_systems_without_a_cell(local_hosts, unique):
 
 def test_an_asyncio_system(local_hosts, unique):
     """It shares its sockets with the parent: a single byte from the child would break the parent's session."""
-    assert public(AsyncDistributedSystem) == {*SYSTEM_CALLS, "start", "close", "send"}
+    assert public(AsyncDistributedSystem) == {*SYSTEM_CALLS, "start", "close"}
     calls = ", ".join(f"lambda: {call}" for call in SYSTEM_CALLS.values())
     script = f"""
         async def main():
