@@ -225,7 +225,7 @@ async def pair(town):
     return reader, writer
 
 
-def simulate(script, *, patience_s=120):
+def simulate(script, *, patience_s=120, seed=0):
     """Run `script(town)` in virtual time, without faults. `town.tree` is the tree of the only replica."""
 
     async def main(world):
@@ -241,7 +241,7 @@ def simulate(script, *, patience_s=120):
     errors = []
     with pytest.MonkeyPatch.context() as patch:
         plan = replace(Plan.calm(replicas=1), delay=2_000)
-        outcome = run(lambda world: world.process(main, world), seed=0, plan=plan, seconds=0.1, patience=patience_s)
+        outcome = run(lambda world: world.process(main, world), seed=seed, plan=plan, seconds=0.1, patience=patience_s)
     if errors:
         raise errors[0]
     assert outcome.violation is None, outcome.violation

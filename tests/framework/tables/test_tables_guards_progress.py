@@ -85,7 +85,8 @@ def test_a_busy_value_of_another_table_does_not_starve_a_query_that_shares_its_g
 
 @pytest.mark.parametrize("count", [150, pytest.param(1000, marks=pytest.mark.thorough)])
 def test_a_busy_table_does_not_starve_a_transaction_with_many_unique_values(count):
-    """Each refusal has another cause."""
+    """Each refusal has another cause. Whether there is one depends on the timing, so the test takes several seeds."""
+    refusals = []
 
     async def script(town):
         async def sign_up():
@@ -101,9 +102,11 @@ def test_a_busy_table_does_not_starve_a_transaction_with_many_unique_values(coun
         async with streams(*(lambda writer=writer: write(writer) for writer in keys)):
             await member.run(sign_up)
         assert (member.runs, await member.books.count()) == (1, count)
-        assert town.refusals or count > NARROW_MAX
+        refusals.append(town.refusals)
 
-    simulate(script)
+    for seed in range(6):
+        simulate(script, seed=seed)
+    assert any(refusals) or count > NARROW_MAX
 
 
 async def test_a_commit_whose_queries_are_voided_one_after_the_other_does_not_run_again(town):
