@@ -240,7 +240,7 @@ def test_details_views_cursors_and_calls_that_are_set_aside_open_in_the_other_ve
 
 
 @pytest.mark.parametrize(("first", "second"), DIRECTIONS)
-def test_an_edge_site_changes_its_version_offline_and_writes_to_a_cell_of_the_other(headquarters, first, second):  # noqa: F811
+def test_an_edge_site_changes_its_version_offline_and_writes_to_a_cell_of_the_other(headquarters, first, second):  # noqa: F811 -- a fixture
     """One version makes the site's file and directory, and runs the cell. The other version takes the site over."""
     folder, store = headquarters.path, Place(headquarters.path, "store", *free_ports(1))
     operator = Site(folder, SYNOD_CELL=headquarters.cell, SYNOD_SECRET=headquarters.secret.reveal())

@@ -7,7 +7,7 @@ from pathlib import Path
 TESTS = Path(__file__).resolve().parents[1]
 sys.path[:1] = [str(TESTS.parent), str(TESTS)]
 
-from stored.archives import COMMITS, SAMPLES, SampleFailed, check_sample, write_sample  # noqa: E402
+from stored.archives import COMMITS, SAMPLES, SampleFailed, check_sample, write_sample  # noqa: E402 -- needs that path
 
 parser = argparse.ArgumentParser("python tests/stored", description=__doc__)
 parser.add_argument("action", choices=("write", "check"))

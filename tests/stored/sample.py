@@ -30,7 +30,7 @@ def number_of(version):
 
 
 class Kind:
-    """One kind of stored data. `write` and `check` may be coroutines."""
+    """One kind of stored data. A subclass defines `write` and `check`, which may be coroutines."""
 
     since = None
     """The first release that stores it."""

@@ -62,7 +62,7 @@ def fill(sample, client):
     client.delete(client.create("/app/set/child"))
     client.set("/app/set", b"a value keeps a container from level 2 on")
     while not has_level_2 and client.exists("/app/set"):
-        time.sleep(5)
+        time.sleep(5)  # each poll writes, and more writes would enlarge the sample
         client.set("/app", b"")  # level 1 deletes containers with the first write of each minute
 
 
