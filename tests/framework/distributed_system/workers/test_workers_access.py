@@ -16,9 +16,9 @@ from synod import Request
 from synod.base import NoAuth
 from synod.client import ACL, OPEN_ACL, PERM_ALL, PERM_READ
 from synod.formats.state import Layout, WorkerEntry, WorkerRegistry
-from synod.framework.distributed_system.workers._frames import PROTOCOL_VERSION, Head, Hello, Kind
-from synod.framework.distributed_system.workers._run import _current
-from synod.framework.distributed_system.workers._values import encode_value
+from synod.framework.distributed_system.workers.common._frames import PROTOCOL_VERSION, Head, Hello, Kind
+from synod.framework.distributed_system.workers.common._invocation import _current
+from synod.framework.distributed_system.workers.common._values import encode_value
 from synod.framework.http.peers import hash_of_proof
 
 NODES = ["a", "b", "c"]

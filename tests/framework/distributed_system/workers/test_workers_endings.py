@@ -18,7 +18,7 @@ from _waiting import PATIENCE_S, wait_for
 from framework.distributed_system.system_twins import NODES
 from synod import Request
 from synod.framework.distributed_system.workers import _worker
-from synod.framework.distributed_system.workers._channel import Channel
+from synod.framework.distributed_system.workers.common._channel import Channel
 from synod.service import NodeLost
 
 

@@ -22,7 +22,7 @@ import synod
 from _waiting import wait_until
 from framework.distributed_system.system_twins import NODES
 from synod import Request
-from synod.framework.distributed_system.workers._values import decode_value, encode_value
+from synod.framework.distributed_system.workers.common._values import decode_value, encode_value
 
 LIMIT = 32 << 20
 

@@ -12,7 +12,7 @@ import pytest
 
 import synod
 from framework.distributed_system.workers.simulated_workers import result_of, simulate, work
-from synod.framework.distributed_system.workers._channel import Channel
+from synod.framework.distributed_system.workers.common._channel import Channel
 
 
 def test_one_cancellation_starves_no_request_without_a_timeout():

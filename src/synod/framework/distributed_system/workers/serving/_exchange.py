@@ -1,4 +1,4 @@
-"""The worker's end of one connection, and of the exchanges on it. `_frames` describes the steps. Start with `Exchanges._process`.
+"""The worker's end of one connection, and of the exchanges on it. `common._frames` describes the steps. Start with `Exchanges._process`.
 
 A write needs a slot and a lock, and must not hold one while it waits long for the other:
 
@@ -29,15 +29,28 @@ from typing import Final
 from synod.formats.state import WorkerLoad
 from synod.framework.distributed_system.direct_writes import Verdict
 from synod.framework.distributed_system.locks import HeldLock, Locks, Refusal
+from synod.framework.distributed_system.workers.common import (
+    PAYLOAD_BYTES_MAX,
+    PROTOCOL_VERSION,
+    RESULT_HEAD,
+    SILENT_S,
+    Channel,
+    Closed,
+    Failure,
+    Frame,
+    Head,
+    Hello,
+    Invocation,
+    Kind,
+    Registry,
+    Silent,
+    Slots,
+)
 from synod.framework.http.peers import hash_of_proof
 from synod.framework.key_locks import TRY_S, Key
 from synod.runtime.background import reported
 
-from ._channel import PAYLOAD_BYTES_MAX, Channel, Closed, Frame, Silent
-from ._frames import PROTOCOL_VERSION, RESULT_HEAD, SILENT_S, Failure, Head, Hello, Kind
-from ._lines import Slots
-from ._registry import Registry
-from ._run import Ending, HandlerRunner, Run
+from ._runner import Ending, HandlerRunner
 
 _log = logging.getLogger("synod.service")
 
@@ -87,7 +100,7 @@ class Shared:
     on_start: Callable[[Head], None]
     is_draining: bool = False
     has_no_thread_until: float = -math.inf
-    runs: dict[bytes, Run] = field(default_factory=dict)
+    runs: dict[bytes, Invocation] = field(default_factory=dict)
     numbers: Iterator[int] = field(default_factory=itertools.count)
     handled: int = 0
     failed: int = 0
@@ -128,7 +141,7 @@ class Exchanges:
         self._caller_hash = ""
         self._phase = _Phase.IDLE
         self._slots, self._has_slot = worker.slots, False
-        self._run: Run | None = None
+        self._run: Invocation | None = None
         self._hung_at: float | None = None
         self._task = reported("a worker's connection", self._loop.create_task(self._serve(), context=Context()))
         self._task.add_done_callback(lambda _: on_change(self))
@@ -162,7 +175,7 @@ class Exchanges:
         elif self._phase is _Phase.RUNNING and self._run is not None:
             self._watch_handler(self._run)
 
-    def _watch_handler(self, run: Run) -> None:
+    def _watch_handler(self, run: Invocation) -> None:
         if run.has_lost_lock():  # the handler may hang, and its caller's further writes to the key wait for this one
             run.abandon()
             self.channel.send_last(Kind.LOCK_LOST, b"")
@@ -261,7 +274,7 @@ class Exchanges:
             return None
         worker = self._worker
         head = Head.decode(frame.payload)
-        run = self._run = Run(
+        run = self._run = Invocation(
             head, worker.locks, number=next(worker.numbers), worker_name=worker.name, label=worker.label
         )
         if run.head.is_write:
@@ -304,7 +317,7 @@ class Exchanges:
             self._has_slot = False
             self._slots.give_back()
 
-    def _free_slot_after(self, run: Run | None) -> None:
+    def _free_slot_after(self, run: Invocation | None) -> None:
         """Free the slot at the end of an exchange. A nested request that has timed out may still be using it."""
         if run is None or run.loan.take_if_free() or not self._has_slot:
             self._free_slot()
@@ -312,7 +325,7 @@ class Exchanges:
             self._has_slot = False
             reported("the end of a loan", self._loop.create_task(_give_back_after(run.loan, self._slots)))
 
-    async def _lock(self, run: Run) -> str | None:
+    async def _lock(self, run: Invocation) -> str | None:
         """Acquire the key's lock, and have a slot afterward. If that fails, return the reason for LOCKED."""
         locks, key, seconds = self._worker.locks, run.head.key, run.head.lock_wait_s
         assert key is not None
@@ -339,8 +352,8 @@ class Exchanges:
 
         def check() -> None:
             nonlocal timer
-            # A `Run` that waits for the key is only another write, and not a handler in a slot.
-            blocks_a_handler = any(not isinstance(owner, Run) for owner in self._worker.locks.waiters(key))
+            # A `Invocation` that waits for the key is only another write, and not a handler in a slot.
+            blocks_a_handler = any(not isinstance(owner, Invocation) for owner in self._worker.locks.waiters(key))
             if blocks_a_handler or self._loop.time() >= until:
                 limit.reschedule(0)
             else:
@@ -355,7 +368,7 @@ class Exchanges:
         finally:
             timer.cancel()
 
-    async def _run_handler(self, run: Run, value: memoryview) -> Ending:
+    async def _run_handler(self, run: Invocation, value: memoryview) -> Ending:
         """Run the handler to its end, even if the caller leaves."""
         worker = self._worker
         if run.has_lost_lock():  # the process was paused
@@ -386,7 +399,7 @@ class Exchanges:
             )
         return ending
 
-    def _start_handler(self, run: Run, value: memoryview) -> asyncio.Future[Ending]:
+    def _start_handler(self, run: Invocation, value: memoryview) -> asyncio.Future[Ending]:
         try:
             return self._worker.runner.start(run, value)
         except RuntimeError as error:
@@ -403,7 +416,7 @@ class Exchanges:
             self.channel.close_without_reset()
             raise Closed from None
 
-    async def _release(self, lock: HeldLock, run: Run) -> None:
+    async def _release(self, lock: HeldLock, run: Invocation) -> None:
         """Release the lock completely. The handler may have acquired it again, or may have released it already."""
         locks = self._worker.locks
         if locks.begin_release(lock, run) is None:
@@ -412,7 +425,7 @@ class Exchanges:
             pass
         await locks.release(lock)
 
-    def _report_hung_write(self, run: Run) -> None:
+    def _report_hung_write(self, run: Invocation) -> None:
         assert run.head.key is not None
         _log.warning(
             "the handler for %r has held its key for %g s, so other writes to the key wait. If it hangs, free the key "

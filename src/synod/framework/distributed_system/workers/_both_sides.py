@@ -13,13 +13,9 @@ from synod.framework.distributed_system.backends import Backend, SystemOptions
 from synod.framework.distributed_system.nodes import Node, NodeTable, WorkerNode
 from synod.framework.distributed_system.requests import RequestDeadline, RequestOutcome
 
-from ._attempts import Sender
-from ._call import Call, prepare_call
-from ._known_worker import KnownWorker
-from ._known_workers import KnownWorkers
-from ._own_workers import OwnWorkers
-from ._pool import Pool
-from ._registry import Registry
+from .calling import Call, KnownWorker, Pool, Roster, Sender, prepare_call
+from .common import Registry
+from .serving import OwnWorkers
 
 
 class Workers:
@@ -34,7 +30,7 @@ class Workers:
         assert backend.locks is not None
         self._backend, self._locks = backend, backend.locks
         self._registry = Registry(backend.cell, options.namespace, Layout(options.state_name))
-        self._known = KnownWorkers(self._registry, options)
+        self._known = Roster(self._registry, options)
         self._pool = Pool(self._registry, self._known)
         self._sender = Sender(self._pool)
         self._registry.on_change = self._pool.refresh

@@ -10,11 +10,8 @@ from synod.base import LockLost, UserError, hook
 from synod.framework.distributed_system.locks import Locks, fences_of_caller
 from synod.framework.distributed_system.nodes import check_request
 from synod.framework.distributed_system.requests import FOREVER_S, Request, RequestDeadline, RequestOutcome, fenced_off
+from synod.framework.distributed_system.workers.common import Head, Invocation, current_invocation, encode_value
 from synod.framework.key_locks import Key, key_bytes
-
-from ._frames import Head
-from ._run import Run, current_run
-from ._values import encode_value
 
 _DEPTH_MAX: Final = 32
 """Of nested requests. Each level occupies a thread, so endless recursion must end early."""
@@ -40,7 +37,7 @@ class Call(NamedTuple):
     timeout: float | None
     tries_once: bool
     may_repeat: bool
-    parent: Run | None
+    parent: Invocation | None
 
 
 def prepare_call(
@@ -65,7 +62,7 @@ def prepare_call(
         raise
     if is_write and key is not None:
         _refuse_own_key(key, locks, [held_key for held_key, _ in held])
-    parent = current_run(locks)
+    parent = current_invocation(locks)
     depth = 0 if parent is None else parent.head.depth + 1
     if depth > _DEPTH_MAX:
         raise UserError(f"requests may be nested {_DEPTH_MAX} handlers deep. This request was not applied.")

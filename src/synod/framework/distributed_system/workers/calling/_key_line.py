@@ -10,8 +10,7 @@ import asyncio
 import contextlib
 from collections.abc import Iterator
 
-from ._frames import TICK_S
-from ._lines import Patience, Slots
+from synod.framework.distributed_system.workers.common import TICK_S, Patience, Slots
 
 
 class KeyLine:

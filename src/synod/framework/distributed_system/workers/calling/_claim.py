@@ -1,6 +1,6 @@
 """The caller's end of one exchange with a worker: from asking for a slot to receiving the handler's result.
 
-Each step of the protocol in `_frames` is one method of `Claim`. They are called in this order:
+Each step of the protocol in `common._frames` is one method of `Claim`. They are called in this order:
 
     method               sends            receives
     -------------------  ---------------  -----------------------------------------------------------------
@@ -22,12 +22,19 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 
+from synod.framework.distributed_system.workers.common import (
+    SILENT_S,
+    Channel,
+    Closed,
+    Frame,
+    Head,
+    Kind,
+    Registry,
+    Silent,
+)
 from synod.framework.http.peers import NotSent
 
-from ._channel import Channel, Closed, Frame, Silent
-from ._frames import SILENT_S, Head, Kind
 from ._known_worker import KnownWorker
-from ._registry import Registry
 
 
 class WorkerFailed(Exception):

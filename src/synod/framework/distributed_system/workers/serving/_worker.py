@@ -19,16 +19,14 @@ from typing import Any, Final
 from synod.client._internal import clock_here, close_copy, is_simulated, leave_to_parent_at_fork, start_loop
 from synod.formats.state import WorkerEntry, worker_label
 from synod.framework.distributed_system.locks import Locks
+from synod.framework.distributed_system.workers.common import TICK_S, Head, Kind, Registry, RegistryNode, Slots
 from synod.framework.http.asgi import Receive, Scope, Send
 from synod.framework.http.serving import InternalPort
 from synod.framework.key_locks import TRY_S
 from synod.runtime.version import __version__
 
 from ._exchange import Exchanges, Shared
-from ._frames import TICK_S, Head, Kind
-from ._lines import Slots
-from ._registry import Registry, RegistryNode
-from ._run import HandlerRunner
+from ._runner import HandlerRunner
 
 _LOAD_REPORT_INTERVAL_S: Final = 2.0
 """How often a worker publishes its load for operators. Each changed report costs the cell a write."""

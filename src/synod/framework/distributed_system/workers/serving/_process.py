@@ -16,15 +16,14 @@ from typing import Any, Final
 from synod.base import SynodError, UserError
 from synod.client._internal import is_simulated, start_loop, start_with_retries
 from synod.framework.distributed_system.backends import Backend
+from synod.framework.distributed_system.workers.common import Head, Registry, current_invocation
 from synod.framework.http.peers import NotSent
 from synod.framework.http.serving import AddressWatch, internal_ports_of, own_address
 from synod.framework.key_locks import TRY_S, key_name
 from synod.framework.shards import Instance
 from synod.runtime.own_address import LOOPBACK, chosen_host, means_loopback
 
-from ._frames import Head
-from ._registry import Registry
-from ._run import HandlerRunner, current_run
+from ._runner import HandlerRunner
 from ._worker import Worker
 
 _log = logging.getLogger("synod.service")
@@ -136,7 +135,7 @@ class OwnWorkers:
 
     def check_outside_handler(self, method: str) -> None:
         """Raise `UserError` if a handler calls a method that waits for all handlers."""
-        if current_run(self._locks) is not None:
+        if current_invocation(self._locks) is not None:
             raise UserError(f"{method} in a handler would wait for that handler. Call it from another thread or task.")
 
     @contextlib.contextmanager

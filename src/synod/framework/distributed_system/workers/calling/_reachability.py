@@ -26,11 +26,10 @@ from typing import Final
 
 from synod.client._internal import State, is_simulated, silence_of
 from synod.formats.state import UnreachableWorkers
+from synod.framework.distributed_system.workers.common import TICK_S, Registry, RegistryNode
 from synod.framework.key_locks import TRY_S
 
-from ._frames import TICK_S
 from ._known_worker import KnownWorker
-from ._registry import Registry, RegistryNode
 
 _log = logging.getLogger("synod.service")
 
@@ -88,7 +87,7 @@ class Reachability:
         if any(not worker.failure for worker in serving):
             return f"all workers of {namespace} are busy."
         if self._cell.state != "connected":
-            return f"this process cannot reach the cell, which the workers of {namespace} need too. Run `synod doctor`."
+            return f"this process cannot reach the cell, which the workers of {namespace} need too. Invocation `synod doctor`."
         if not workers:
             return (
                 f"no worker is running in {namespace}. Start a process that passes a function as `handler`, with this "

@@ -8,11 +8,15 @@ from typing import Final
 
 from synod.formats.state import WorkerEntry, worker_label
 from synod.framework.balance import WEIGHT_DEFAULT
+from synod.framework.distributed_system.workers.common import (
+    DURATIONS_KEPT,
+    PROTOCOL_VERSION,
+    TICK_S,
+    Channel,
+    Hello,
+    Kind,
+)
 from synod.framework.http.peers import Peer, connect, keep_alive
-
-from ._channel import Channel
-from ._frames import PROTOCOL_VERSION, TICK_S, Hello, Kind
-from ._lines import DURATIONS_KEPT
 
 _IDLE_S: Final = 15.0
 """Time after which an unused connection is closed."""

@@ -1,7 +1,7 @@
 """A caller's list of the registered workers, and the load balancer that chooses among them.
 
 The list combines two sources. The registry says which workers exist. The system's options give the balancing policy, and the
-weights of the nodes. `KnownWorkers.refresh` applies the changes of both.
+weights of the nodes. `Roster.refresh` applies the changes of both.
 
 A worker is identified in two ways:
 
@@ -21,19 +21,19 @@ from synod.formats.state import WorkerLoad
 from synod.framework.balance import Endpoint, Pick, View
 from synod.framework.balance._internal import AliasedView
 from synod.framework.distributed_system.backends import SystemOptions
+from synod.framework.distributed_system.workers.common import Registry
 from synod.framework.http.peers import Broken, NotSent, PeerClient
 from synod.framework.key_locks import TRY_S
 from synod.framework.picking import make_balancer, now_micros
 
 from ._known_worker import KnownWorker
-from ._registry import Registry
 
 _log = logging.getLogger("synod.service")
 
 _LOAD_PATH: Final = b"/load"
 
 
-class KnownWorkers:
+class Roster:
     """Keeps a `KnownWorker` for each entry of the registry, and chooses a worker for each request.
 
     The owner must call `refresh` when the registry changes or `are_options_changed` is true, and `tick` every `TICK_S`.

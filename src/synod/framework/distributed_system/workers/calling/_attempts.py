@@ -25,17 +25,14 @@ from synod.base import LockLost, NotApplied, OperationTimeout, OutcomeUnknown
 from synod.framework.balance import Outcome
 from synod.framework.distributed_system.nodes import HandlerFailed, NodeLost
 from synod.framework.distributed_system.requests import RequestOutcome
+from synod.framework.distributed_system.workers.common import RESULT_HEAD, Failure, Frame, Kind, Patience, decode_value
 from synod.framework.key_locks import key_bytes
 
 from ._call import Call
-from ._channel import Frame
 from ._claim import Claim, Declined, WorkerFailed
-from ._frames import RESULT_HEAD, Failure, Kind
 from ._key_line import KeyLine
 from ._known_worker import KnownWorker
-from ._lines import Patience
 from ._pool import Pool
-from ._values import decode_value
 
 _LOCK_WAIT_SHARE: Final = 0.9
 """Of the time that is left, so that a locked key gives a false outcome before the timeout raises an error."""

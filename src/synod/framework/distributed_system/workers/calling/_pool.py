@@ -22,17 +22,22 @@ from typing import Any, Final
 from synod.base import SECOND, NoAuth, NotApplied
 from synod.client._internal import start_loop, start_task
 from synod.framework.balance import NoEndpoint, Outcome, Pick
+from synod.framework.distributed_system.workers.common import (
+    SILENT_S,
+    TICK_S,
+    UNLIMITED,
+    Invocation,
+    Line,
+    Patience,
+    Registry,
+    Silent,
+)
 from synod.framework.picking import now_micros
 
-from ._channel import Silent
 from ._claim import Claim, Declined, WorkerFailed
-from ._frames import SILENT_S, TICK_S
 from ._known_worker import KnownWorker
-from ._known_workers import KnownWorkers
-from ._lines import UNLIMITED, Line, Patience
 from ._reachability import Reachability
-from ._registry import Registry
-from ._run import Run
+from ._roster import Roster
 
 _log = logging.getLogger("synod.service")
 
@@ -52,7 +57,7 @@ _STALLED_S: Final = 30.0
 class Pool:
     """The slots of one namespace's workers, as one caller sees them."""
 
-    def __init__(self, registry: Registry, workers: KnownWorkers) -> None:
+    def __init__(self, registry: Registry, workers: Roster) -> None:
         self._registry, self._workers = registry, workers
         self._reachability = Reachability(registry)
         self._line: Line[Claim] = Line()
@@ -73,7 +78,9 @@ class Pool:
 
     # -- a request's own steps ------------------------------------------------------------------------
 
-    async def claim(self, key: bytes | None, patience: Patience | None, parent: Run | None, *, is_first: bool) -> Claim:
+    async def claim(
+        self, key: bytes | None, patience: Patience | None, parent: Invocation | None, *, is_first: bool
+    ) -> Claim:
         """Return a granted claim, which the caller must close.
 
         Args:
@@ -181,7 +188,7 @@ class Pool:
             self._count(claim, self._workers.pick(key, [claim.worker]))
         return claim
 
-    async def _wait_or_borrow(self, key: bytes | None, parent: Run, lender: KnownWorker) -> Claim:
+    async def _wait_or_borrow(self, key: bytes | None, parent: Invocation, lender: KnownWorker) -> Claim:
         """Return the parent's slot or the next free slot, whichever comes first."""
         rivals = [
             asyncio.create_task(self._borrow(parent, lender)),
@@ -199,7 +206,7 @@ class Pool:
                 elif not loser.cancelled() and loser.exception() is None:  # it has got a slot too
                     loser.result().give_back()
 
-    async def _borrow(self, parent: Run, lender: KnownWorker) -> Claim:
+    async def _borrow(self, parent: Invocation, lender: KnownWorker) -> Claim:
         while True:
             await parent.borrowing.take()
             # After a new session, the parent's worker has the same name.

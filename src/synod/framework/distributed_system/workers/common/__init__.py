@@ -1,0 +1,45 @@
+"""What callers and workers both use. Start with `_frames`.
+
+`_frames`      the protocol
+`_channel`     a connection that carries frames
+`_values`      the encoding of a request's value, and of a result
+`_lines`       who is served next, also under overload
+`_registry`    the znodes by which callers and operators find the workers
+`_invocation`  a running handler, which is also the caller of its nested requests
+"""
+
+from __future__ import annotations
+
+from ._channel import PAYLOAD_BYTES_MAX, Channel, Closed, Frame, Silent
+from ._frames import PROTOCOL_VERSION, RESULT_HEAD, SILENT_S, TICK_S, Failure, Head, Hello, Kind
+from ._invocation import Invocation, current_invocation
+from ._lines import DURATIONS_KEPT, UNLIMITED, Line, Patience, Slots
+from ._registry import Registry, RegistryNode
+from ._values import decode_value, encode_value
+
+__all__ = [
+    "DURATIONS_KEPT",
+    "PAYLOAD_BYTES_MAX",
+    "PROTOCOL_VERSION",
+    "RESULT_HEAD",
+    "SILENT_S",
+    "TICK_S",
+    "UNLIMITED",
+    "Channel",
+    "Closed",
+    "Failure",
+    "Frame",
+    "Head",
+    "Hello",
+    "Invocation",
+    "Kind",
+    "Line",
+    "Patience",
+    "Registry",
+    "RegistryNode",
+    "Silent",
+    "Slots",
+    "current_invocation",
+    "decode_value",
+    "encode_value",
+]

@@ -1,0 +1,15 @@
+"""The worker's side.
+
+Its modules, from the outside in:
+
+    `_process`   starts, drains and stops the workers of this process
+    `_worker`    one worker's port, and its entry in the registry
+    `_exchange`  one caller's connection: take a slot, lock the key, and run
+    `_runner`    calls the handler in a thread or a task
+"""
+
+from __future__ import annotations
+
+from ._process import OwnWorkers
+
+__all__ = ["OwnWorkers"]
