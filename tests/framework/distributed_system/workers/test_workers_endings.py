@@ -17,8 +17,8 @@ from _cells import clean_environment
 from _waiting import PATIENCE_S, wait_for
 from framework.distributed_system.system_twins import NODES
 from synod import Request
-from synod.framework.distributed_system.workers import _worker
 from synod.framework.distributed_system.workers.common._channel import Channel
+from synod.framework.distributed_system.workers.serving import _worker
 from synod.service import NodeLost
 
 

@@ -25,7 +25,16 @@ from synod.base import LockLost, NotApplied, OperationTimeout, OutcomeUnknown
 from synod.framework.balance import Outcome
 from synod.framework.distributed_system.nodes import HandlerFailed, NodeLost
 from synod.framework.distributed_system.requests import RequestOutcome
-from synod.framework.distributed_system.workers.common import RESULT_HEAD, Failure, Frame, Kind, Patience, decode_value
+from synod.framework.distributed_system.workers.common import (
+    RESULT_HEAD,
+    Failure,
+    Frame,
+    Kind,
+    Patience,
+    decode_value,
+    keep_slot_s,
+    may_move,
+)
 from synod.framework.key_locks import key_bytes
 
 from ._call import Call
@@ -36,8 +45,6 @@ from ._pool import Pool
 
 _LOCK_WAIT_SHARE: Final = 0.9
 """Of the time that is left, so that a locked key gives a false outcome before the timeout raises an error."""
-
-_KEEP_SLOT_FACTOR: Final = 2
 
 
 class Sender:
@@ -185,16 +192,16 @@ class Attempts:
                     self._has_left_a_lock = True
                     break
         except Declined as declined:
-            if declined.is_healthy:  # it had its lock, but no slot. Its next turn may take a little longer
-                self._keep_slot_s = _KEEP_SLOT_FACTOR * (self._now() - began)
+            if declined.is_healthy:  # it had its lock, but no slot
+                self._keep_slot_s = keep_slot_s(lost_turn_s=self._now() - began)
             raise
         finally:
             self._lock_wait_s -= self._now() - began
         return frame
 
     async def _should_leave(self, claim: Claim) -> bool:
-        """A write that leaves loses its turn for the key. So it leaves only once, and only for a slot that is free."""
-        if self._has_left_a_lock:
+        """Return whether a write that has its lock but no slot should move to a slot that is free."""
+        if not may_move(has_moved=self._has_left_a_lock):
             return False
         has_other_slot = self._call.parent is not None or await self._pool.has_idle_worker(besides=claim.worker)
         return has_other_slot and not claim.has_unread_frame

@@ -29,6 +29,7 @@ from synod.framework.distributed_system.workers.common import (
     Frame,
     Head,
     Kind,
+    Reason,
     Registry,
     Silent,
 )
@@ -48,12 +49,12 @@ class Declined(WorkerFailed):
     """The worker has sent DECLINED, which guarantees that the handler did not start and will not start.
 
     Attributes:
-        is_healthy: whether the caller may try the same worker again immediately. The worker signals this with an empty reason.
+        is_healthy: whether the caller may try the same worker again immediately.
     """
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
-        self.is_healthy = not reason
+        self.is_healthy = reason == Reason.TRY_AGAIN
 
 
 class Claim:

@@ -52,6 +52,7 @@ _RETRY_S_MAX: Final = 1.0
 """The pause between two probes of a failed worker doubles between these limits."""
 
 _STALLED_S: Final = 30.0
+_STALLED_TICKS: Final = round(_STALLED_S / TICK_S)
 
 
 class Pool:
@@ -61,7 +62,7 @@ class Pool:
         self._registry, self._workers = registry, workers
         self._reachability = Reachability(registry)
         self._line: Line[Claim] = Line()
-        self._stalled_s = 0.0
+        self._stalled_ticks = 0
         self._is_closed = False
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._keep(start_loop(registry.cell, "the watch on the workers", self._tick_forever))
@@ -262,7 +263,7 @@ class Pool:
         assert task is not None
         worker.waiting_claims.pop(task, None)  # before the next claims are counted
         if worker in self._workers.usable() and self._line.serve(claim, worker.durations_s):
-            self._stalled_s = 0.0
+            self._stalled_ticks = 0
             self._add_waiting_claims(len(self._line))
         else:
             claim.give_back()
@@ -295,8 +296,8 @@ class Pool:
             self._reachability.tick(self._workers.all())
             if self._reachability.is_hopeless(self._workers.all()):
                 self._line.fail(self._no_worker)
-            self._stalled_s = self._stalled_s + TICK_S if self._line else 0.0
-            if self._stalled_s == _STALLED_S:
+            self._stalled_ticks = self._stalled_ticks + 1 if self._line else 0
+            if self._stalled_ticks == _STALLED_TICKS:
                 _log.warning(
                     "%d requests have waited for a worker for %g s, because %s If handlers send requests from other "
                     "threads, run those in contextvars.copy_context(), or they can wait for their own handler.",

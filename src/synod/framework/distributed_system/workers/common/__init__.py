@@ -1,17 +1,21 @@
-"""What callers and workers both use. Start with `_frames`.
+"""What callers and workers both use.
 
-`_frames`      the protocol
-`_channel`     a connection that carries frames
-`_values`      the encoding of a request's value, and of a result
-`_lines`       who is served next, also under overload
-`_registry`    the znodes by which callers and operators find the workers
-`_invocation`  a running handler, which is also the caller of its nested requests
+Start with the first two:
+
+    `_frames`      the protocol
+    `_decisions`   what a worker does in each phase of an exchange, and the rules against deadlock
+    `_channel`     a connection that carries frames
+    `_values`      the encoding of a request's value, and of a result
+    `_lines`       who is served next, also under overload
+    `_registry`    the znodes by which callers and operators find the workers
+    `_invocation`  a running handler, which is also the caller of its nested requests
 """
 
 from __future__ import annotations
 
 from ._channel import PAYLOAD_BYTES_MAX, Channel, Closed, Frame, Silent
-from ._frames import PROTOCOL_VERSION, RESULT_HEAD, SILENT_S, TICK_S, Failure, Head, Hello, Kind
+from ._decisions import GRACE_S, STEPS, Action, Event, Phase, keep_slot_s, may_move, slot_wait_s
+from ._frames import PROTOCOL_VERSION, RESULT_HEAD, SILENT_S, TICK_S, Failure, Head, Hello, Kind, Reason
 from ._invocation import Invocation, current_invocation
 from ._lines import DURATIONS_KEPT, UNLIMITED, Line, Patience, Slots
 from ._registry import Registry, RegistryNode
@@ -19,14 +23,18 @@ from ._values import decode_value, encode_value
 
 __all__ = [
     "DURATIONS_KEPT",
+    "GRACE_S",
     "PAYLOAD_BYTES_MAX",
     "PROTOCOL_VERSION",
     "RESULT_HEAD",
     "SILENT_S",
+    "STEPS",
     "TICK_S",
     "UNLIMITED",
+    "Action",
     "Channel",
     "Closed",
+    "Event",
     "Failure",
     "Frame",
     "Head",
@@ -35,6 +43,8 @@ __all__ = [
     "Kind",
     "Line",
     "Patience",
+    "Phase",
+    "Reason",
     "Registry",
     "RegistryNode",
     "Silent",
@@ -42,4 +52,7 @@ __all__ = [
     "current_invocation",
     "decode_value",
     "encode_value",
+    "keep_slot_s",
+    "may_move",
+    "slot_wait_s",
 ]

@@ -21,8 +21,7 @@ caller cancels an exchange by closing its connection.
     LOCKED     worker  a reason       ends the exchange: the lock was not acquired in time
     DECLINED   worker  a reason       ends the connection: the handler did not start, and will not
 
-An empty reason in DECLINED means that the worker is healthy, and that the caller may try it again immediately. An empty
-reason in LOCKED means that the key has another holder.
+`Reason` has the usual reasons of DECLINED. An empty reason in LOCKED means that the key has another holder.
 
 Until it has sent VALUE, a caller can give up or choose another worker, and knows that nothing was applied. That certainty costs
 one more round trip for a read, and two for a write.
@@ -36,7 +35,7 @@ from __future__ import annotations
 import json
 import struct
 from collections.abc import Callable
-from enum import IntEnum
+from enum import IntEnum, StrEnum
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -80,6 +79,15 @@ class Kind(IntEnum):
     LOCK_LOST = 13
     LOCKED = 14
     DECLINED = 15
+
+
+class Reason(StrEnum):
+    """Why a worker declines. Each reason but the first completes a sentence that starts with the worker's name."""
+
+    TRY_AGAIN = ""  # the worker is healthy, and the caller may try it again immediately
+    STOPPING = "is stopping"
+    NO_THREAD = "cannot start a thread"
+    CUT_OFF = "cannot reach the cell"
 
 
 class Hello(NamedTuple):

@@ -2,10 +2,12 @@
 
 Its modules, from the outside in:
 
-    `_process`   starts, drains and stops the workers of this process
-    `_worker`    one worker's port, and its entry in the registry
-    `_exchange`  one caller's connection: take a slot, lock the key, and run
-    `_runner`    calls the handler in a thread or a task
+    `_process`     starts, drains and stops the workers of this process
+    `_worker`      one worker's port, and its entry in the registry
+    `_shared`      what that worker's connections share
+    `_connection`  one caller's connection
+    `_exchange`    one request on it: take a slot, lock the key, and run
+    `_runner`      calls the handler in a thread or a task
 """
 
 from __future__ import annotations

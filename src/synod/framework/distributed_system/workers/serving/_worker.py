@@ -5,7 +5,7 @@
     `finish_drain`  waits until the running handlers have returned, and their callers have the results
     `close`         closes the port and deregisters. Without a drain before it, this acts like a crash
 
-Each connection of a caller gets an `Exchanges` object (see `_exchange`), which serves its requests.
+Each connection of a caller gets a `Connection`, which serves its requests.
 """
 
 from __future__ import annotations
@@ -25,8 +25,9 @@ from synod.framework.http.serving import InternalPort
 from synod.framework.key_locks import TRY_S
 from synod.runtime.version import __version__
 
-from ._exchange import Exchanges, Shared
+from ._connection import Connection
 from ._runner import HandlerRunner
+from ._shared import Shared
 
 _LOAD_REPORT_INTERVAL_S: Final = 2.0
 """How often a worker publishes its load for operators. Each changed report costs the cell a write."""
@@ -82,12 +83,10 @@ class Worker:
             locks=locks,
             runner=runner,
             slots=Slots(concurrency),
-            # A write can hold its key's lock while it waits for a slot. That wait is a fraction of `lock_timeout`,
-            # so that others who wait for the key do not time out.
-            slot_wait_s_max=lock_timeout / 3,
+            lock_timeout_s=lock_timeout,
             on_start=on_start,
         )
-        self._connections: dict[Exchanges, None] = {}  # used as an ordered set
+        self._connections: dict[Connection, None] = {}  # used as an ordered set
         self._connection_changed = asyncio.Event()
         self._listeners: list[asyncio.Server] = []
         self._entry_node: RegistryNode | None = None
@@ -161,11 +160,11 @@ class Worker:
 
     def _accept(self) -> asyncio.Protocol:
         """Start serving a caller's connection, and return the protocol object that receives its bytes."""
-        connection = Exchanges(self._shared, self._on_connection_change)
+        connection = Connection(self._shared, self._on_connection_change)
         self._connections[connection] = None
         return connection.channel
 
-    def _on_connection_change(self, connection: Exchanges) -> None:
+    def _on_connection_change(self, connection: Connection) -> None:
         """Wake `_wait_until`, because a connection or an exchange on it has ended."""
         if connection.is_finished:
             self._connections.pop(connection, None)
@@ -203,7 +202,7 @@ class Worker:
         for connection in connections:
             connection.abort()
 
-    async def _wait_for_disconnects(self, connections: list[Exchanges]) -> None:
+    async def _wait_for_disconnects(self, connections: list[Connection]) -> None:
         """Wait until the callers have closed these connections, or until the remaining callers are all silent.
 
         A caller sends heartbeats while it downloads a large result. So the wait is repeated as long as bytes arrive.
@@ -239,7 +238,7 @@ class Worker:
             connection.abort()
 
 
-def _total_received_bytes(connections: list[Exchanges]) -> int:
+def _total_received_bytes(connections: list[Connection]) -> int:
     return sum(connection.channel.received_bytes for connection in connections)
 
 
