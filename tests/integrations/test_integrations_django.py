@@ -167,7 +167,7 @@ from asgiref.sync import sync_to_async
 from django.db import connection
 from integrations.django_project import make
 make(pathlib.Path(sys.argv[1]))
-from synod.django._synod_jobs import _with_database
+from synod.framework._django_connections import with_fresh_connections
 
 async def main():
     is_reading, has_pinged = asyncio.Event(), asyncio.Event()
@@ -181,9 +181,9 @@ async def main():
     async def ping():
         pass
 
-    exporting = asyncio.create_task(_with_database(export)())
+    exporting = asyncio.create_task(with_fresh_connections(export)())
     await is_reading.wait()
-    await _with_database(ping)()
+    await with_fresh_connections(ping)()
     has_pinged.set()
     await exporting
 
@@ -233,3 +233,15 @@ def test_the_settings_name_the_cell_and_the_project(tmp_path: Path, synod_cell: 
     cell = synod_cell.connect_blocking()
     assert cell.exists("/team/seen")
     assert b'"environment":"staging"' in cell.get("/team/jobs/shop/stop")[0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["def", "async"])
+@pytest.mark.parametrize("runner", ["handler", "task", "job"])
+@pytest.mark.usefixtures("synod_cell")
+def test_a_function_gets_a_new_connection_after_a_restart_of_the_database(
+    runner: str, kind: str, tmp_path: Path
+) -> None:
+    command = [sys.executable, "-m", "integrations.django_restart_program", str(tmp_path), runner, kind]
+    ended = subprocess.run(command, cwd=TESTS, capture_output=True, text=True, timeout=2 * PATIENCE_S, check=False)
+    assert ended.stdout == "[1, 1, 1] True\n", ended.stderr

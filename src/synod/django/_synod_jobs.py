@@ -6,17 +6,13 @@ process, because WSGI servers start and stop their workers at any time.
 
 from __future__ import annotations
 
-import functools
-import inspect
 from collections.abc import Callable, Iterator
 from importlib import import_module
 from typing import Any
 
-from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.apps import apps
 from django.conf import settings
 from django.core.management.base import BaseCommand, CommandError, CommandParser
-from django.db import close_old_connections, connections
 from django.utils.module_loading import module_has_submodule
 
 from synod.base import SynodError
@@ -61,7 +57,7 @@ class SynodJobs(BaseCommand):
                 "'shop' in its settings."
             )
         try:
-            Jobs(app, *map(_with_database, functions), grace=options["grace"]).run()
+            Jobs(app, *functions, grace=options["grace"]).run()
         except SynodError as error:
             raise CommandError(str(error)) from error
 
@@ -71,32 +67,3 @@ def _marked() -> Iterator[Callable[..., Any]]:
     for config in apps.get_app_configs():
         if module_has_submodule(config.module, "jobs"):
             yield from filter(is_job, vars(import_module(f"{config.name}.jobs")).values())
-
-
-def _with_database(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Return the same job, which gets a fresh connection to the database, as a request does.
-
-    Without this, a job that runs once a night would use the connection of the night before. The queries of a coroutine get a
-    thread of their own, as those of a request do: jobs that shared one would close each other's connection.
-    """
-    if inspect.iscoroutinefunction(function):
-
-        @functools.wraps(function)
-        async def run_async(*arguments: object) -> object:
-            async with ThreadSensitiveContext():
-                try:
-                    return await function(*arguments)
-                finally:
-                    await sync_to_async(connections.close_all)()  # the thread ends with the run
-
-        return run_async
-
-    @functools.wraps(function)
-    def run(*arguments: object) -> object:
-        close_old_connections()
-        try:
-            return function(*arguments)
-        finally:
-            close_old_connections()
-
-    return run

@@ -10,7 +10,9 @@ from contextvars import copy_context
 from typing import Any
 
 from synod.base import UserError
+from synod.framework._django_connections import with_fresh_connections
 from synod.framework.tables import Restart
+from synod.framework.tables.orm import HeldSql
 
 
 class FunctionExited(RuntimeError):
@@ -30,10 +32,13 @@ class FunctionBody:
     async def run(self, bound: inspect.BoundArguments) -> Any:  # noqa: ANN401 -- what the function returns
         """Return the function's result."""
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        # Inside an attempt that holds its SQL, the connections belong to that attempt.
+        function = with_fresh_connections(self._function) if HeldSql.is_wanted() else self._function
         try:
             if self._threads is None:
-                return await self._function(*bound.args, **bound.kwargs)
-            result = await asyncio.wrap_future(self._threads.submit(copy_context().run, self._in_thread, bound))
+                return await function(*bound.args, **bound.kwargs)
+            in_thread = self._threads.submit(copy_context().run, self._in_thread, function, bound)
+            result = await asyncio.wrap_future(in_thread)
             return await result if inspect.isawaitable(result) else result  # a `def` decorator around `async def`
         except Exception, asyncio.CancelledError, Restart:
             raise
@@ -44,8 +49,8 @@ class FunctionBody:
                 raise
             raise FunctionExited(f"the function raised {error!r}") from error
 
-    def _in_thread(self, bound: inspect.BoundArguments) -> object:
+    def _in_thread(self, function: Callable[..., Any], bound: inspect.BoundArguments) -> object:
         try:
-            return self._function(*bound.args, **bound.kwargs)
+            return function(*bound.args, **bound.kwargs)
         except (StopIteration, GeneratorExit) as error:  # a future cannot pass these to a coroutine
             raise FunctionExited(f"the function raised {error!r}") from error

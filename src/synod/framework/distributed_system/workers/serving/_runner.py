@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
 from typing import Any, Final, NamedTuple
 
+from synod.framework._django_connections import DJANGO_DB_MODULE, with_fresh_connections
 from synod.framework.distributed_system.nodes import is_async
 from synod.framework.distributed_system.workers.common import (
     Failure,
@@ -53,9 +54,12 @@ class HandlerRunner:
                 queued the run, and another thread may start it unless the caller uses `take_start`.
         """
         loop = asyncio.get_running_loop()
+        invoke: Callable[..., Any] = self._in_task if self._threads is None else self._in_thread
+        if DJANGO_DB_MODULE in sys.modules:  # in each request, because a handler may import Django itself
+            invoke = with_fresh_connections(invoke)
         if self._threads is None:
-            return loop.create_task(self._in_task(run, value), context=Context())
-        return loop.run_in_executor(self._threads, Context().run, self._in_thread, run, value)
+            return loop.create_task(invoke(run, value), context=Context())
+        return loop.run_in_executor(self._threads, Context().run, invoke, run, value)
 
     def close(self) -> None:
         """Let the threads end."""
@@ -88,10 +92,14 @@ def _result(value: object) -> Ending:
 
 def _failure(error: BaseException) -> Ending:
     """Describe an exception as text, because the caller may be unable to import or construct its class."""
-    described = traceback.TracebackException.from_exception(error)  # it survives a broken `__str__`
-    del described.stack[:1]  # this module's own frame
     names = [base.__name__ for base in type(error).__mro__ if base is not object]
-    message, lines = str(described)[:_TEXT_CHARS_MAX], "".join(described.format())
+    try:
+        described = traceback.TracebackException.from_exception(error)  # it survives a broken `__str__`
+        del described.stack[:1]  # this module's own frame
+        message, lines = str(described)[:_TEXT_CHARS_MAX], "".join(described.format())
+    except Exception as obstacle:  # noqa: BLE001 -- reading an attribute of the exception can run the user's code
+        message = f"<describing this exception raised {type(obstacle).__name__}>"
+        lines = f"{names[0]}: {message}\n"
     if len(lines) > _TEXT_CHARS_MAX:  # the start has the frames, and the end has the last exception
         lines = f"{lines[: _TEXT_CHARS_MAX // 2]}\n...\n{lines[-_TEXT_CHARS_MAX // 2 :]}"
     return Ending(Kind.FAILED, [Failure(names, message, lines).encode()])
