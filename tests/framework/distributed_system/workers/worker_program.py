@@ -31,6 +31,19 @@ class UnprintableError(Exception):
         raise RuntimeError
 
 
+class FieldsError(Exception):
+    """Its unknown attributes raise `KeyError`, although Python expects `AttributeError`."""
+
+    def __getattr__(self, name):
+        return {}[name]
+
+
+class OpaqueError(Exception):
+    @property
+    def __cause__(self):
+        raise KeyError
+
+
 class BoobyTrapError(Exception):
     """Unpickling this error would create a file."""
 
@@ -41,6 +54,8 @@ class BoobyTrapError(Exception):
 ERRORS = {
     "arguments": QuotaError("ada", limit=5),
     "unprintable": UnprintableError(),
+    "fields": FieldsError(),
+    "opaque": OpaqueError(),
     "pickle": BoobyTrapError(),
     "surrogate": OSError("no file \udcff"),
     "huge": KeyError("x" * (1 << 20)),
