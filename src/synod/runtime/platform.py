@@ -340,7 +340,7 @@ def tcp_info(transport: asyncio.BaseTransport, size: int) -> bytes | None:
     return None
 
 
-def detect_dead_peer(sock: socket.socket, *, idle_s: int, interval_s: int, timeout_ms: int) -> None:
+def detect_dead_peer(sock: socket.socket, *, idle_s: int, interval_s: int, timeout_ms: int, probes: int = 0) -> None:
     """Have the kernel close a TCP connection whose peer has stopped responding. Options that it refuses are left out.
 
     Args:
@@ -349,12 +349,16 @@ def detect_dead_peer(sock: socket.socket, *, idle_s: int, interval_s: int, timeo
         interval_s: time between two probes.
         timeout_ms: longest time for which data or a probe may stay unacknowledged, or 0 for the system's default. Only
             Linux has this limit.
+        probes: how many probes in a row may stay unanswered, at most 127, or 0 for the system's default.
     """
     # A sandbox may lack any of the options, and some systems refuse all once the peer has reset the connection.
     with contextlib.suppress(OSError):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     idle = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # its name on macOS
-    for name, value in ((idle, idle_s), ("TCP_KEEPINTVL", interval_s), ("TCP_USER_TIMEOUT", timeout_ms)):
+    options = {idle: idle_s, "TCP_KEEPINTVL": interval_s, "TCP_USER_TIMEOUT": timeout_ms}
+    if probes:
+        options["TCP_KEEPCNT"] = probes
+    for name, value in options.items():
         if hasattr(socket, name):
             with contextlib.suppress(OSError):
                 sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

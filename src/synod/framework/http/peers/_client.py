@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import math
 import ssl
 from collections.abc import AsyncIterable, Callable, Iterable
 from dataclasses import dataclass, field
@@ -41,9 +42,11 @@ KEPT_S: Final = 15.0
 """Time after which an unused connection is closed, less than the internal port waits (`serving._internal_port.KEPT_S`)."""
 
 PROBE_AFTER_S: Final = 5
-"""Silence after which TCP keepalive probes a connection, once per second. Systems give up after 8 to 10 probes."""
+"""Silence after which TCP keepalive probes a connection, normally once per second."""
+_PROBES_MAX: Final = 127
+"""The largest count that Linux accepts."""
 UNHEARD_MS: Final = 15_000
-"""Maximum time for which data for a prompt reader may stay unacknowledged: about as long as the probes take."""
+"""Maximum time for which the probes, or data for a prompt reader, may stay unacknowledged."""
 
 SECRET_HEADER: Final = b"synod-secret"
 WRONG_SECRET: Final = (SECRET_HEADER, b"wrong")
@@ -218,7 +221,9 @@ async def connect(peer: Peer, make: Callable[[], P], seconds: float, target: _Ta
     return protocol
 
 
-def keep_alive(transport: asyncio.BaseTransport, *, reads_promptly: bool = False, unheard_ms: int = UNHEARD_MS) -> None:
+def keep_alive(
+    transport: asyncio.BaseTransport, *, reads_promptly: bool = False, unheard_ms: int | None = None
+) -> None:
     """Have the kernel end a connection whose other end has become silent, or was closed during a network gap.
 
     Both ends need this. A loan, a queued write and a caller that awaits a response send nothing, so they would never notice.
@@ -228,7 +233,16 @@ def keep_alive(transport: asyncio.BaseTransport, *, reads_promptly: bool = False
     request whose sender stays silent lasts until its own time limit.
     """
     if not transport.is_closing() and (sock := transport.get_extra_info("socket")) is not None:
-        detect_dead_peer(sock, idle_s=PROBE_AFTER_S, interval_s=1, timeout_ms=unheard_ms if reads_promptly else 0)
+        unheard_ms = unheard_ms or UNHEARD_MS
+        probing_s = max(1.0, unheard_ms / 1000 - PROBE_AFTER_S)
+        interval_s = math.ceil(probing_s / _PROBES_MAX)
+        detect_dead_peer(
+            sock,
+            idle_s=PROBE_AFTER_S,
+            interval_s=interval_s,
+            probes=math.ceil(probing_s / interval_s),
+            timeout_ms=unheard_ms if reads_promptly else 0,
+        )
 
 
 class _Pool:
