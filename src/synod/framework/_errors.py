@@ -1,8 +1,8 @@
-"""An error that `stores` raises and `service` responds to. Neither package imports the other."""
+"""Errors that `stores` or `distributed_system` raises, and that `service` must recognize without importing those packages."""
 
 from __future__ import annotations
 
-from synod.base import NotApplied
+from synod.base import NotApplied, OutcomeUnknown, SynodError
 
 
 class IdempotencyKeyReused(NotApplied):
@@ -18,4 +18,33 @@ class IdempotencyKeyReused(NotApplied):
         except synod.IdempotencyKeyReused:
             raise HTTPException(422) from None
         ```
+    """
+
+
+class NodeError(SynodError):
+    """An HTTP node responded with an error status. This is the base class of `NodeRefused` and `NodeFailed`.
+
+    Attributes:
+        status: The HTTP status code.
+        value: The response body: decoded if it is JSON, else bytes.
+
+    Example:
+        ```python
+        try:
+            system.process_request(Request("read", "sku-17"))
+        except NodeError as error:
+            print(error.status, error.value)
+        ```
+    """
+
+    def __init__(self, message: str, status: int, value: object) -> None:
+        super().__init__(message)
+        self.status = status
+        self.value = value
+
+
+class UnfinishedRequest(OutcomeUnknown):
+    """A request has reached the program's code at a node, and no result came back.
+
+    The request itself may be the cause, because it can crash or hang that code. So this is no outage that a retry outlasts.
     """

@@ -334,7 +334,8 @@ class Service:
                 Awaited calls and calls that wait for a key do not count.
             attempts: How often a stored call may raise or time out before it is set aside. The default is no limit.
                 A crash does not count. Neither does a busy key or an outage, including a `NotApplied` or
-                `OutcomeUnknown` that the function passes on.
+                `OutcomeUnknown` that the function passes on. A `process_request` that fails, crashes its node or
+                times out there does count.
 
         Returns:
             A decorator that returns a `KeyedFunction`.

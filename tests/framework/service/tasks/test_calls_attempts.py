@@ -16,7 +16,7 @@ from synod.formats.state import UNFINISHED_ERROR, AttemptCounts
 from synod.framework.service.tasks import _attempts
 from synod.framework.shards import KeyBusy, Stalls
 from synod.framework.state.admin import retry_call
-from synod.service import CallFailed
+from synod.service import CallFailed, NodeFailed, NodeRefused
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
 
@@ -135,6 +135,22 @@ async def test_a_timeout_uses_an_attempt_and_a_busy_key_does_not(atomic):
         await gate.wait()
         await holder
         assert [call.fields().to for call in await world.pending() if call.is_set_aside] == ["slow/a"]
+
+
+async def test_the_status_of_a_node_tells_an_outage_from_a_failure():
+    world, kinds = World(), {404: NodeRefused, 429: NodeRefused, 500: NodeFailed, 502: NodeFailed, 503: NodeRefused}
+
+    @world.app.writes(key="/k/{k}", attempts=1)
+    async def call_node(k):
+        raise kinds[k]("the node has responded with an error", k, None)
+
+    async with world.running():
+        world.outbox.stop()
+        await send(world, call_node, *kinds)
+        with pytest.raises(synod.SynodError):
+            await world.app.run_calls(LATER_S)
+        set_aside = {call.fields().to for call in await world.pending() if call.is_set_aside}
+        assert set_aside == {"call_node/404", "call_node/500"}
 
 
 @in_each_mode

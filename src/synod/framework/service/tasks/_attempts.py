@@ -35,6 +35,7 @@ from synod.base import LockLost, NotApplied, OutcomeUnknown, QuotaExceeded, Syno
 from synod.client import Cell
 from synod.client._internal import clock_here
 from synod.formats.state import UNFINISHED_ERROR, AttemptCounts, StoredCall
+from synod.framework._errors import NodeError, UnfinishedRequest
 from synod.framework._work import UnsavedChange
 from synod.framework.http.asgi import Message, Problem, Send
 from synod.framework.service.kinds import Handler, Write
@@ -67,6 +68,9 @@ _HEALTHY_CHECKS: Final = 3
 """After this many checks, the next suspect may start. Unlike elapsed time, they do not add up while the process is blocked."""
 
 _OUTAGE_STATUSES: Final = (421, 423, 502, 503, 507)
+
+_NODE_OUTAGE_STATUSES: Final = (*_OUTAGE_STATUSES, 408, 425, 429)
+"""Of an HTTP node that a function has called. Any other status rejects the request, or reports its failure."""
 
 _FINAL_CAUSES: Final = (UnsavedChange.__name__, DoubtfulChange.__name__)
 
@@ -339,8 +343,10 @@ def _after_threads(run: Run, then: Callable[[], None]) -> None:
 
 
 def _is_outage(error: BaseException) -> bool:
-    """Return whether a function has failed only because a key, an instance or the store was not available."""
+    """Return whether a function has failed only because a key, an instance, a node or the store was not available."""
     if isinstance(error, BaseExceptionGroup):
         return all(map(_is_outage, error.exceptions))
-    is_mistake = isinstance(error, UserError | OwnKey | KeyTooLong)
-    return isinstance(error, NotApplied | OutcomeUnknown | LockLost | RunCancelled) and not is_mistake
+    if isinstance(error, NodeError):
+        return error.status in _NODE_OUTAGE_STATUSES
+    may_be_own_fault = isinstance(error, UserError | OwnKey | KeyTooLong | UnfinishedRequest)
+    return isinstance(error, NotApplied | OutcomeUnknown | LockLost | RunCancelled) and not may_be_own_fault
