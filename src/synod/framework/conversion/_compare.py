@@ -21,8 +21,12 @@ Problem = tuple[object, str, str]
 """A class or a function, its field or argument, and what is wrong with it."""
 
 
-def differences(sent: Any, received: Any, owner: object, name: str) -> Iterator[Problem]:
+def differences(
+    sent: Any, received: Any, owner: object, name: str, *, allows_relatives: bool = False
+) -> Iterator[Problem]:
     """Yield the fields that have not come back equal. A plain value may gain a type, such as 5 that of `Decimal`.
+
+    With `allows_relatives`, any value may come back as an equal one of another type, such as numpy's float as `float`.
 
     Raises:
         Mismatch: a value has come back with another meaning.
@@ -32,30 +36,32 @@ def differences(sent: Any, received: Any, owner: object, name: str) -> Iterator[
         (kind in PLAIN or kind in BYTES_TYPES or is_lazy_text(sent)) and _are_equal(sent, received)
     ):
         return
+    inner = functools.partial(differences, allows_relatives=allows_relatives)
     if not isinstance(received, kind) or (type(received) is not kind and not is_model(kind)):
         change = f"comes back as {type(received).__name__} instead of {kind.__name__}"
         advice = "Annotate its exact type, and give the members of a union different values"
         if _changes_meaning(sent, received, owner, name):
             raise Mismatch((name,), f"this value {change}. {advice}")
-        yield owner, name, f"{change}. {advice}"
+        if not (allows_relatives and _are_equal(sent, received)):
+            yield owner, name, f"{change}. {advice}"
     elif is_model(kind):
         theirs = _attributes(received)
         for field, item in _attributes(sent).items():
             if field in attribute_names(kind):
-                yield from differences(item, theirs.get(field), kind, field)
+                yield from inner(item, theirs.get(field), kind, field)
             elif not _are_equal(item, theirs.get(field)):
                 yield kind, field, "is not a field, so its value does not come back. Declare it as a field"
         extras = [getattr(model, "__pydantic_extra__", None) or {} for model in (sent, received)]
         for field, item in extras[0].items():
-            yield from differences(item, extras[1].get(field), kind, "model_extra")
+            yield from inner(item, extras[1].get(field), kind, "model_extra")
     elif hasattr(kind, "get_secret_value"):
-        yield from differences(sent.get_secret_value(), received.get_secret_value(), owner, name)
+        yield from inner(sent.get_secret_value(), received.get_secret_value(), owner, name)
     elif isinstance(sent, Mapping | list | tuple | deque | set | frozenset) and len(sent) == len(received):
         for option in ("maxlen", "default_factory"):
             if not _are_equal(getattr(sent, option, None), getattr(received, option, None)):
                 yield owner, name, f"comes back with another {option}. Set that in the default of a field"
         for ours, other in _items(sent, received):
-            yield from differences(ours, other, owner, name)
+            yield from inner(ours, other, owner, name)
     elif isinstance(sent, dt.datetime | dt.time) and _zone(sent) != _zone(received):
         yield owner, name, "comes back without its time zone or fold. Use UTC, and keep the zone's name in a field"
     elif not _are_equal(sent, received):

@@ -124,12 +124,16 @@ def _constraints_of(kind: Any) -> list[tuple[dataclasses.Field[Any], Constraint]
     return constraints
 
 
+def is_constraint(item: object) -> bool:
+    """Whether an item of `Annotated` comes from pydantic or annotated-types."""
+    return any(base.__module__.startswith(("pydantic", "annotated_types")) for base in type(item).__mro__)
+
+
 def _has_constraints(kind: Any, outer: tuple[object, ...]) -> bool:
     if kind in outer or is_model(kind):
         return False
-    for item in getattr(kind, "__metadata__", ()):
-        if any(base.__module__.startswith(("pydantic", "annotated_types")) for base in type(item).__mro__):
-            return True
+    if any(map(is_constraint, getattr(kind, "__metadata__", ()))):
+        return True
     parts = [*typing.get_args(kind), *aliased_types(kind)]
     if isinstance(kind, type) and hasattr(kind, "__total__"):
         with contextlib.suppress(NameError):

@@ -20,6 +20,7 @@ from collections.abc import Callable
 from decimal import Decimal
 from itertools import chain
 from operator import attrgetter
+from types import GenericAlias
 from typing import Any, Final
 from uuid import UUID
 
@@ -47,18 +48,18 @@ class _Unsupported(Exception):
 
 
 class NativeCodec:
-    """Converts the objects of one pydantic class."""
+    """Converts the values of one type, with the core schema, the validator and the serializer that pydantic has for it."""
 
-    def __init__(self, model: Any) -> None:
+    def __init__(self, *, schema: Any, validator: Any, serializer: Any) -> None:
         planner = _Planner()
-        self._model = model
-        self._check = planner.plan(model.__pydantic_core_schema__)
+        self._validator, self._serializer = validator, serializer
+        self._check = planner.plan(schema)
         self.has_constraints = planner.has_constraints
 
     def load(self, text: bytes) -> Any:
         """Return the object for some JSON, or None."""
         try:
-            return self._model.__pydantic_validator__.validate_json(text)
+            return self._validator.validate_json(text)
         except Exception:  # noqa: BLE001 -- a validator may raise anything
             return None
 
@@ -66,7 +67,7 @@ class NativeCodec:
         """Return an object's JSON, or None."""
         try:
             utc_times = self._check([value])
-            text: bytes = self._model.__pydantic_serializer__.to_json(value, by_alias=True, round_trip=True)
+            text: bytes = self._serializer.to_json(value, by_alias=True, round_trip=True)
         except _Unsupported, AttributeError, ValueError:
             return None
         if not utc_times:
@@ -81,14 +82,29 @@ class NativeCodec:
 
 
 @functools.lru_cache(maxsize=1024)
-def native_codec(model: type) -> NativeCodec | None:
+def native_codec(model: Any) -> NativeCodec | None:
     """Return the codec for a class, or None if the class does not qualify."""
     try:
         if hasattr(model, "model_rebuild"):
             model.model_rebuild(raise_errors=False)  # resolves forward references
-        return NativeCodec(model)
+        return NativeCodec(
+            schema=model.__pydantic_core_schema__,
+            validator=model.__pydantic_validator__,
+            serializer=model.__pydantic_serializer__,
+        )
     except _Unsupported, AttributeError, KeyError, TypeError, RuntimeError:
         return None
+
+
+def native_list_codec(model: type) -> NativeCodec | None:
+    """Return a codec for lists of a class's objects, or None if the class does not qualify."""
+    if native_codec(model) is None:
+        return None
+    import pydantic
+
+    kind: Any = GenericAlias(list, model)
+    adapter = pydantic.TypeAdapter(kind)
+    return NativeCodec(schema=adapter.core_schema, validator=adapter.validator, serializer=adapter.serializer)
 
 
 class _Planner:

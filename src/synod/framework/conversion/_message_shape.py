@@ -1,0 +1,224 @@
+"""Says what the parts of a message were, which their JSON does not show. A receiver can then tell a date from its text.
+
+A shape is JSON. It is None for a part that is plain data throughout, and otherwise an object whose member `is` has the kind:
+
+    kind                          further members
+    ----------------------------  ---------------------------------------------------------------------------------
+    "model"                       `classes`: the names of its class and bases. `fields`: the shape of each field.
+                                  `defaults`: the JSON of the constant defaults
+    "enum"                        `classes`
+    "list", "set", "deque"        `items`: the distinct shapes of the items. With several, `order` has each item's index
+    "dict"                        `items` and `order`, and `keys`, which has the same two members for the keys
+    "secret"                      `content`
+    "datetime", "time"            `zone`, if it has a named zone
+    "date", "UUID" and the like
+    "object"                      none. Only pydantic knows its JSON
+    "json"                        `content`. It is a key such as 7, whose text is JSON
+
+The shape of a *type* fits every value that has exactly the declared types. It also names the plain types, such as "int". So if
+a sender's type and a receiver's type have equal shapes, nothing can get lost between them.
+"""
+
+# ruff: noqa: ANN401 -- a value can have any type
+
+from __future__ import annotations
+
+import datetime as dt
+import enum
+import functools
+import json
+import typing
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping
+from decimal import Decimal
+from itertools import repeat
+from types import NoneType
+from typing import Any, Final
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+from ._bytes import BYTES_TYPES
+from ._dump import PLAIN, Mismatch, Place, are_plain, dump, form_text, is_lazy_text, is_model, spellings
+from ._fields import alternatives, stored_fields
+from ._json_schema import constant_default
+
+Shape = dict[str, Any] | None
+
+PLAIN_KINDS: Final = frozenset({"plain", "str", "int", "float", "bool", "bytes", "NoneType", "list", "dict"})
+"""The kinds that JSON data with bytes shows by itself. A receiver may convert them to any type that accepts them."""
+
+_SCALARS: Final = (dt.datetime, dt.date, dt.time, dt.timedelta, UUID, Decimal)
+
+_KINDS: Final[tuple[tuple[Any, str], ...]] = (
+    ((str, int, float, NoneType, *BYTES_TYPES), "plain"),  # with their subclasses, such as a `StrEnum`
+    (enum.Enum, "enum"),
+    (Mapping, "dict"),
+    ((list, tuple), "list"),
+    ((set, frozenset), "set"),
+    (deque, "deque"),
+    *((scalar, scalar.__name__) for scalar in _SCALARS),
+)
+
+
+class NoShape(Exception):
+    """The values of a type differ in their shapes, or this module cannot tell."""
+
+
+@functools.lru_cache(maxsize=1024)
+def kind_of(cls: type) -> str:
+    """Return the kind of a class's objects."""
+    if is_model(cls):
+        return "model"
+    if hasattr(cls, "get_secret_value"):
+        return "secret"
+    return next((kind for classes, kind in _KINDS if issubclass(cls, classes)), "object")
+
+
+def without_root(value: Any) -> Any:
+    """Return the content of a `RootModel`, which is what travels. Other values are returned as they are."""
+    while getattr(type(value), "__pydantic_root_model__", False):
+        value = value.root
+    return value
+
+
+def shape_of(value: Any, place: Place) -> Shape:
+    """Return the shape of a value that `dump` has accepted.
+
+    Raises:
+        Mismatch: the value has a time or a duration that no receiver can rebuild.
+    """
+    if type(value) in PLAIN or is_lazy_text(value):
+        return None
+    value = without_root(value)
+    cls: type = type(value)
+    match kind := kind_of(cls):
+        case "plain":
+            return None
+        case "model":
+            fields = {key: getattr(value, names[-1], None) for key, names in spellings(cls).items()}
+            fields |= getattr(value, "__pydantic_extra__", None) or {}
+            shapes = {key: shape for key, item in fields.items() if (shape := shape_of(item, (*place, key)))}
+            return _of_class(cls) | {"fields": shapes}
+        case "enum":
+            return _of_class(cls)
+        case "secret":
+            return {"is": kind, "content": shape_of(value.get_secret_value(), place)}
+        case "dict":
+            keys = _merged(_of_key(key, place) for key in value)
+            items = _of_items(value.values(), place)
+            return {"is": kind, "keys": keys, **items} if any(keys["items"]) or any(items["items"]) else None
+        case "list" | "set" | "deque":
+            items = _of_items(in_sent_order(value) if kind == "set" else value, place)
+            return {"is": kind, **items} if kind != "list" or any(items["items"]) else None
+        case "datetime" | "time":
+            return _of_time(value, kind, place)
+        case "timedelta" if value.days == dt.timedelta.max.days or dt.timedelta(seconds=value.total_seconds()) != value:
+            raise Mismatch(place, "this duration is too long to keep its microseconds")
+    return {"is": kind}
+
+
+def in_sent_order(members: Iterable[object]) -> list[object]:
+    """Return the members of a set in the order of their form."""
+    return sorted(members, key=lambda member: form_text(dump(member, keeps_bytes=True)))
+
+
+def _of_key(key: object, place: Place) -> Shape:
+    if isinstance(key, BYTES_TYPES):
+        return {"is": "bytes"}
+    shape = shape_of(key, place)
+    return {"is": "json", "content": shape} if isinstance(key, int | float | tuple | NoneType) else shape
+
+
+def _of_items(items: Any, place: Place) -> dict[str, Any]:
+    return {"items": [None]} if are_plain(items) else _merged(shape_of(item, place) for item in items)
+
+
+def _merged(shapes: Iterable[Shape]) -> dict[str, Any]:
+    distinct: list[Shape] = []
+    indexes: dict[str, int] = {}
+    order = []
+    for shape in shapes:
+        order.append(indexes.setdefault(repr(shape), len(distinct)))
+        if len(indexes) > len(distinct):
+            distinct.append(shape)
+    return {"items": distinct, "order": order} if len(distinct) > 1 else {"items": distinct or [None]}
+
+
+def item_shapes(shape: Shape) -> Iterator[Shape]:
+    """Yield the shape of each item of a collection, or of each of its `keys`, and then None without end."""
+    if shape is not None and "order" in shape:
+        yield from (shape["items"][index] for index in shape["order"])
+    elif shape is not None and "items" in shape:
+        yield from repeat(shape["items"][0])
+    yield from repeat(None)
+
+
+def entry_shapes(form: dict[str, Any], shape: Shape) -> dict[str, Shape]:
+    """Return the shapes of the entries of a model's or a dict's form. A plain entry may be missing."""
+    if shape is None:
+        return {}
+    fields: dict[str, Shape] | None = shape.get("fields")
+    return dict(zip(form, item_shapes(shape), strict=False)) if fields is None else fields
+
+
+def _of_time(time: dt.datetime | dt.time, kind: str, place: Place) -> Shape:
+    zone = time.tzinfo
+    if isinstance(zone, ZoneInfo) and zone.key:
+        return {"is": kind, "zone": zone.key}
+    if zone is None and time.fold:
+        raise Mismatch(place, "this time would lose its fold. Give it a zone from zoneinfo")
+    if zone is not None and zone.utcoffset(None) is None:
+        raise Mismatch(place, "this time would lose the rules of its zone. Use UTC, or a zone from zoneinfo")
+    return {"is": kind}
+
+
+@functools.lru_cache(maxsize=1024)
+def _of_class(cls: Any) -> dict[str, Any]:
+    bases = [
+        base for base in cls.__mro__ if base is not object and not base.__module__.startswith(("pydantic.", "enum"))
+    ]
+    shape: dict[str, Any] = {"is": kind_of(cls), "classes": [base.__name__ for base in bases or [cls]]}
+    if is_model(cls):
+        defaults = {field.keys[0]: constant_default(field) for field in stored_fields(cls)}
+        shape["defaults"] = {key: found["default"] for key, found in defaults.items() if found}
+    return shape
+
+
+def shape_of_type(annotation: object, outer: tuple[type, ...] = ()) -> dict[str, Any]:
+    """Return the shape of a type, or raise `NoShape`. None fits every shape."""
+    kind = only_type(annotation)
+    origin, inner = typing.get_origin(kind), typing.get_args(kind)
+    if origin is typing.Literal and all(type(choice) in PLAIN for choice in inner):
+        return {"is": "plain"}
+    if origin is list and inner:
+        return {"is": "list", "items": [shape_of_type(inner[0], outer)]}
+    if origin is dict and len(inner) == 2:
+        key = shape_of_type(inner[0], outer)
+        if key["is"] not in ("str", "int", "UUID", "date"):
+            raise NoShape
+        keys = {"items": [{"is": "json", "content": None} if key["is"] == "int" else key]}
+        return {"is": "dict", "keys": keys, "items": [shape_of_type(inner[1], outer)]}
+    if not isinstance(kind, type) or kind in outer or getattr(kind, "__pydantic_root_model__", False):
+        raise NoShape
+    if kind in PLAIN or kind in _SCALARS or kind is bytes:
+        return {"is": kind.__name__}
+    if issubclass(kind, enum.Enum):
+        return _of_class(kind) if kind_of(kind) == "enum" else {"is": "plain"}
+    if is_model(kind):
+        model: Any = kind
+        fields = {field.keys[0]: shape_of_type(field.annotation, (*outer, kind)) for field in stored_fields(kind)}
+        return {**_of_class(model), "fields": fields}
+    raise NoShape
+
+
+def only_type(annotation: object) -> Any:
+    """Return the one type that an annotation allows besides None, or raise `NoShape`."""
+    options = [option for option in alternatives(annotation) if option is not NoneType]
+    if len(options) != 1:
+        raise NoShape
+    return options[0]
+
+
+def shape_text(shape: Shape) -> bytes:
+    """Return a shape as one line of ASCII."""
+    return json.dumps(shape, separators=(",", ":")).encode()
