@@ -7,6 +7,7 @@ Bytes and long strings travel as *attachments* behind the JSON, where they need 
     4 bytes each    their lengths
     the JSON        in UTF-8. `NaN` stands for the next attachment as bytes, and `Infinity` for the next one as UTF-8 text
     the attachments
+    the notes       only of a converted value: what its parts were. See `_types`. A reader of plain data ignores them
 
 A value cannot contain those two constants itself, because they are not JSON. So no user's data can be mistaken for a placeholder.
 """
@@ -16,6 +17,7 @@ from __future__ import annotations
 import json
 import math
 import struct
+from collections.abc import Sequence
 from typing import Any, Final
 
 from synod.base import UserError
@@ -28,7 +30,7 @@ _UNCOUNTED_BYTES: Final = 64 << 10
 ENCODED_BYTES_MAX: Final = VALUE_BYTES_MAX + _UNCOUNTED_BYTES
 
 _DEPTH_MAX: Final = 200
-"""Leaves room below Python's recursion limit at both ends. It also ends the walk through a value that contains itself."""
+"""Leaves room below Python's recursion limit at both ends."""
 
 _LONG_TEXT_CHARS: Final = 1024
 
@@ -39,45 +41,76 @@ _PLAIN_TYPES: Final = frozenset({int, bool, type(None)})
 
 _ADVICE: Final = "Use only bytes, strings, finite numbers, booleans, None, lists, and dicts with string keys."
 
+_from_json: Final = json.JSONDecoder().decode
 _to_json: Final = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":")).encode
 
 
+class NotPlain(UserError):
+    """A value has a part or a key of another type, so it needs a conversion. The message says which part."""
+
+
 class _Invalid(Exception):
-    """A part of a value cannot be sent. `place` grows while the walk unwinds, as in `["tiles"][3]`."""
+    """A part of a value cannot be sent as it is. `place` grows while the walk unwinds, as in `["tiles"][3]`."""
 
-    def __init__(self, fault: str) -> None:
+    def __init__(self, fault: str, *, is_convertible: bool) -> None:
         super().__init__()
-        self.fault, self.place = fault, ""
+        self.fault, self.is_convertible, self.place = fault, is_convertible, ""
 
 
-def encode_value(value: object, called: str) -> list[bytes]:
+class _TooLarge(Exception):
+    """The walk has passed the limit. It must stop, because a small value can refer to one long text many times."""
+
+
+class _Attachments(list[bytes]):
+    """The attachments of a value. `walked_bytes` counts them and the short strings, so it is less than the payload's size."""
+
+    walked_bytes = 0
+
+
+def encode_value(value: object, called: str, notes: bytes = b"") -> list[bytes]:
     """Return the parts of a payload. `called` names the value in an error.
 
     Raises:
-        UserError: the value is too large, or is not JSON data with bytes.
+        NotPlain: the value has other types than JSON data and bytes.
+        UserError: the value is too large, or no conversion can help.
     """
-    attachments: list[bytes] = []
+    attachments = _Attachments()
     try:
-        text = _to_json(_detach(value, attachments, 0)).encode()
+        text = _to_json(_detach(value, attachments, ())).encode()
     except _Invalid as invalid:
         place = f"{invalid.place[:200]} " if invalid.place else "it "
-        raise UserError(f"{called} is not JSON data or bytes: {place}{invalid.fault}. {_ADVICE}") from None
+        fault = f"{called} is not JSON data or bytes: {place}{invalid.fault}."
+        raise NotPlain(fault) if invalid.is_convertible else UserError(f"{fault} {_ADVICE}") from None
+    except _TooLarge:
+        raise _too_large(called, f"at least {attachments.walked_bytes:,}") from None
     except (ValueError, RecursionError) as error:  # a lone surrogate, or an integer with thousands of digits
         raise UserError(f"{called} is not JSON data or bytes: {error}. {_ADVICE}") from None
+    return encode_json(text, called, notes, attachments)
+
+
+def encode_json(text: bytes, called: str, notes: bytes, attachments: Sequence[bytes] = ()) -> list[bytes]:
+    """Return the parts of a payload for finished JSON, or raise `UserError` if it is too large."""
     lengths = [len(attachment) for attachment in attachments]
-    json_bytes = _COUNTS.size + 4 * len(lengths) + len(text)
+    json_bytes = _COUNTS.size + 4 * len(lengths) + len(text) + len(notes)
     size = sum(lengths) + max(0, json_bytes - _UNCOUNTED_BYTES)
     if size > VALUE_BYTES_MAX:
-        raise UserError(
-            f"{called} has {size:,} bytes, and the limit is {VALUE_BYTES_MAX:,}. Put larger data into a file store, "
-            "and send its name."
-        )
-    return [struct.pack(f">II{len(lengths)}I", len(text), len(lengths), *lengths), text, *attachments]
+        raise _too_large(called, f"{size:,}")
+    return [struct.pack(f">II{len(lengths)}I", len(text), len(lengths), *lengths), text, *attachments, notes]
 
 
-def _detach(value: object, attachments: list[bytes], depth: int) -> object:
+def _too_large(called: str, size: str) -> UserError:
+    return UserError(
+        f"{called} has {size} bytes, and the limit is {VALUE_BYTES_MAX:,}. Put larger data into a file store, and send "
+        "its name."
+    )
+
+
+def _detach(value: object, attachments: _Attachments, outer_ids: tuple[int, ...]) -> object:
     """Check a value, and return a copy that has placeholders. What they stand for is appended to `attachments`."""
+    if attachments.walked_bytes > ENCODED_BYTES_MAX:
+        raise _TooLarge
     if isinstance(value, str):
+        attachments.walked_bytes += len(value)
         if len(value) < _LONG_TEXT_CHARS:
             return value
         attachments.append(str.encode(value))
@@ -86,44 +119,59 @@ def _detach(value: object, attachments: list[bytes], depth: int) -> object:
         return value
     if isinstance(value, float):
         if not math.isfinite(value):
-            raise _Invalid(f"is {value}")
+            raise _Invalid(f"is {value}", is_convertible=False)
         return value
     if isinstance(value, bytes | bytearray | memoryview):
         attachments.append(bytes(value))
+        attachments.walked_bytes += len(attachments[-1])
         return _BYTES_PLACEHOLDER
-    if depth >= _DEPTH_MAX:
-        raise _Invalid(f"contains itself, or is nested more than {_DEPTH_MAX} levels deep")
+    if id(value) in outer_ids:
+        raise _Invalid("contains itself", is_convertible=False)
+    if len(outer_ids) >= _DEPTH_MAX:
+        raise _Invalid(f"is nested more than {_DEPTH_MAX} levels deep", is_convertible=False)
     if isinstance(value, dict):
-        return _detach_from_dict(value, attachments, depth)
+        return _detach_from_dict(value, attachments, (*outer_ids, id(value)))
     if isinstance(value, list | tuple):
-        return _detach_from_list(value, attachments, depth)
-    raise _Invalid(f"is of type {type(value).__name__}")
+        return _detach_from_list(value, attachments, (*outer_ids, id(value)))
+    raise _Invalid(f"is of type {type(value).__name__}", is_convertible=True)
 
 
-def _detach_from_dict(value: dict[Any, Any], attachments: list[bytes], depth: int) -> dict[str, object]:
+def _detach_from_dict(
+    value: dict[Any, Any], attachments: _Attachments, outer_ids: tuple[int, ...]
+) -> dict[str, object]:
     copy = {}
     for name, item in value.items():
         if not isinstance(name, str):  # JSON would silently turn the key 1 into "1"
-            raise _Invalid(f"has the key {name!r:.60}, which is not a string")
+            raise _Invalid(f"has the key {name!r:.60}, which is not a string", is_convertible=True)
         try:
-            copy[name] = _detach(item, attachments, depth + 1)
+            copy[name] = _detach(item, attachments, outer_ids)
         except _Invalid as invalid:
             invalid.place = f"[{json.dumps(name[:60])}]{invalid.place}"
             raise
     return copy
 
 
-def _detach_from_list(value: list[Any] | tuple[Any, ...], attachments: list[bytes], depth: int) -> list[object]:
+def _detach_from_list(
+    value: list[Any] | tuple[Any, ...], attachments: _Attachments, outer_ids: tuple[int, ...]
+) -> list[object]:
     if _PLAIN_TYPES.issuperset(map(type, value)):  # five times as fast as the loop
         return list(value)
     copy: list[object] = []
     try:
         for item in value:
-            copy.append(_detach(item, attachments, depth + 1))  # noqa: PERF401 -- an error needs the position
+            copy.append(_detach(item, attachments, outer_ids))  # noqa: PERF401 -- an error needs the position
     except _Invalid as invalid:
         invalid.place = f"[{len(copy)}]{invalid.place}"
         raise
     return copy
+
+
+def json_and_notes(payload: memoryview) -> tuple[bytes | None, bytes]:
+    """Return the JSON of a payload, or None if it has placeholders, and the notes."""
+    json_bytes, count = _COUNTS.unpack_from(payload)
+    json_end = _COUNTS.size + 4 * count + json_bytes
+    notes = bytes(payload[json_end + sum(struct.unpack_from(f">{count}I", payload, _COUNTS.size)) :])
+    return None if count else bytes(payload[_COUNTS.size : json_end]), notes
 
 
 def decode_value(payload: memoryview) -> Any:  # noqa: ANN401 - JSON data with bytes
@@ -132,7 +180,7 @@ def decode_value(payload: memoryview) -> Any:  # noqa: ANN401 - JSON data with b
     json_start = _COUNTS.size + 4 * count
     text = str(payload[json_start : json_start + json_bytes], "utf-8")
     if not count:
-        return json.loads(text)
+        return _from_json(text)
     lengths = iter(struct.unpack_from(f">{count}I", payload, _COUNTS.size))
     position = json_start + json_bytes
 

@@ -1,0 +1,487 @@
+"""A typed value arrives equal, or raises an error. These tests convert it as a caller and a worker do, without a connection."""
+
+import collections
+import dataclasses
+import datetime as dt
+import enum
+import json
+import pathlib
+import socket
+import tracemalloc
+import uuid
+from collections.abc import Callable, Sized
+from decimal import Decimal
+from typing import Annotated, Any, Literal, NamedTuple, NotRequired, TypedDict
+from zoneinfo import ZoneInfo
+
+import pydantic
+import pytest
+from annotated_types import MaxLen, MinLen
+from hypothesis import given
+from hypothesis import strategies as st
+from pydantic import BaseModel, Field, PositiveInt
+
+import synod
+from synod.framework.conversion import MessageType, Mismatch, UnsupportedType, message_of
+from synod.framework.distributed_system.workers.common._types import decode_typed, encode_converted
+from synod.framework.distributed_system.workers.common._values import NotPlain, decode_value, encode_value
+
+DAY = dt.date(2030, 3, 30)
+BERLIN = dt.datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
+
+
+def payload_of(value):
+    try:
+        parts = encode_value(value, "the value")
+    except NotPlain as not_plain:
+        parts = encode_converted(value, not_plain)
+    return memoryview(b"".join(parts))
+
+
+def received(value, kind, *, is_result=False):
+    return decode_typed(payload_of(value), MessageType(kind, "value", is_result=is_result))
+
+
+def record(name, base, **fields):
+    """Return a dataclass or a pydantic model. A field is a type, or a type and a default."""
+    pairs = {name: field if isinstance(field, tuple) else (field, ...) for name, field in fields.items()}
+    if base == "model":
+        return pydantic.create_model(name, **pairs)
+    described = [(key, kind) if default is ... else (key, kind, default) for key, (kind, default) in pairs.items()]
+    return dataclasses.make_dataclass(name, described)
+
+
+both_kinds = pytest.mark.parametrize("base", ["dataclass", "model"])
+
+
+class Color(enum.Enum):
+    RED = 1
+
+
+class Size(enum.Enum):
+    SMALL = 1
+
+
+class Rate(enum.Enum):
+    FULL = Decimal("0.19")
+
+
+class Language(enum.StrEnum):
+    GERMAN = "de"
+
+
+@dataclasses.dataclass(frozen=True)
+class Cat:
+    name: str
+
+
+@dataclasses.dataclass(frozen=True)
+class Dog:
+    name: str
+
+
+@dataclasses.dataclass(frozen=True)
+class Lion(Cat):
+    pass
+
+
+class Hit(BaseModel):
+    id: str
+    score: float = 0.0
+
+
+class BestHit(Hit):
+    pass
+
+
+class Loose(BaseModel):
+    data: Any
+
+
+class Shelter(BaseModel):
+    pet: Cat | Dog
+
+
+@dataclasses.dataclass
+class Tree:
+    children: list[Tree]
+    label: bytes = b""
+
+
+@dataclasses.dataclass
+class Page[Item]:
+    items: list[Item]
+
+
+class Options(TypedDict):
+    due: dt.date
+    size: NotRequired[PositiveInt]
+
+
+class Point(NamedTuple):
+    x: int
+    day: dt.date
+
+
+class Vector:
+    def __init__(self, data):
+        self.data = data
+
+    def __eq__(self, other):
+        return self.data == other.data
+
+    __hash__ = None
+
+
+class Scan(BaseModel, strict=True):
+    raw: bytes
+    encoded: pydantic.Base64Bytes
+    day: dt.date
+    pages: int
+    rate: Rate
+    password: pydantic.SecretStr
+    vector: Annotated[
+        Vector,
+        pydantic.PlainValidator(lambda given: given if isinstance(given, Vector) else Vector(given)),
+        pydantic.PlainSerializer(lambda vector: vector.data),
+    ]
+
+
+class Aliased(BaseModel):
+    due_at: dt.datetime = Field(alias="dueAt")
+    coupon: str = None
+
+
+type Json = dict[str, Json] | list[Json] | str | int | None
+
+SCAN = Scan(
+    raw=b"\xff",
+    encoded=b"/w==",
+    day=DAY,
+    pages=1,
+    rate=Rate.FULL,
+    password=pydantic.SecretStr("x"),
+    vector=Vector(b"\xfe"),
+)
+
+
+@pytest.mark.parametrize(
+    ("value", "kind"),
+    [
+        (Hit(id="a"), Hit | None),
+        ([Hit(id="a"), None], list[Hit | None]),
+        ([], list[Hit]),
+        (None, None),
+        (Dog("rex"), Cat | Dog),
+        ([Lion("leo"), Cat("tom"), Dog("rex")], list[Cat | Dog | Lion]),
+        ([DAY, "2030-03-30"], list[dt.date | str]),
+        ([DAY, "2030-03-30"], list[str | dt.date]),
+        ([b"a", "a", b"\xff"], list[str | bytes]),
+        ([Color.RED, Size.SMALL, 1], list[Color | Size | int]),
+        ({1: "a", "2": "b"}, dict[str | int, str]),
+        ({(1, 2): b"a"}, dict[tuple[int, int], bytes]),
+        ({1: 2}, dict),
+        ({b"a": DAY}, dict[bytes, dt.date]),
+        ({DAY: {Cat("b"), Cat("a")}}, dict[dt.date, set[Cat]]),
+        (frozenset({b"\xff"}), frozenset[bytes]),
+        ((DAY, 1), tuple[dt.date, int]),
+        (collections.deque([1], 3), collections.deque[int]),
+        (BERLIN, dt.datetime | str),
+        (Decimal("0.10"), float | Decimal),
+        (2**60 + 1, float),
+        (pathlib.Path("/a"), pathlib.Path),
+        (Tree([Tree([], b"\xff")]), Tree),
+        (Page([Cat("tom")]), Page[Cat]),
+        ({"due": DAY}, Options),
+        (Point(1, DAY), Point),
+        (Loose(data={"picture": b"text", "size": [1]}), Loose),
+        (SCAN, Scan),
+        (Aliased(dueAt=BERLIN), Aliased),
+        (pydantic.RootModel[set[int]]({1}), pydantic.RootModel[set[int]]),
+        ({"a": [1, {"b": None}]}, Json),
+        ({"$base64": "AAAA"}, dict[str, str] | bytes),
+        ([Cat("tom")], Annotated[list[Cat], MinLen(1), {"not": "hashable"}]),
+    ],
+    ids=lambda part: repr(part)[:40],
+)
+def test_a_value_arrives_equal(value, kind):
+    arrived = received(value, kind)
+    assert arrived == value
+    assert isinstance(value, Scan | dict) or repr(arrived) == repr(value)
+
+
+@pytest.mark.parametrize(
+    ("value", "kind", "wanted"),
+    [
+        ({"id": "a"}, Hit, Hit(id="a")),
+        ({"children": [{"children": []}]}, Tree, Tree([Tree([])])),
+        ({"1": "2030-03-30"}, dict[int, dt.date], {1: DAY}),
+        ((1, 2), set[int], {1, 2}),
+        ({"size": (1, 2)}, dict[str, Any], {"size": [1, 2]}),
+        (Dog("rex"), Cat, Cat("rex")),
+        (Cat(Language.GERMAN), Cat, Cat("de")),
+        (" A ", Annotated[str, pydantic.AfterValidator(str.strip)], "A"),
+        ("5", Annotated[int, pydantic.BeforeValidator(int)], 5),
+        (
+            [BERLIN],
+            list[Annotated[dt.datetime, pydantic.AfterValidator(lambda at: at.astimezone(dt.UTC))]],
+            [BERLIN.astimezone(dt.UTC)],
+        ),
+    ],
+)
+def test_the_receivers_type_converts_plain_data_and_runs_its_validators(value, kind, wanted):
+    assert repr(received(value, kind)) == repr(wanted)
+
+
+@pytest.mark.parametrize(
+    ("value", "kind", "complaint"),
+    [
+        ({"at": DAY}, dict[str, Any], "value.at: this date would arrive as str"),
+        ({"data": [DAY]}, Loose, "value.data.0: this date would arrive as str"),
+        (Loose(data=DAY), Loose, "Loose.data comes back as str instead of date"),
+        (Loose(data=(1, 2)), Loose, "comes back as list instead of tuple"),
+        ([Cat("tom")], list, "this Cat would arrive as dict"),
+        (uuid.UUID(int=1), str, "this UUID would arrive as str"),
+        ({"id": "a", "score": Decimal("0.1")}, Hit, "this Decimal would arrive as float"),
+        ({"id": "a", "score": 2**60 + 1}, Hit, "would be rounded"),
+        ({"id": b"a"}, Hit, "these bytes would arrive as text"),
+        ({"picture": "a"}, record("Upload", "model", picture=bytes), "this text would arrive as bytes"),
+        ("a", bytes, "not a valid bytes"),
+        (dt.timedelta(1), float, "this timedelta would arrive as float"),
+        (dt.timedelta(500_000, 0, 1), dt.timedelta, "microseconds"),
+        (DAY, dt.datetime, "this date would arrive as datetime"),
+        ({1}, list[int], "this set would arrive as list"),
+        ([1, 1], set[int], "some items would be lost"),
+        ({1: 2}, dict[str, int], "this key would arrive as text"),
+        ({(DAY,): 2}, dict[tuple[str], int], "this date would arrive as str"),
+        ({Color.RED: 2}, dict[Size, int], "this Color would arrive as Size"),
+        ({"1": 1, " 1": 2}, dict[int, int], "lost or merged"),
+        (Color.RED, int, "this Color would arrive as int"),
+        (Color.RED, Size, "this Color would arrive as Size"),
+        (Lion("leo"), Cat, "this Lion would arrive as Cat"),
+        ([Hit(id="a"), BestHit(id="b")], list[Hit], "value.1: this BestHit would arrive as Hit"),
+        ({"pet": Dog("rex")}, Shelter, "this Dog would arrive as Cat"),
+        (pydantic.SecretStr("x"), str, "this secret would arrive as str"),
+        (Hit(id="a", score=float("nan")), Hit, "is nan"),
+        (dt.datetime.combine(DAY, dt.time(fold=1)), dt.datetime, "fold"),
+        ({"dueAt": BERLIN}, Aliased, "would lose its zone Europe/Berlin"),
+    ],
+    ids=lambda part: repr(part)[:40],
+)
+def test_a_value_that_would_change_is_refused(value, kind, complaint):
+    with pytest.raises((Mismatch, synod.UserError), match=complaint):
+        received(value, kind)
+
+
+@dataclasses.dataclass
+class Cents:
+    amount: int
+
+    def __post_init__(self):
+        self.amount *= 100
+
+
+class Doubled(BaseModel):
+    amount: Annotated[int, pydantic.AfterValidator(lambda amount: 2 * amount)]
+
+
+@pytest.mark.parametrize("kind", [Cents, Doubled])
+def test_a_class_that_converts_its_field_again_is_refused(kind):
+    with pytest.raises(synod.UserError, match="amount comes back with another value"):
+        received(kind(amount=1), kind)
+
+
+@dataclasses.dataclass
+class Order:
+    count: PositiveInt
+
+
+@dataclasses.dataclass
+class Basket:
+    count: int = Field(gt=0)
+
+
+@pytest.mark.parametrize(
+    ("kind", "good", "bad"),
+    [
+        (PositiveInt, 1, -1),
+        (PositiveInt, 1, "1"),
+        (PositiveInt | None, None, 0),
+        (PositiveInt | Literal[-1], -1, -2),
+        (Annotated[str, MaxLen(3)], "abc", "abcd"),
+        (list[PositiveInt], [1], [1, 0]),
+        (dict[PositiveInt, int], {1: 1}, {0: 1}),
+        (Annotated[list[Hit], MaxLen(1)], [Hit(id="a")], [Hit(id="a")] * 2),
+        (Order, {"count": 1}, {"count": 0}),
+        (Order, Order(1), record("Order", "dataclass", count=int)(0)),
+        (list[Order], [Order(1)], [Order(0)]),
+        (Basket, {"count": 1}, {"count": 0}),
+        (Options, {"due": DAY}, {"due": DAY, "size": 0}),
+        (Options, {"due": DAY}, {"size": 1}),
+        (Page[PositiveInt], {"items": [1]}, {"items": [0]}),
+        (pydantic.FutureDate, dt.date(2999, 1, 1), dt.date(1999, 1, 1)),
+        (
+            record("Upload", "model", data=bytes, size=pydantic.StrictInt),
+            {"data": b"", "size": 1},
+            {"data": b"", "size": "1"},
+        ),
+    ],
+    ids=lambda part: repr(part)[:40],
+)
+def test_a_constraint_holds(kind, good, bad):
+    received(good, kind)
+    with pytest.raises((Mismatch, synod.UserError)):
+        received(bad, kind)
+
+
+class WithSocket(BaseModel, arbitrary_types_allowed=True):
+    connection: socket.socket
+
+
+@dataclasses.dataclass
+class Unresolved:
+    part: Missing  # noqa: F821
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [socket.socket, list[socket.socket], Sized, Callable[[], int], type[int], WithSocket, Unresolved, "Hit", 5, [Hit]],
+    ids=repr,
+)
+def test_an_unsupported_type_is_refused_without_a_value(kind):
+    with pytest.raises(UnsupportedType):
+        MessageType(kind, "value", is_result=False)
+
+
+@both_kinds
+def test_a_new_field_can_be_deployed_before_it_is_used(base):
+    old, new = record("Pay", base, amount=int), record("Pay", base, amount=int, dry_run=(bool, False))
+    assert received(new(amount=1), old) == old(amount=1)
+    assert received(old(amount=1), new) == new(amount=1)
+    for value in (new(amount=1, dry_run=True), {"amount": 1, "dry_run": True}):
+        with pytest.raises(Mismatch, match=r"value\.dry_run: Pay has no such field"):
+            received(value, old)
+
+
+@both_kinds
+def test_a_result_may_gain_a_field_but_not_rename_one(base):
+    old = record("Receipt", base, total=(int, 0))
+    longer, renamed = record("Receipt", base, total=int, tax=int), record("Receipt", base, gross=int)
+    assert received(longer(total=5, tax=1), old, is_result=True) == old(total=5)
+    with pytest.raises(Mismatch, match="gross: Receipt has no such field"):
+        received(renamed(gross=5), old, is_result=True)
+
+
+def test_a_model_can_declare_what_happens_to_further_fields():
+    def model(extra):
+        return pydantic.create_model("Event", __config__={"extra": extra}, id=int)
+
+    assert received({"id": 1, "more": 2}, model("ignore")).model_dump() == {"id": 1}
+    assert received({"id": 1, "more": b"2"}, model("allow")).more == b"2"
+    with pytest.raises(Mismatch, match="Extra inputs"):
+        received({"id": 1, "more": 2}, model("forbid"), is_result=True)
+
+
+def test_unset_fields_stay_unset_on_the_fast_path():
+    hits = [Hit(id="a"), Hit(id="b", score=0.0)]
+    assert message_of(hits, "value").text is not None
+    assert [hit.model_fields_set for hit in received(hits, list[Hit])] == [{"id"}, {"id", "score"}]
+
+
+def test_the_bytes_of_a_model_do_not_grow_on_the_wire():
+    assert len(payload_of(Loose(data=[b"\xff" * 500_000, b"\0" * 500_000]))) < 1_001_000
+
+
+def test_a_value_that_repeats_a_long_text_is_refused_before_it_fills_the_memory():
+    text = "x" * (20 << 20)
+    circular = [text]
+    circular.append(circular)
+    tracemalloc.start()
+    try:
+        for value, complaint in ((circular, "contains itself"), ([text] * 20, "and the limit is")):
+            with pytest.raises(synod.UserError, match=complaint):
+                payload_of(value)
+        assert tracemalloc.get_traced_memory()[1] < 150 << 20
+    finally:
+        tracemalloc.stop()
+
+
+# -- any value, sent to any type ------------------------------------------------------------------------
+
+_ZONES = st.sampled_from([None, dt.UTC, dt.timezone(dt.timedelta(hours=2)), ZoneInfo("Europe/Berlin")])
+_TIMES = st.datetimes(dt.datetime(1990, 1, 1), dt.datetime(2090, 1, 1), timezones=_ZONES)  # noqa: DTZ001
+_LEAVES = {
+    int: st.integers() | st.just(2**53 + 1),
+    float: st.floats(allow_nan=False, allow_infinity=False),
+    str: st.text("xyz猫"),
+    bytes: st.binary(max_size=3),
+    dt.date: st.dates(),
+    dt.datetime: _TIMES.map(lambda time: time if isinstance(time.tzinfo, ZoneInfo) else time.replace(fold=0)),
+    dt.timedelta: st.timedeltas(dt.timedelta(-999), dt.timedelta(999)),
+    Decimal: st.decimals(allow_nan=False, allow_infinity=False),
+    uuid.UUID: st.uuids(),
+    Color: st.just(Color.RED),
+    Size: st.just(Size.SMALL),
+}
+_HASHABLE = st.sampled_from([int, str, dt.date, uuid.UUID, Color])
+
+
+@st.composite
+def typed_values(draw, depth=0):
+    """Return a type, a strategy for its values, and a type that differs in some places, as another program's might."""
+    form = (
+        draw(st.sampled_from(["leaf", "list", "set", "dict", "optional", "dataclass", "model"]))
+        if depth < 3
+        else "leaf"
+    )
+    if form == "leaf":
+        kind = draw(st.sampled_from(list(_LEAVES)))
+        return kind, _LEAVES[kind], draw(st.sampled_from([kind, Any, str, *_LEAVES]))
+    if form == "set":
+        kind = draw(_HASHABLE)
+        return set[kind], st.sets(_LEAVES[kind], max_size=3), draw(st.sampled_from([set, list]))[draw(_HASHABLE)]
+    kind, values, other = draw(typed_values(depth + 1))
+    if form == "list":
+        return list[kind], st.lists(values, max_size=3), list[other]
+    if form == "optional":
+        return kind | None, st.none() | values, draw(st.sampled_from([other | None, other | kind]))
+    if form == "dict":
+        key = draw(_HASHABLE)
+        others = dict[draw(st.sampled_from([key, str])), other]
+        return dict[key, kind], st.dictionaries(_LEAVES[key], values, max_size=3), others
+    ours = record(f"Record{depth}", form, item=kind)
+    theirs = record(f"Record{depth}", draw(st.sampled_from(["dataclass", "model"])), item=other)
+    return ours, values.map(lambda item: ours(item=item)), draw(st.sampled_from([theirs, theirs, dict[str, Any]]))
+
+
+def is_preserved(sent, arrived):
+    """An oracle that shares no code with the product. Only plain data may gain a type."""
+    if dataclasses.is_dataclass(sent) or isinstance(sent, BaseModel):
+        return type(arrived).__name__ == type(sent).__name__ and is_preserved(sent.item, arrived.item)
+    if isinstance(sent, dict):
+        return isinstance(arrived, dict) and is_preserved(list(sent.items()), list(arrived.items()))
+    if isinstance(sent, list | tuple):
+        return len(sent) == len(arrived) and all(map(is_preserved, sent, arrived, strict=True))
+    if isinstance(sent, set):
+        return isinstance(arrived, set) and (sent == arrived or {type(item) for item in sent} <= {int, str})
+    if isinstance(sent, dt.datetime):
+        zones = [getattr(getattr(time, "tzinfo", None), "key", None) for time in (sent, arrived)]
+        return type(arrived) is dt.datetime and sent.isoformat() == arrived.isoformat() and zones[0] == zones[1]
+    if type(sent) in (int, float, str, bytes) and type(arrived) not in (int, float, str, bytes):
+        return True
+    return sent == arrived and (type(sent) is type(arrived) or type(sent) in (int, float))
+
+
+@given(st.data())
+def test_any_value_arrives_at_its_own_type_and_is_preserved_or_refused_by_another(data):
+    kind, values, other = data.draw(typed_values())
+    value = data.draw(values)
+    arrived = received(value, kind)
+    assert is_preserved(value, arrived)
+    assert is_preserved(arrived, value)
+    json.dumps(decode_value(payload_of(value)), default=bytes.hex)  # a caller without a type gets plain data
+    try:
+        arrived = received(value, other)
+    except Mismatch:
+        return
+    assert is_preserved(value, arrived)
